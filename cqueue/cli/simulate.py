@@ -139,8 +139,12 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
         yield from (run(range(seed, seed + 1)) for seed in seeds)
         return
     from concurrent.futures import ProcessPoolExecutor, as_completed  # noqa: PLC0415 - slow to load
+    from multiprocessing import get_context  # noqa: PLC0415 - as above
 
-    with ProcessPoolExecutor(processes or os.cpu_count()) as pool:
+    from cqueue.processes import die_with_parent  # noqa: PLC0415 - as above
+
+    # Without `die_with_parent`, the processes of the pool would wait for work for good once this command is killed.
+    with ProcessPoolExecutor(processes or os.cpu_count(), get_context("fork"), die_with_parent, (os.getpid(),)) as pool:
         parts = [seeds[start : start + _SEEDS_PER_TASK] for start in range(0, len(seeds), _SEEDS_PER_TASK)]
         for done in as_completed([pool.submit(run, part) for part in parts]):
             yield done.result()

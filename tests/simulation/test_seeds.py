@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from cqueue.cli.simulate import fresh
 from cqueue.simulation.runner import run
+from tests.cluster.harness import CQUEUE, Command
+from tests.support import eventually
 
 SECONDS = 10.0
 TOGETHER = 10
@@ -52,3 +57,13 @@ def test_a_seed_has_the_same_trace_in_every_process() -> None:
         for hash_seed in ("0", "77")
     }
     assert len(traces) == 1
+
+
+def test_a_killed_simulation_leaves_no_process(tmp_path: Path) -> None:
+    """The processes that run its seeds end with it."""
+    command = Command([*CQUEUE, "simulate", "--seed", "1-1000", "--jobs", "2"], tmp_path / "log")
+    with closing(command):
+        command.start()
+        eventually(lambda: len(command.processes()) == 3)
+        command.send_signal(signal.SIGKILL)
+        command.wait_gone()
