@@ -26,7 +26,7 @@ from cqueue.core.operations import (
 )
 from cqueue.core.state_machine import StateMachine
 from cqueue.simulation.invariants import check
-from tests.core.driver import START_MS, Driver, batch, encode
+from tests.core.driver import START_MS, Driver, batch, encode, word
 
 OPTIONS = (
     *[None] * 9,
@@ -114,6 +114,35 @@ def test_a_batch_has_the_same_results_as_single_operations(random: Random) -> No
         assert check(at_once) == []
     feeds = [list(each.state.feed._after((0, 0))) for each in (at_once, in_turn) if each.state.feed is not None]
     assert feeds[0] == feeds[1]
+
+
+def test_each_enqueue_of_a_batch_gets_the_ids_of_its_own_jobs(queue: Driver) -> None:
+    """However many jobs each enqueue has."""
+    results = queue.perform(*[Enqueue([NewJob("mail", b"1")] * count) for count in (2, 1, 3)])
+    assert [result.ids for result in results] == [[1, 2], [3], [4, 5, 6]]
+
+
+@pytest.mark.parametrize("reach", [None, ("default",)], ids=["any queue", "one queue"])
+def test_each_conclude_of_a_batch_gets_the_outcomes_of_its_own_jobs(
+    queue: Driver, reach: tuple[str, ...] | None
+) -> None:
+    """A conclude of one job also gets that job. The queue has jobs with keys and without."""
+    queue.enqueue("mail", "mail")
+    queue.enqueue("mail", group_keys=GroupKeys("ann"))
+    held = [Conclusion(job.id, job.lease_token) for job in sorted(queue.dequeue(3), key=lambda job: job.id)]
+    concludes = Conclude(held[:2]), Conclude(held[2:])
+    both, one = queue.perform(*[each if reach is None else Scoped(reach, each) for each in concludes])
+    assert ([word(outcome) for outcome in both.outcomes], both.job) == (["CONCLUDED"] * 2, None)
+    assert ([word(outcome) for outcome in one.outcomes], one.job.id) == (["CONCLUDED"], 3)
+    assert check(queue.machine) == []
+
+
+def test_a_refused_conclude_does_not_affect_the_others_of_its_batch(queue: Driver) -> None:
+    """Its job does not exist."""
+    queue.enqueue("mail")
+    queue.dequeue()
+    results = queue.perform(Conclude([Conclusion(7)]), Conclude([Conclusion(1)]))
+    assert [word(result.outcomes[0]) for result in results] == ["not_found", "CONCLUDED"]
 
 
 def test_the_last_dequeue_of_a_batch_gets_nothing_when_there_are_too_few_jobs(queue: Driver) -> None:

@@ -79,6 +79,15 @@ def test_it_behaves_like_a_sorted_plain_list(steps: list[tuple[str, int, int]]) 
                 assert (items.first, items.last) == (plain[0], plain[-1])
 
 
+def test_the_next_item_is_found_within_a_part_and_in_the_next_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also after an item that the list does not have."""
+    monkeypatch.setattr(containers, "_PART_MAX", 4)
+    items = SortedList[int]()
+    items.extend(list(range(2, 22, 2)))
+    assert len(items._parts) > 1
+    assert [items.after(item) for item in range(22)] == [*(item // 2 * 2 + 2 for item in range(20)), None, None]
+
+
 def test_a_change_in_the_middle_replaces_only_one_part() -> None:
     """However many items there are."""
     items = SortedList[int]()
@@ -195,7 +204,54 @@ def test_ageing_applies_to_many_jobs_with_one_tag(queue: Driver, monkeypatch: py
     assert queue.dequeue_ids(9, tags={"to": "ann"}) == [3, 1, 2, 4]
 
 
+@pytest.mark.parametrize("group_keys", [None, GroupKeys("ann")], ids=["without keys", "with keys"])
+def test_a_type_that_outgrows_the_shared_list_keeps_the_order_of_its_jobs(
+    queue: Driver, monkeypatch: pytest.MonkeyPatch, group_keys: GroupKeys | None
+) -> None:
+    """Its jobs move into a list of their own. Before that, a job is released and another one is cancelled."""
+    monkeypatch.setattr(containers, "OWN_MAX", 0)
+    monkeypatch.setattr(containers, "FEW_MAX", 3)
+    queue.enqueue("mail", "scan", "mail", "mail", group_keys=group_keys)
+    assert queue.dequeue_ids() == [1]
+    queue.release(1)
+    queue.cancel(3)
+    assert queue.machine.available(Dequeue(9, types=("mail",)), 99) == 2
+    assert check(queue.machine) == []
+    queue.enqueue("mail", "mail", group_keys=group_keys)
+    assert check(queue.machine) == []
+    assert queue.dequeue_ids(9) == [1, 2, 4, 5, 6]
+
+
+def test_the_names_of_types_are_forgotten_when_there_are_too_many(
+    queue: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The jobs keep their types."""
+    monkeypatch.setattr(state, "_TYPE_NAMES_MAX", 2)
+    for kind in "abc":
+        queue.enqueue(kind)
+    assert len(queue.machine.state.type_names) <= 2
+    assert [job.type for job in queue.dequeue(3)] == ["a", "b", "c"]
+
+
 # Sharded maps behave like a single dict.
+
+
+def test_a_map_splits_its_parts_as_it_grows_and_joins_them_as_it_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """At each size, it finds the keys that it has, and no others."""
+    monkeypatch.setattr(containers, "_PART_KEYS", 4)
+    values = Sharded[int, str]()
+    for key in range(40):
+        values.put(key, str(key))
+    assert len(values._parts) == 10
+    for removed in range(40):
+        assert [values.get(key) for key in range(40)] == [None] * removed + [str(key) for key in range(removed, 40)]
+        values.remove(removed)
+    assert len(values) == 0
+    assert len(values._parts) < 10
+    while len(values._parts) > 1:  # each removal joins one part at most
+        values.put(0, "0")
+        values.remove(0)
+    assert values._mask == 0
 
 
 def job_of(job_id: int) -> Job:

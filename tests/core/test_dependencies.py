@@ -499,3 +499,13 @@ def test_some_of_many_children_can_be_purged(queue: Driver) -> None:
     assert is_sound(queue)
     conclude(queue, parent)
     assert {queue.status(child) for child in children[1::2]} == {"QUEUED"}
+
+
+def test_all_of_many_children_are_cancelled_when_their_parent_dies(queue: Driver) -> None:
+    """So many ids are stored in a sorted list."""
+    [parent] = queue.enqueue("scan")
+    children = [given_a_child(queue, parent) for _ in range(2 * FEW_MAX)]
+    queue.dequeue()
+    queue.fail(parent, retryable=False)
+    assert set(queue.statuses(*children)) == {"CANCELLED"}
+    assert is_sound(queue)

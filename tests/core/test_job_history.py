@@ -93,10 +93,9 @@ def taken_by_core() -> int:
     Those of its statistics, which are bounded whatever the number of jobs, do not count either.
     """
     gc.collect()
-    others = [tracemalloc.Filter(False, f"*/cqueue/core/{name}.py") for name in ("statistics", "figures")]
-    filters = tracemalloc.Filter(True, "*/cqueue/core/*"), *others
-    snapshot = tracemalloc.take_snapshot().filter_traces(filters)
-    return sum(trace.size for trace in snapshot.traces)
+    by_file = {each.traceback[0].filename: each.size for each in tracemalloc.take_snapshot().statistics("filename")}
+    others = ("/core/statistics.py", "/core/figures.py")
+    return sum(size for file, size in by_file.items() if "/cqueue/core/" in file and not file.endswith(others))
 
 
 def lives(queue: Driver, shape: str, jobs: int) -> Iterator[str]:
@@ -113,6 +112,7 @@ def lives(queue: Driver, shape: str, jobs: int) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.no_cover
 def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, shape: str) -> None:
     """Within 25%, with each kind of option, whether the jobs wait, are leased or are concluded."""
     assert len(list(lives(Driver(), shape, 10))) == 3  # fills the interpreter's caches before the measurement
@@ -128,6 +128,7 @@ def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, 
 
 @pytest.mark.parametrize("shape", ["nothing", "a delay", "a tag that all have", "a unique key"])
 @pytest.mark.parametrize("how", RETURNS)
+@pytest.mark.no_cover
 def test_the_counted_memory_matches_when_jobs_wait_after_a_lease(queue: Driver, how: str, shape: str) -> None:
     """Within 25% of the allocated memory."""
     for machine, jobs in ((Driver(), 10), (queue, JOBS)):
@@ -158,6 +159,7 @@ def test_the_first_change_of_a_job_counts_twice_from_level_5_on(queue: Driver) -
     assert former.machine.state.taken_bytes == restored.state.taken_bytes == taken_bytes
 
 
+@pytest.mark.no_cover
 def test_the_counted_memory_includes_the_history_of_retries(queue: Driver) -> None:
     """Within 25% of the allocated memory."""
     for machine, jobs in ((Driver(), 10), (queue, 100)):
@@ -173,6 +175,7 @@ def test_the_counted_memory_includes_the_history_of_retries(queue: Driver) -> No
     assert 0.75 < queue.machine.state.taken_bytes / taken < 1.25
 
 
+@pytest.mark.no_cover
 def test_the_counted_memory_includes_the_logs_of_jobs(queue: Driver) -> None:
     """Within 25% of the allocated memory."""
     for machine, jobs in ((Driver(), 10), (queue, 100)):
