@@ -13,26 +13,16 @@ define install
 @$(BIN)/uv pip install --python $(BIN)/python --no-deps --no-build-isolation $(1) \
 	|| $(PIP) --use-pep517 --no-build-isolation $(1)
 endef
-# $(call pytest,ARGUMENTS): a test that fails beside others is run once more, alone. Elections, leases and time limits need
-# processor time that a busy machine may not give them. Its first failure is printed all the same.
-define pytest
-$(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@ $(1) \
-	|| { test $$? = 1 && $(BIN)/pytest -o cache_dir=.pytest_cache/$@ $(1) -n 0 --last-failed --last-failed-no-failures=none; }
-endef
-define postgresql
-@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
-	|| { $(SUDO) apt-get -q update; $(SUDO) apt-get -q install -y --no-install-recommends postgresql; }
-endef
-# Plugins that these tests do not need. Each process would take two seconds to load them.
-PLAIN := -p no:schemathesis -p no:anyio
-# Every line of the state machine is tested. Generated examples may miss a rare one; a second run adds its own.
-CORE := $(BIN)/pytest $(PLAIN) -n 2 tests/core --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100
-# What `make unit` leaves to other targets.
-TIERS := core docker browser sqs frameworks relay javascript/test_calls.py javascript/test_package.py javascript/test_steps.py scenarios contract/test_probe.py packages/test_installation.py packages/test_guides.py
+PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
+# What `make test` leaves to other targets.
+OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
+	javascript/test_calls.py javascript/test_package.py javascript/test_steps.py \
+	packages/test_installation.py packages/test_guides.py)
 SEEDS ?= 1-2000
 SECONDS ?= 60
 FUZZ ?= 100000
-SUDO := $(shell [ $$(id -u) = 0 ] || echo sudo)
+# Targets that run side by side wait for each other's installations.
+APT := $(shell [ $$(id -u) = 0 ] || echo sudo) apt-get -q -o DPkg::Lock::Timeout=600
 NODES ?= 3
 CHURN_SECONDS ?= 600
 FENCING_SECONDS ?= 300
@@ -52,8 +42,8 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test lint format types layers unit long contract manual probe simulate docker containers browser sqs javascript frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
-	docs docs-serve tools package test-package publish login image push-image github-release check-tag check-image
+.PHONY: help venv run cluster test lint format types layers core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
+	docs docs-serve tools postgresql package test-package publish login image push-image github-release check-tag check-image
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -66,7 +56,10 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-test: lint types layers unit ## lint, types, layers and tests
+# All targets before `unit` use one core each, so they run side by side.
+test: $(DEV) ## lint, types, layers and tests
+	@$(MAKE) --no-print-directory --output-sync -j 2 properties lint types layers core
+	@$(MAKE) --no-print-directory unit
 
 lint: $(DEV)
 	$(BIN)/ruff format --check .
@@ -82,12 +75,22 @@ types: $(DEV)
 layers: $(DEV)
 	$(BIN)/lint-imports
 
-unit: $(DEV)
-	$(CORE) || { test $$? = 1 && $(CORE) --cov-append; }
-	$(call pytest,$(PLAIN) -n 8 --dist worksteal -m "not long" $(addprefix --ignore=tests/,$(TIERS)) tests)
+# Only fixed examples count for the coverage of the state machine: generated ones reach a rare line by luck.
+core: $(DEV)
+	$(PYTEST) -q -m "not hypothesis" --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
 
-long: $(DEV) ## longer tests: hundreds of simulated faults, real clusters under faults, a moment of each benchmark
-	$(call pytest,-n 4 --dist worksteal -m long tests)
+# This one process also compiles the tests for `unit`, whose five processes would each do that again.
+properties: $(DEV)
+	$(PYTEST) -q -m "hypothesis and not long" $(OTHER_TIERS) tests
+
+unit: $(DEV)
+	$(PYTEST) -n 5 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
+
+realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
+	$(PYTEST) -m realtime tests
+
+long: $(DEV) postgresql ## longer tests: hundreds of simulated faults, real clusters under faults, a moment of each benchmark
+	$(PYTEST) -n 4 --dist worksteal -m long tests
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
 	$(BIN)/python -m tests.contract.write
@@ -98,35 +101,35 @@ manual: $(DEV) ## write anew what of docs/ is made from the code: commands, sett
 	$(BIN)/python -m tests.docs.reference
 
 probe: $(DEV) ## ask a served node for a minute whether it keeps its contract
-	$(call pytest,-n 2 -m contract tests/contract)
+	$(PYTEST) -n 2 -m contract tests/contract
 
 simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=60 NODES=3
 	$(BIN)/cqueue simulate --seed $(SEEDS) --seconds $(SECONDS) --nodes $(NODES)
 
 docker: $(DEV) ## tests with a real Docker engine
-	tests/docker/engine.sh $(MAKE) --no-print-directory containers
+	$(BIN)/python -m benchmarks.guard tests/docker/engine.sh $(MAKE) --no-print-directory containers
 
 containers: $(DEV) # with the engine that answers
-	$(call pytest,-m docker tests/docker)
+	$(PYTEST) -m docker tests/docker
 
 browser: $(DEV) ## tests with pages in a real browser
 	tests/browser/chromium.sh
-	$(call pytest,-m browser tests/browser)
+	$(PYTEST) -n 2 --dist worksteal -m browser tests/browser
 
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
-	$(call pytest,-m sqs tests/sqs)
+	$(PYTEST) -m sqs tests/sqs
 
-javascript: $(DEV) $(SDKS)/javascript/.ready ## build packages/javascript, and test it beside the Python client
+javascript: $(DEV) javascript-build ## build packages/javascript, and test it beside the Python client
+	$(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
+
+javascript-build: $(SDKS)/javascript/.ready
 	$(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types
-	$(call pytest,$(PLAIN) -n 2 tests/javascript tests/scenarios)
 
-frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready ## tests with Django and popular packages; type checks of all examples
-	$(postgresql)
-	$(call pytest,-m frameworks tests/frameworks)
+frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
+	$(PYTEST) -m frameworks tests/frameworks
 
-relay: $(DEV) $(SDKS)/django/.ready ## tests of `cqueue relay` with PostgreSQL, which it installs (Debian or Ubuntu)
-	$(postgresql)
-	$(call pytest,-n 2 -m relay tests/relay)
+relay: $(DEV) $(SDKS)/django/.ready postgresql ## tests of `cqueue relay` with PostgreSQL, which it installs (Debian or Ubuntu)
+	$(PYTEST) -n 2 -m relay tests/relay
 
 screenshots: $(DEV) ## take the pictures of the page at /ui anew, into docs/images
 	tests/browser/chromium.sh
@@ -199,9 +202,13 @@ docs-serve: $(DOCS) ## serve the documentation on localhost:8000, anew with each
 	@exec $(BIN)/mkdocs serve
 
 tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, jq, promtool (Debian or Ubuntu)
-	$(SUDO) apt-get -q update
-	$(SUDO) apt-get -q install -y --no-install-recommends graphviz haproxy jq prometheus \
+	$(APT) update
+	$(APT) install -y --no-install-recommends graphviz haproxy jq prometheus python3-venv \
 		$$(command -v go >/dev/null || echo golang-go)
+
+postgresql:
+	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
+		|| { $(APT) update; $(APT) install -y --no-install-recommends postgresql; }
 
 check-tag:
 	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }
@@ -213,7 +220,7 @@ package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/
 
 test-package: export DIST = dist
 test-package: package $(SDKS)/python/.ready ## install them as users do, and follow the first guides
-	$(call pytest,-n 2 -m package tests/packages)
+	$(PYTEST) -n 2 -m package tests/packages
 
 publish: $(DEV) ## put dist/ on PyPI; in a workflow that PyPI trusts, without a password
 	$(BIN)/uv publish --trusted-publishing automatic
@@ -286,7 +293,7 @@ $(SDKS)/python/.ready: $(READY)
 
 $(SDKS)/node_modules/.ready: tests/sqs/package-lock.json
 	@for program in haproxy npm; do \
-		command -v $$program >/dev/null || { $(SUDO) apt-get -q update; $(SUDO) apt-get -q install -y $$program; }; \
+		command -v $$program >/dev/null || { $(APT) update; $(APT) install -y $$program; }; \
 	done
 	@mkdir -p $(SDKS)
 	@cp tests/sqs/package.json $< $(SDKS)
@@ -296,7 +303,7 @@ $(SDKS)/node_modules/.ready: tests/sqs/package-lock.json
 $(SDKS)/pyright/.ready: tests/frameworks/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
 $(SDKS)/pyright/.ready $(SDKS)/javascript/.ready:
-	@command -v npm >/dev/null || { $(SUDO) apt-get -q update; $(SUDO) apt-get -q install -y npm; }
+	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
 	@mkdir -p $(@D)
 	@cp $(<D)/package.json $< $(@D)
 	@npm ci --silent --prefix $(@D)

@@ -11,6 +11,7 @@ import click
 import cqueue
 from benchmarks import file as of_file
 from benchmarks import report, servers
+from benchmarks.guard import guard
 from benchmarks.load import WrongAnswer
 from benchmarks.results import Machine, Results, Row, judge
 from benchmarks.servers import NotServed
@@ -110,4 +111,5 @@ def _measure(
 
 
 if __name__ == "__main__":
+    guard()
     main()

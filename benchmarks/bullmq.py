@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from benchmarks.guard import guard
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import FSYNC, INSTALLED, MEMORY, Peer, Stage
 from benchmarks.peers.redis import RedisList
@@ -49,4 +50,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    guard()
     main()

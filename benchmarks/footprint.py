@@ -13,6 +13,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from benchmarks.guard import guard
+
 ROOT: Final = Path(__file__).parents[1]
 CLIENTS: Final = {
     "cqueue-client": (str(ROOT / "packages" / "client"), "import cqueue; cqueue.Client; import urllib3"),
@@ -60,4 +62,5 @@ def _cpu_ms(python: Path, program: str) -> float:
 
 
 if __name__ == "__main__":
+    guard()
     main()

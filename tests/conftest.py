@@ -1,14 +1,19 @@
-"""Configures Hypothesis and the handling of SIGINT for all tests.
+"""Configures all tests: Hypothesis, the garbage collector, and the guard that ends the processes of a run.
 
 `--hypothesis-profile thorough --timeout 0` runs 30 times as many examples as the default profile.
 """
 
 from __future__ import annotations
 
+import gc
+import os
 import signal
+from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+from benchmarks.guard import guard
 
 # No deadline, and no error for slow generation: the machine may be slow or busy.
 settings.register_profile(
@@ -19,9 +24,30 @@ settings.load_profile("suite")
 
 # A shell starts background jobs with SIGINT ignored, and child processes of the tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-
+# The tests of the README run `make` as a user does, without the options of the `make` that runs the tests.
+for name in ("MAKEFLAGS", "MAKELEVEL"):
+    os.environ.pop(name, None)
 
 LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_fixed_seeds_have_no_violations")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Put the run under a guard. The processes of pytest-xdist are below the guard of the process that starts them."""
+    if not hasattr(config, "workerinput"):
+        guard()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep modules and tests out of sight of the garbage collector, whose every full collection would visit them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(trylast=True)

@@ -148,6 +148,8 @@ def test_the_fixture_gives_each_test_an_empty_queue(tmp_path: Path) -> None:
             "pytest",
             "-q",
             "-p",
+            "no:schemathesis",  # it takes two seconds to load
+            "-p",
             "cqueue.pytest_plugin",
             "-p",
             "no:cacheprovider",

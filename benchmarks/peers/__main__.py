@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from benchmarks import scale
+from benchmarks.guard import guard
 from benchmarks.load import WrongAnswer
 from benchmarks.peers import contest, report
 from benchmarks.peers.contest import Entrant
@@ -102,4 +103,5 @@ def _run(entrants: list[Entrant], directory: Path, repetitions: int, slice_s: fl
 
 
 if __name__ == "__main__":
+    guard()
     main()

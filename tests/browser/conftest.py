@@ -20,7 +20,8 @@ from tests.cluster.fixtures import cleanup, ports, start_cluster, start_node
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_node"]
 
-CHROMIUM: Final = "chromium"
+CHROMIUM: Final = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+"""The first is Chromium without its own user interface, which opens a page in half the CPU time."""
 ARGUMENTS: Final = [
     "--no-sandbox",  # Chromium's sandbox does not run as root in a container; only our own pages are opened
     "--disable-gpu",
@@ -60,11 +61,10 @@ class _Handler(BaseHTTPRequestHandler):
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Browser]:
     """Headless Chromium with a temporary profile."""
-    path = shutil.which(CHROMIUM)
-    if path is None:
-        pytest.fail(f"no {CHROMIUM}: `make browser` installs it where it can", pytrace=False)
+    if CHROMIUM is None:
+        pytest.fail("no Chromium: `make browser` installs it where it can", pytrace=False)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=path, args=ARGUMENTS, timeout=2 * PATIENCE_MS)
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=ARGUMENTS, timeout=2 * PATIENCE_MS)
         yield browser
         browser.close()
 

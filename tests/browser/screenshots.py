@@ -8,7 +8,6 @@ asserted: look at them before you commit them.
 from __future__ import annotations
 
 import io
-import shutil
 import time
 from collections.abc import Generator, Iterator
 from datetime import UTC, datetime, timedelta
@@ -212,7 +211,7 @@ def main(directory: Path) -> None:
     with testing.queue() as queue, sync_playwright() as playwright:
         shop = Shop(queue)
         shop.reach_the_present()
-        browser = playwright.chromium.launch(executable_path=shutil.which(CHROMIUM), args=ARGUMENTS)
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=ARGUMENTS)
         page = browser.new_page(viewport={"width": WIDTH, "height": HEIGHT_MIN}, reduced_motion="reduce")
         page.on("console", lambda message: click.echo(f"console: {message.text}", err=True))
         page.on("pageerror", lambda error: click.echo(f"error: {error}", err=True))

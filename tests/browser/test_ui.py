@@ -820,7 +820,10 @@ def test_every_view_is_accessible(start_node: StartNode, browser: Browser, schem
 
 def findings(page: Page) -> list[str]:
     """All violations that axe-core finds, each with its rule and element."""
-    found = Axe().run(page).response["violations"]
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(Axe().axe_script)
+    # `Axe.run` would send the library anew each time, and fetch the results of all rules.
+    found = page.evaluate("axe.run({ resultTypes: ['violations'] }).then(results => results.violations)")
     return [
         f"{page.url}: {one['id']}: {json.dumps(node['target'])} {node['html'][:200]}"
         for one in found

@@ -63,6 +63,7 @@ def test_a_batch_has_a_maximum_size(cqueue_queue: LocalQueue) -> None:
     in_loop(cqueue_queue.address, use)
 
 
+@pytest.mark.realtime
 def test_each_call_gets_its_own_outcome(cqueue_queue: LocalQueue) -> None:
     """With the error, duplicate or replacement that it would get on its own."""
     cqueue_queue.configure_queue("small", max_depth=1)

@@ -93,7 +93,7 @@ def test_threads_may_share_a_stream(node: Node) -> None:
 
 def test_invalid_options_are_refused(node: Node) -> None:
     """The error is raised on iteration and by later requests."""
-    with Client(address_of(node), timeout_s=1) as client, client.stream(credit=-1) as stream:
+    with Client(address_of(node)) as client, client.stream(credit=-1) as stream:
         with pytest.raises(Refused) as caught:
             next(stream)
         assert caught.value.code == "invalid_field"

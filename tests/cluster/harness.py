@@ -27,7 +27,7 @@ from typing import Final
 
 from tests.cluster.client import Client, Unreachable
 from tests.cluster.network import Network
-from tests.cluster.preloaded import Preloaded
+from tests.cluster.preloaded import Preloaded, cqueue
 from tests.cluster.served import Mortal, leader_of
 from tests.support import eventually
 
@@ -109,14 +109,16 @@ class Process:
 def session_processes(session: int) -> list[Process]:
     """Every living process of a session, by pid."""
     found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            with suppress(OSError):  # it has ended
-                _, _, rest = (entry / "stat").read_text().rpartition(")")
-                state, parent, group, of_session = rest.split()[:4]
-                if int(of_session) == session and state not in "ZX":
-                    found.append(Process(int(entry.name), state, int(parent), int(group), int(of_session)))
-    return sorted(found, key=lambda process: process.pid)
+    for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):  # noqa: PTH208 - a tenth of the time
+        try:
+            if os.getsid(pid) != session:
+                continue
+            state, parent, group = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[:3]
+        except OSError:  # it has ended
+            continue
+        if state not in "ZX":
+            found.append(Process(pid, state, int(parent), int(group), session))
+    return found
 
 
 class Command:
@@ -147,8 +149,8 @@ class Command:
         assert not self.processes(), f"{self.arguments} still runs"
         is_cqueue = tuple(self.arguments[: len(CQUEUE)]) == CQUEUE
         if is_cqueue and not any(name.startswith("PYTHON") for name in self.variables):
-            words = self.arguments[len(CQUEUE) :]
-            self._started = Preloaded(words, environment(**self.variables), self.log_path, self.log_path)
+            main = partial(cqueue, self.arguments[len(CQUEUE) :])
+            self._started = Preloaded(main, environment(**self.variables), self.log_path, self.log_path)
             return
         with self.log_path.open("ab") as log:
             self._started = subprocess.Popen(

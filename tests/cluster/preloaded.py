@@ -1,15 +1,18 @@
-"""Runs `cqueue` in forks of a process that has imported the server, since importing it takes half a second of CPU time.
+"""Runs programs in forks of a process that has imported the server, since importing it takes half a second of CPU time.
 
-A fork runs the command as a shell would, in a session of its own. Variables that Python reads when it starts have no
+A fork runs its program as a shell would, in a session of its own. Variables that Python reads when it starts have no
 effect. The commands in the docs, which other tests run, start nodes without this.
 """
 
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -19,20 +22,18 @@ from typing import Final
 END_S: Final = 120
 """Far above what a command takes that does not wait: the machine may be busy."""
 _FORKS: Final = get_context("forkserver")
-_FORKS.set_forkserver_preload(
-    ["cqueue.cli.serve", "cqueue.supervisor", "cqueue.replica.event_loop", "cqueue.web.server.gunicorn"]
-)
+_FORKS.set_forkserver_preload(["tests.cluster.server_modules"])
 
 
 class Preloaded:
-    """A `cqueue` command, with the methods of `subprocess.Popen` that the tests need.
+    """A process that calls `main`, with the methods of `subprocess.Popen` that the tests need.
 
-    Its output is appended to the files `stdout` and `stderr`.
+    variables: its whole environment. Its output is appended to the files `stdout` and `stderr`.
     """
 
-    def __init__(self, arguments: Sequence[str], variables: Mapping[str, str], stdout: Path, stderr: Path) -> None:
+    def __init__(self, main: Callable[[], object], variables: Mapping[str, str], stdout: Path, stderr: Path) -> None:
         begun, writer = _FORKS.Pipe(duplex=False)
-        self._process = _FORKS.Process(target=_run, args=(arguments, dict(variables), stdout, stderr, writer))
+        self._process = _FORKS.Process(target=_run, args=(main, dict(variables), stdout, stderr, writer))
         self._process.start()
         writer.close()
         with begun:
@@ -40,8 +41,14 @@ class Preloaded:
         assert self._process.pid is not None
         self.pid = self._process.pid
 
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send it a signal, unless it has ended."""
+        if self._process.is_alive():
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
     def wait(self, timeout: float) -> int:
-        """Wait for the end of the command; returns its exit code, negative if a signal ended it.
+        """Wait for its end; returns its exit code, negative if a signal ended it.
 
         Raises:
             TimeoutExpired: it still runs after `timeout` seconds.
@@ -57,20 +64,25 @@ def run(arguments: Sequence[str | Path], variables: Mapping[str, str]) -> subpro
     words = [str(argument) for argument in arguments]
     with TemporaryDirectory() as directory:
         files = Path(directory, "stdout"), Path(directory, "stderr")
-        code = Preloaded(words, variables, *files).wait(END_S)
+        code = Preloaded(partial(cqueue, words), variables, *files).wait(END_S)
         return subprocess.CompletedProcess(words, code, *(file.read_bytes() for file in files))
 
 
-def _run(arguments: Sequence[str], variables: dict[str, str], stdout: Path, stderr: Path, begun: Connection) -> None:
+def cqueue(arguments: Sequence[str]) -> None:
+    """The `main` of the command `cqueue` with these arguments."""
+    from cqueue.cli import main  # noqa: PLC0415 - the tests that start commands need none of it
+
+    sys.argv = ["cqueue", *arguments]
+    main()
+
+
+def _run(main: Callable[[], object], variables: dict[str, str], stdout: Path, stderr: Path, begun: Connection) -> None:
     os.setsid()
     with Path(os.devnull).open("rb") as nothing, stdout.open("ab") as out, stderr.open("ab") as err:
         for number, file in enumerate((nothing, out, err)):
             os.dup2(file.fileno(), number)
     os.environ.clear()
     os.environ.update(variables)
-    sys.argv = ["cqueue", *arguments]
     begun.send(None)
     begun.close()
-    from cqueue.cli import main  # noqa: PLC0415 - the tests that start commands need none of it
-
     main()

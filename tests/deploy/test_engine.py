@@ -29,7 +29,18 @@ def test_without_an_engine_the_docker_tests_fail_on_ci_and_are_skipped_elsewhere
     """The reason is shown in one line. `CQUEUE_NO_DOCKER=1` skips them on CI, too."""
     kept = {name: value for name, value in os.environ.items() if name not in {"CI", "CQUEUE_NO_DOCKER"}}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:randomly", "-m", "docker", "tests/docker/test_image.py"],
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "--disable-plugin-autoload",
+            "-p",
+            "pytest_timeout",
+            "-m",
+            "docker",
+            "tests/docker/test_image.py",
+        ],
         cwd=ROOT,
         env={**kept, "DOCKER_HOST": NOBODY, **variables},
         capture_output=True,

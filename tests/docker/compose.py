@@ -7,11 +7,9 @@ this machine does not interfere.
 
 from __future__ import annotations
 
-import io
 import os
 import shutil
 import subprocess
-import tarfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
@@ -23,7 +21,7 @@ from docker.errors import APIError
 from tests.cluster.client import Client, Unreachable
 from tests.cluster.harness import HOST, Ports
 from tests.cluster.served import Mortal
-from tests.support import eventually
+from tests.support import eventually, extract
 
 ROOT: Final = Path(__file__).parents[2]
 PORT: Final = "3000/tcp"
@@ -103,11 +101,11 @@ class Node(Mortal):
         self.pause()
         try:
             chunks, _ = self.container.get_archive(DATA)
-            archive = io.BytesIO(b"".join(chunks))
+            archive = b"".join(chunks)
         finally:
             self.resume()
-        with tarfile.open(fileobj=archive) as files:
-            files.extractall(into / self.name, filter="data")
+        (into / self.name).mkdir()
+        extract(archive, into / self.name)
         return into / self.name / Path(DATA).name
 
 

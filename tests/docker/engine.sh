@@ -44,7 +44,7 @@ install_packages() {
         # One package source that does not answer need not be the one that is needed.
         timeout "$install_s" apt-get -q update || true
         DEBIAN_FRONTEND=noninteractive timeout "$install_s" \
-            apt-get -q install -y --no-install-recommends "${packages[@]}"
+            apt-get -q -o DPkg::Lock::Timeout="$install_s" install -y --no-install-recommends "${packages[@]}"
     } >"$state/install.log" 2>&1 </dev/null || failed=1
     [ -z "$denied" ] || rm -f "$denied"
     return "$failed"
@@ -155,12 +155,12 @@ for program in docker dockerd iptables docker-compose mmdebstrap; do
 done
 started=1
 trap stop_engine EXIT
-trap 'exit 143' TERM HUP
+trap 'exit 143' TERM HUP INT
 start_engine || run_without_engine "dockerd did not answer in $start_s s; see $state/dockerd.log"
 remove_leftovers || true
 base=$(sed -n 's/^FROM \([^ ]*\).*/\1/p;T;q' "$root_dir/Dockerfile")
 make_base_image "$base" || run_without_engine "the base image cannot be made; see $state/base.log"
 
-status=0
-timeout --foreground --kill-after=60 "$command_s" "${command[@]}" 9>&- || status=$?
-exit "$status"
+# In the background, because the shell runs no trap while it waits for a command in the foreground.
+timeout --foreground --kill-after=60 "$command_s" "${command[@]}" 9>&- &
+wait "$!"

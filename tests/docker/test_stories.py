@@ -64,11 +64,19 @@ def test_a_node_with_a_full_volume_stops_and_recovers_once_there_is_space(lent: 
     """It logs the cause and keeps its data, and the other nodes continue."""
     with lent.cluster() as cluster:
         holder, full = cluster.project.container("holder"), cluster.nodes["node3"]
+
+        def fill() -> bool:
+            """Take the space that the node has freed, use up some that its journal has; whether the node stopped."""
+            dd = ["dd", "if=/dev/zero", f"of={DATA}/filler", "bs=64k", "oflag=append", "conv=notrunc"]
+            assert holder.exec_run(dd).exit_code != 0
+            # A first payload of 0 tells the checkers that none of their clients sent the request.
+            jobs = [{"queue": "large", "payload": payload} for payload in (0, "x" * 50_000)]
+            cluster.nodes["node1"].ask("PUT", "/jobs/enqueue", jobs)
+            return b"the disk is full. Make room" in full.container.logs(tail=20)
+
         with cluster.working():
             cluster.go_on(cluster.names)
-            assert holder.exec_run(["dd", "if=/dev/zero", f"of={DATA}/filler", "bs=64k"]).exit_code != 0
-            # The journal has space for a while.
-            eventually(lambda: b"the disk is full. Make room" in full.container.logs(tail=20), within_s=200)
+            eventually(fill, within_s=200)
             cluster.go_on(others(cluster, [full.name]))
             assert holder.exec_run(["rm", f"{DATA}/filler"]).exit_code == 0
             cluster.go_on(cluster.names)

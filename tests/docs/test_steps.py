@@ -55,7 +55,8 @@ def test_the_programs_do_what_the_guide_describes(q: LocalQueue, start_command: 
     eventually(lambda: q.get(2).errors)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database, database:
         assert database.execute("DELETE FROM people").rowcount == 1_000
-    (tmp_path / "people.csv").write_text("\n".join(people))
+    (tmp_path / "corrected.csv").write_text("\n".join(people))
+    (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
     eventually(lambda: q.get(2).result == 2_500)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
         assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import random
 import re
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any, Final
@@ -17,6 +16,7 @@ import pytest
 
 from tests.cluster.harness import Node, Ports
 from tests.node.two_clusters import Two
+from tests.support import eventually
 
 pytestmark = pytest.mark.cluster
 
@@ -50,6 +50,11 @@ class World:
             # A repeated request answers with the same ones.
             self.ids += [job_id for job_id in found.get("ids") or [found["id"]] if job_id not in self.ids]
         return answer.status, self._plain(found)
+
+    def leased(self, queues: list[str]) -> list[int]:
+        """The number of jobs in progress in each of these queues."""
+        paths = [f"/jobs/count?queue={queue}&status=IN_PROGRESS" for queue in queues]
+        return [self._nodes[0].call("GET", path).body["matched"] for path in paths]
 
     def _plain(self, value: Any, name: str = "") -> Any:
         if isinstance(value, dict):
@@ -183,4 +188,5 @@ def test_two_clusters_answer_as_one(worlds: Callable[[], tuple[World, World]], s
             if two != one:
                 pytest.fail("\n".join([*done, f"two clusters: {two}", f"seed {seed}"]))
             if one[0] == CONFLICT and "next" in str(sent):
-                time.sleep(0.2)  # the one cluster gives back the next jobs, as the first part was refused
+                # The first part was refused, so the next jobs are given back, which happens after the answer.
+                eventually(lambda: both[0].leased(calls.queues) == both[1].leased(calls.queues))

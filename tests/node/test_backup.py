@@ -136,7 +136,8 @@ def test_a_node_without_a_majority_can_back_up_its_own_state(start_cluster: Star
     """With --stale; without it, the command fails and leaves no file."""
     cluster = start_cluster(request_timeout_s=1)
     survivor = cluster.nodes[0]
-    survivor.call("PUT", "/jobs/enqueue", [{}] * 3)
+    # With so short a time limit, the outcome of a request may be unknown.
+    eventually(lambda: survivor.ask("PUT", "/jobs/enqueue", [{}] * 3, {"Idempotency-Key": "three"}).status == 201)
     for other in cluster.others(survivor):
         other.kill()
     eventually(lambda: survivor.status()["leader"] is None)

@@ -37,6 +37,7 @@ def two(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> Two:
     return nodes
 
 
+@pytest.mark.realtime
 def test_a_worker_empties_queues_of_several_clusters(two: Two) -> None:
     """It keeps the leases of both while a handler takes longer than one."""
     worker = Worker(two.north.url, queues=["south-a", "a"], concurrency=4, lease_seconds=1)
@@ -120,6 +121,7 @@ def test_a_job_that_comes_when_its_consumer_has_left_is_returned(two: Two) -> No
     eventually(lambda: two.south.ask("GET", f"/jobs/{job_id}").body["status"] == "QUEUED")
 
 
+@pytest.mark.realtime
 def test_a_worker_goes_on_with_the_jobs_of_one_cluster_while_the_other_is_down(two: Two) -> None:
     """It keeps their leases and reports them. The outcomes of the others are reported when their cluster is back."""
     worker = Worker(two.north.url, queues=["south-a", "a"], concurrency=4, lease_seconds=3)

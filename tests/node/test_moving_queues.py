@@ -6,7 +6,6 @@ Jobs reach north as if its node had an older file.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -291,13 +290,11 @@ def test_a_job_waits_in_the_cluster_of_the_job_on_which_it_depends(two: Two) -> 
 
 def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(two: Two) -> None:
     """The same goes for a schedule that it has. All others can be changed."""
-    two.south.ask("PUT", "/jobs/enqueue", {"queue": "paused"}, OLD_FILE)
     tick = {"every_seconds": 60, "job": {"queue": "ticking"}}
     assert two.south.ask("PUT", "/schedules/ticking", tick, OLD_FILE).status == 200
-    assert two.ask("POST", "/jobs/dequeue", {"queue": "paused", "wait": 10})[0] == 200
-    two.south.ask("PUT", "/jobs/enqueue", {"queue": "paused"}, OLD_FILE)
-    eventually(lambda: two.ask("GET", "/queues/paused?cluster=south")[0] == 200)
-    time.sleep(1)
+    two.south.ask("PUT", "/jobs/enqueue", [{"queue": "paused"}] * 2, OLD_FILE)
+    # North gets one of the jobs only after south has told it of them, and so of the schedule.
+    assert two.ask("POST", "/jobs/dequeue", {"queue": "paused", "wait": 30})[0] == 200
     two.south.pause()
     try:
         changes = (("POST", "/queues/paused/pause"), ("POST", "/jobs/cancel"), ("PUT", "/schedules/ticking"))

@@ -44,7 +44,7 @@ def job_once(node: Node, job_id: int, is_so: Callable[[dict[str, Any]], object])
         job: dict[str, Any] = node.call("GET", f"/jobs/{job_id}").body
         return job if is_so(job) else None
 
-    job = eventually(look, within_s=30)
+    job = eventually(look)
     assert job is not None
     return job
 
@@ -61,7 +61,7 @@ def push_state(node: Node, state: str) -> dict[str, Any]:
         push: dict[str, Any] = node.call("GET", "/queues/mail").body.get("push", {})
         return push if push.get("state") == state else None
 
-    found = eventually(look, within_s=30)
+    found = eventually(look)
     assert found is not None
     return found
 
@@ -167,6 +167,7 @@ def test_an_error_response_fails_the_attempt(start_node: StartNode) -> None:
 
 
 @pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.realtime
 def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: StartNode, status: int) -> None:
     """It applies to all jobs of the queue."""
     node = start_node(push_hosts=LOOPBACK)
@@ -252,7 +253,8 @@ def test_concurrency_limits_apply_to_pushes(start_node: StartNode) -> None:
     def answer(delivery: Delivery) -> Says:
         under_way.append(delivery.job["id"])
         most.append(len(under_way))
-        time.sleep(0.02)
+        eventually(lambda: max(most) >= min(bound.values()))
+        time.sleep(0.02)  # a push beyond the limit would arrive meanwhile
         under_way.remove(delivery.job["id"])
         return Says()
 
@@ -285,6 +287,8 @@ def test_another_worker_takes_over_pushing(start_node: StartNode) -> None:
             if worker:
                 node.client.close()  # else the next request goes to the dead worker
                 os.kill(worker, signal.SIGKILL)
+                # Otherwise the dying worker may get the next job, which returns only when its lease ends.
+                eventually(lambda worker=worker: worker not in node.worker_pids)
             for job_id in [enqueue(node) for _ in range(5)]:
                 concluded(node, job_id)
     assert max(most) == 1

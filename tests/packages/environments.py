@@ -85,7 +85,7 @@ class Environment:
             name: value
             for name, value in os.environ.items()
             if not name.startswith(("CQUEUE_", "PYTHON", "VIRTUAL_ENV"))
-        } | {"XDG_CONFIG_HOME": str(folder)}
+        } | {"XDG_CONFIG_HOME": str(folder), "PIP_COMPILE": "no"}  # pip would compile each module at each install
         self._run(python, "-m", "venv", "--without-pip", str(folder / "environment"))
 
     def install(self, *arguments: str | Path) -> None:

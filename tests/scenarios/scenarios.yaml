@@ -12,6 +12,7 @@
 #
 # as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
 # eventually: repeat the call until it gives that. $queue is a queue of the scenario's own.
+# A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
 
 # -- calls
 
@@ -204,12 +205,14 @@
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}
 
 - name: Leases are extended while a handler runs
+  realtime: true
   steps:
     - {enqueue: [1, {queue: $queue, type: slow, max_attempts: 1}], as: added}
     - {work: {queues: $queue, lease_seconds: 2}, types: {slow: [{pause: 5}, {return: done}]}}
     - {get: [$added], gives: {status: CONCLUDED, attempt: 1, result: done}}
 
 - name: Handlers that block cost others no lease
+  realtime: true
   steps:
     - {enqueue: [1, {queue: $queue, type: block, max_attempts: 1}], as: first}
     - {enqueue: [2, {queue: $queue, type: block, max_attempts: 1}], as: second}
@@ -220,6 +223,7 @@
     - {get: [$third], gives: {status: CONCLUDED}}
 
 - name: A handler learns that its job was cancelled
+  realtime: true
   steps:
     - {enqueue: [1, {queue: $queue, type: wait}], as: added}
     - {work: {queues: $queue, lease_seconds: 3, until_empty: false}, types: {wait: [{wait_for_stop: true}]}}
@@ -229,6 +233,7 @@
     - {stop: [cancelled]}
 
 - name: A handler learns that it has lost the lease
+  realtime: true
   steps:
     - {enqueue: [1, {queue: $queue, type: wait}], as: added}
     - {work: {queues: $queue, lease_seconds: 3, until_empty: false, concurrency: 1, prefetch: 0}, types: {wait: [{wait_for_stop: true}]}}
@@ -250,21 +255,24 @@
   steps:
     - {enqueue: [1, {queue: $queue, type: wait}], as: first}
     - {enqueue: [2, {queue: $queue, type: wait}], as: second}
-    - {work: {queues: $queue, concurrency: 1, prefetch: 5, grace_s: 0.5, until_empty: false}, types: {wait: [{wait_for_stop: true}]}}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 5, grace_s: 0.5, until_empty: false}, types: {wait: [{progress: [1]}, {wait_for_stop: true}]}}
+    - {get: [$first], eventually: true, gives: {progress: {percent: 1}}}
     - {get: [$second], eventually: true, gives: {status: IN_PROGRESS}}
     - {stop: [stopping]}
     - {get: [$first], gives: {status: QUEUED, attempt: 0}}
     - {get: [$second], gives: {status: QUEUED, attempt: 0}}
 
 - name: A worker that is stopped lets handlers finish
+  realtime: true
   steps:
     - {enqueue: [1, {queue: $queue, type: slow}], as: added}
-    - {work: {queues: $queue, until_empty: false}, types: {slow: [{pause: 2}, {return: done}]}}
-    - {get: [$added], eventually: true, gives: {status: IN_PROGRESS}}
+    - {work: {queues: $queue, until_empty: false}, types: {slow: [{progress: [1]}, {pause: 2}, {return: done}]}}
+    - {get: [$added], eventually: true, gives: {status: IN_PROGRESS, progress: {percent: 1}}}
     - {stop: []}
     - {get: [$added], gives: {status: CONCLUDED, result: done}}
 
 - name: A worker ends in time if no node answers any more
+  realtime: true
   nodes: [lossy]
   steps:
     - {enqueue: [1, {queue: $queue, type: slow}], as: added}

@@ -131,7 +131,12 @@ class Scenario:
         return urllib3.request(method, self._nodes[0].url + path, body=body.encode()).json()
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario["name"])
+def parameter_of(scenario: dict[str, Any]) -> object:
+    """A scenario with its name, in its tier."""
+    return pytest.param(scenario, id=scenario["name"], marks=[pytest.mark.realtime] if "realtime" in scenario else [])
+
+
+@pytest.mark.parametrize("scenario", [parameter_of(scenario) for scenario in SCENARIOS])
 @pytest.mark.parametrize("client", CLIENTS)
 def test_every_client_behaves_alike(
     client: str, scenario: dict[str, Any], request: pytest.FixtureRequest, cleanup: ExitStack

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from cqueue.core.feature_level import LEVEL
+from tests.support import extract
 
 ROOT: Final = Path(__file__).parents[2]
 MODULES: Final = ("cqueue/core/feature_level.py", "cqueue/core/levels.py")
@@ -50,9 +51,7 @@ def level_at(commit: str) -> int:
 def export(commit: str, directory: Path) -> Path:
     """Write the files of a commit into an empty directory; returns it."""
     # With the permissions of a checkout, so that an image build reuses the layers that did not change.
-    archive = _git("-c", "tar.umask=0022", "archive", commit)
-    # Not `tarfile`: in Python 3.11.2, which Debian 12 has, it has no extraction filters.
-    subprocess.run(["tar", "-x", "--no-same-owner", "-C", str(directory)], input=archive, check=True, timeout=60)
+    extract(_git("-c", "tar.umask=0022", "archive", commit), directory)
     return directory
 
 

@@ -1,7 +1,7 @@
 """A replica to test the web against: the real state machine behind the real protocol, without a cluster.
 
-It serves the unix socket from a thread, applies every operation at once and stamps it with a clock
-that tests can advance. Tests can also make it ignore requests, refuse them, close connections and stop.
+It serves the unix socket from a thread, applies every operation at once and stamps it with a clock that stands
+still unless a test moves it. Tests can also make it ignore requests, refuse them, close connections and stop.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from cqueue.core.queries import Query
 from cqueue.core.results import Dequeued, Found, Refusal, Settled
 from cqueue.core.state_machine import StateMachine
 from cqueue.raft import snapshots
+from cqueue.raft.clock import SystemClock
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.replica import is_over
 from cqueue.replica.requests import Reply
@@ -77,7 +78,8 @@ class StandInReplica:
     silent: leave requests unanswered. failure: answer every request with this outcome, once `failure_after` more
     operations and queries have been answered.
     garbage: answer every request with these bytes as its result. verdict: the result of VERIFY.
-    clock_ahead_ms: how far log time is ahead of the wall clock. kinds: the kinds of all requests but REPORT and PUSH.
+    clock_ahead_ms: how far the test has moved the log's time. clock_runs: that time also follows the wall clock.
+    kinds: the kinds of all requests but REPORT and PUSH.
     orders: the bodies of the requests of kind ORDER.
     """
 
@@ -89,6 +91,7 @@ class StandInReplica:
     status: ipc.NodeStatus = READY
     verdict: ipc.Verdict = EQUAL
     clock_ahead_ms: int = 0
+    clock_runs: bool = False
     kinds: list[int] = field(default_factory=list)
     orders: list[ipc.Order] = field(default_factory=list)
     machine: StateMachine = field(default_factory=StateMachine)
@@ -100,6 +103,7 @@ class StandInReplica:
     _thread: threading.Thread | None = None
     _lock: Any = field(default_factory=threading.RLock)
     _number: int = 0
+    _begun_ms: int = field(default_factory=SystemClock().wall_ms)
 
     def start(self) -> None:
         """Start to listen; the state is kept from before the last stop."""
@@ -125,7 +129,8 @@ class StandInReplica:
             self._number = 0
         self.tallies = ReplicaMetrics()
         self.silent, self.failure, self.failure_after, self.garbage = False, None, 0, None
-        self.status, self.clock_ahead_ms = READY, 0
+        self.status = READY
+        self.clock_ahead_ms, self.clock_runs, self._begun_ms = 0, False, SystemClock().wall_ms()
         self.verdict = EQUAL
         self.kinds.clear()
         self.orders.clear()
@@ -284,7 +289,7 @@ class StandInReplica:
         return ipc.encode(results[0])
 
     def _now_ms(self) -> int:
-        return time.time_ns() // 1_000_000 + self.clock_ahead_ms
+        return (SystemClock().wall_ms() if self.clock_runs else self._begun_ms) + self.clock_ahead_ms
 
     def _wake(self) -> None:
         """Answer the waiting requests that have a result, or whose wait is over."""

@@ -1,4 +1,4 @@
-"""Run the web as a separate process: `python -m tests.web.serve LISTEN_FD REPLICA_PATH NAME=VALUE...`.
+"""The program of the web process that `tests.web.web` starts.
 
 With `IN_LOOP` in the environment, requests are answered in the event loop at once, and not only from the second with
 the same header lines on. With `PARSED` each request is parsed, and answered in a greenlet.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
+import socket
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
@@ -35,13 +35,12 @@ def recall_or_parse(data: bytes, peer: dict[str, Any]) -> request_reader.Known |
     return known or request_reader.recall(data, peer)
 
 
-if __name__ == "__main__":
-    listen_fd, replica_path, *settings = sys.argv[1:]
+def main(listener: socket.socket, replica_path: str, settings: dict[str, Any]) -> None:
+    """Serve on `listener` until SIGTERM. settings: by their names, as texts."""
     logging.basicConfig(level=logging.DEBUG, format="%(levelname)s %(name)s %(message)s")
     if "IN_LOOP" in os.environ:
         exchange.recall = recall_or_parse  # type: ignore[attr-defined]
     if "PARSED" in os.environ:
         exchange.recall = lambda *_: None  # type: ignore[attr-defined]
-    given: dict[str, Any] = dict(setting.split("=", 1) for setting in settings)
-    loaded = load(given, {})
-    serve(loaded, Access(loaded), int(listen_fd), replica_path)
+    loaded = load(settings, {})
+    serve(loaded, Access(loaded), listener.detach(), replica_path)

@@ -187,6 +187,6 @@ def test_a_dead_worker_is_replaced(own_web: Web) -> None:
 def test_workers_do_not_outlive_their_master(own_web: Web) -> None:
     """Even if it is killed with SIGKILL."""
     (pid,) = own_web.worker_pids()
-    own_web.process.kill()
+    own_web.process.send_signal(signal.SIGKILL)
     own_web.process.wait(ANSWER_S)
     eventually(lambda: not _runs(pid))

@@ -15,7 +15,7 @@ from cqueue.web.schemas import enqueue
 from tests.support import eventually
 from tests.web.conftest import ask_until_connected
 from tests.web.replica import StandInReplica
-from tests.web.web import Web
+from tests.web.web import Web, serving
 
 ENQUEUE = ipc.encode(Enqueue([NewJob("A", b"null")]))
 
@@ -54,17 +54,17 @@ def test_a_broken_connection_fails_the_requests_in_flight(own_web: Web) -> None:
     eventually(lambda: own_web.send("PUT", "/jobs/enqueue").status == 201)
 
 
-def test_requests_to_a_silent_replica_time_out(own_web: Web) -> None:
+def test_requests_to_a_silent_replica_time_out() -> None:
     """Changes get 504 after the timeout, reads get 503, and the replica gets CANCEL."""
-    own_web.replica.silent = True
-    with ThreadPoolExecutor(2) as threads:
-        change = threads.submit(own_web.send, "PUT", "/jobs/enqueue")
-        look = threads.submit(own_web.send, "GET", "/jobs/1")
+    with serving({"request_timeout_s": 1}) as web, ThreadPoolExecutor(2) as threads:
+        web.replica.silent = True
+        change = threads.submit(web.send, "PUT", "/jobs/enqueue")
+        look = threads.submit(web.send, "GET", "/jobs/1")
         assert (change.result().status, change.result().json["code"]) == (504, "outcome_unknown")
         assert (look.result().status, look.result().json["code"]) == (503, "not_ready")
-    eventually(lambda: own_web.replica.kinds.count(ipc.CANCEL) == 2)
-    own_web.replica.silent = False
-    assert own_web.send("PUT", "/jobs/enqueue").status == 201
+        eventually(lambda: web.replica.kinds.count(ipc.CANCEL) == 2)
+        web.replica.silent = False
+        assert web.send("PUT", "/jobs/enqueue").status == 201
 
 
 # -- ReplicaLink alone, on the event loop of this process (gevent patches nothing) -------------------

@@ -275,6 +275,7 @@ def test_a_job_that_the_client_ends_makes_room_at_once(own_web: Web) -> None:
 @pytest.mark.parametrize("verb", ["conclude", "fail", "release"])
 def test_a_job_that_could_not_be_ended_still_uses_credit(web: Web, verb: str) -> None:
     """Until its lease expires; then it is handed out again, before the job behind it."""
+    web.replica.clock_runs = True
     web.given_jobs(2)
     with StreamClient(web.port) as client:
         client.ask("subscribe", {"credit": 1, "lease_seconds": 3})
@@ -312,6 +313,7 @@ def test_a_job_whose_steps_were_refused_still_uses_credit(web: Web) -> None:
 
 def test_a_job_with_an_expired_lease_no_longer_uses_credit(web: Web) -> None:
     """Even if the client never settles it."""
+    web.replica.clock_runs = True
     web.given_jobs(2)
     with StreamClient(web.port) as client:
         client.ask("subscribe", {"credit": 1, "lease_seconds": 1})
@@ -321,6 +323,7 @@ def test_a_job_with_an_expired_lease_no_longer_uses_credit(web: Web) -> None:
 
 def test_a_job_whose_lease_the_client_ends_early_makes_room_for_another(web: Web) -> None:
     """At the new end of its lease, or at once."""
+    web.replica.clock_runs = True
     web.given_jobs(3)
     with StreamClient(web.port) as client:
         client.ask("subscribe", {"credit": 1})
@@ -575,6 +578,7 @@ def test_the_node_stops_reading_from_a_client_with_many_unanswered_messages(own_
     own_web.replica.silent = False
 
 
+@pytest.mark.realtime
 def test_a_silent_client_gets_a_ping_and_is_then_disconnected(impatient_web: Web) -> None:
     """A client that answers the ping stays connected."""
     with StreamClient(impatient_web.port) as client, given_raw_stream(impatient_web) as gone:

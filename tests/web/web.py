@@ -7,19 +7,20 @@ import os
 import signal
 import socket
 import ssl
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import urllib3
 
+from tests.cluster.preloaded import Preloaded
 from tests.contract import answers
 from tests.support import eventually
+from tests.web import serve
 from tests.web.replica import StandInReplica
 
 ANSWER_S = 30
@@ -63,19 +64,14 @@ class Web:
     def start(self) -> None:
         """Start the process and wait until it answers."""
         self.log_path = self.directory / "web.log"
-        with socket.socket() as listener, self.log_path.open("wb") as log:
+        self.log_path.write_bytes(b"")
+        with socket.socket() as listener:
             listener.bind(("127.0.0.1", 0))
             listener.listen(128)
             self.port = listener.getsockname()[1]
-            values = [f"{name}={value}" for name, value in ({"workers": 1} | self.settings).items()]
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "tests.web.serve", str(listener.fileno()), str(self.replica.path), *values],
-                pass_fds=[listener.fileno()],
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                env=os.environ | self.environ,
-            )
+            texts = {name: str(value) for name, value in ({"workers": 1} | self.settings).items()}
+            main = partial(serve.main, listener, str(self.replica.path), texts)
+            self.process = Preloaded(main, os.environ | self.environ, self.log_path, self.log_path)
         kind, more = urllib3.HTTPConnectionPool, {}
         if self.tls is not None:
             kind, more = urllib3.HTTPSConnectionPool, {"ssl_context": self.tls}
@@ -89,8 +85,7 @@ class Web:
     def stop(self) -> int:
         """Stop it with SIGTERM if it still runs; returns its exit status."""
         self.pool.close()
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
+        self.process.send_signal(signal.SIGTERM)
         return self.process.wait(ANSWER_S)
 
     @property

@@ -62,6 +62,7 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, kind: str) -> None:
 
 
 @pytest.mark.parametrize("way", ["itself", "a task"])
+@pytest.mark.realtime
 def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, way: str) -> None:
     """Only its own attempt fails. The others wait, and share their connections as before."""
     go = threading.Event()

@@ -94,6 +94,7 @@ def test_long_logs_are_cut_as_the_queue_does(q: LocalQueue) -> None:
     assert 4 * limits.LOG_LINES_MAX * limits.LOG_LINE_CHARS_MAX > REPORT_BYTES_MAX
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_cancelled_handler_can_still_log(q: LocalQueue) -> None:
     """Other than `progress`, `log` raises nothing then."""
     begun = threading.Event()

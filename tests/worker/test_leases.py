@@ -17,7 +17,7 @@ from cqueue.worker.keeper_process import KeeperProcess
 from tests.worker.running import eventually, running
 
 LEASE_S = 3
-"""The shortest that a busy machine keeps."""
+"""A worker extends such a lease about once a second, and learns of a cancellation then."""
 PATIENCE_S = 60
 LOST_S = 55
 """After that a lease is over, and a wait of 60 s is not."""
@@ -34,6 +34,7 @@ def events_of(q: LocalQueue, kind: str, count: int, after: str = "0.0") -> list[
     raise AssertionError("events ended")
 
 
+@pytest.mark.realtime
 def test_leases_are_extended_while_handlers_run(q: LocalQueue) -> None:
     """In one request for all that are due; the attempt is still the first."""
     go = threading.Event()
@@ -79,6 +80,7 @@ def test_progress_is_reported_and_the_latest_report_counts(q: LocalQueue) -> Non
 
 
 @pytest.mark.parametrize("way", ["event", "exception", "swallowed"])
+@pytest.mark.usefixtures("still_clock")
 def test_a_handler_can_notice_a_cancellation(q: LocalQueue, way: str) -> None:
     """By the event or by `check`; if it ignores both, its result is stored with the cancelled job."""
     begun = threading.Event()
@@ -107,6 +109,7 @@ def test_a_handler_can_notice_a_cancellation(q: LocalQueue, way: str) -> None:
     assert seen == [("cancelled", False)]
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_cancelled_async_handler_gets_an_exception(q: LocalQueue) -> None:
     """At its next `await`; its cleanup is waited for."""
     begun = threading.Event()
@@ -150,6 +153,7 @@ def test_reporting_progress_reveals_a_cancellation(q: LocalQueue) -> None:
         eventually(lambda: q.get(added.id).status == "CANCELLED")
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_job_cancelled_while_prefetched_does_not_start(q: LocalQueue) -> None:
     """The worker releases it."""
     go, ran = threading.Event(), []
@@ -186,6 +190,7 @@ def given_lost(q: LocalQueue, begun: threading.Event) -> Job:
     return other
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_the_result_of_a_handler_that_lost_its_lease_is_discarded(q: LocalQueue) -> None:
     """The handler is notified, and the other consumer's result is stored."""
     begun, lost, over = threading.Event(), threading.Event(), threading.Event()
@@ -211,6 +216,7 @@ def test_the_result_of_a_handler_that_lost_its_lease_is_discarded(q: LocalQueue)
     assert tokens == sorted(tokens)
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_an_async_handler_that_lost_the_lease_is_cancelled(q: LocalQueue) -> None:
     """The next job can run."""
     begun, lost = threading.Event(), threading.Event()
@@ -278,6 +284,7 @@ def test_a_timeout_cancels_an_async_handler(q: LocalQueue) -> None:
     assert q.get(second.id).result == "in time"
 
 
+@pytest.mark.realtime
 def test_a_blocking_async_handler_keeps_its_lease(q: LocalQueue) -> None:
     """Leases are extended by another process."""
     worker = Worker(q.address, lease_seconds=1)

@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 from collections.abc import Sequence
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -137,6 +138,7 @@ def test_stdout_and_stderr_are_limited(q: LocalQueue) -> None:
     assert done.stderr.count("x") >= 1_000_000, "what it says is passed on"
 
 
+@pytest.mark.realtime
 def test_a_timeout_ends_all_processes_of_a_command(q: LocalQueue, tmp_path: Path) -> None:
     """With SIGTERM, then with SIGKILL."""
     added = q.enqueue(max_attempts=1)
@@ -159,6 +161,7 @@ def until_begun(path: Path) -> str:
     return eventually(path.read_text, ignoring=FileNotFoundError)
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_cancelled_job_ends_its_command(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
     """With SIGTERM, which it can handle; its lease was extended until then."""
     begun, ended = tmp_path / "begun", tmp_path / "ended"
@@ -168,7 +171,8 @@ def test_a_cancelled_job_ends_its_command(q: LocalQueue, start_command: StartCom
     added = q.enqueue()
     until_begun(begun)
     first = q.get(added.id).lease_expires_at
-    eventually(lambda: q.get(added.id).lease_expires_at != first)
+    q.advance(1)
+    eventually(lambda: q.get(added.id).lease_expires_at > first + timedelta(seconds=0.5))
     q.cancel(added.id)
     job: Job = eventually(lambda: (job := q.get(added.id)).is_finished and job)  # type: ignore[assignment]
     assert (job.status, job.attempt) == ("CANCELLED", 1)
@@ -176,6 +180,7 @@ def test_a_cancelled_job_ends_its_command(q: LocalQueue, start_command: StartCom
     assert worker.stop() == 0
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_lost_lease_ends_its_command(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
     """Its result is discarded."""
     begun = tmp_path / "begun"
@@ -188,6 +193,7 @@ def test_a_lost_lease_ends_its_command(q: LocalQueue, start_command: StartComman
     assert worker.stop() == 0
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_signal_lets_a_command_finish(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
     """After the grace period the command is ended, and its job released."""
     begun, go = tmp_path / "begun", tmp_path / "go"
@@ -214,6 +220,7 @@ def test_a_signal_lets_a_command_finish(q: LocalQueue, start_command: StartComma
     assert (q.get(added.id).status, q.get(added.id).attempt) == ("QUEUED", 0)
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_second_signal_kills_the_command(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
     """Although it runs in a separate session."""
     begun = tmp_path / "begun"

@@ -403,6 +403,7 @@ def test_no_handler_waits_for_ever_to_store_a_step(
     assert "job_failed" not in caplog.text
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_step_that_ends_after_the_lease_is_not_stored(q: LocalQueue) -> None:
     """Its handler ends, and the next consumer has a job without it."""
     begun, ended = threading.Event(), threading.Event()
@@ -476,6 +477,7 @@ def test_a_step_that_ends_while_the_worker_stops_is_stored(
     assert worker.stop() == 0
 
 
+@pytest.mark.realtime
 def test_a_step_that_ends_after_its_attempt_is_not_stored(q: LocalQueue) -> None:
     """The time limit has passed, and the next attempt has gone on after the steps before it."""
     effects, again, seen = Effects(), threading.Event(), []

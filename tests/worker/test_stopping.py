@@ -154,6 +154,7 @@ def test_processes_share_jobs_and_are_replaced(q: LocalQueue, start_command: Sta
     assert not worker.processes()
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_handler_with_a_process_of_its_own_can_set_signal_handlers(
     q: LocalQueue, start_command: StartCommand
 ) -> None:
@@ -165,6 +166,7 @@ def test_a_handler_with_a_process_of_its_own_can_set_signal_handlers(
     assert worker.stop() == 0
 
 
+@pytest.mark.realtime
 def test_a_process_whose_event_loop_is_blocked_is_replaced(q: LocalQueue, start_command: StartCommand) -> None:
     """The other coroutines begin anew in another process, which costs no attempt."""
     beside, blocks = q.enqueue_many([{"type": "beside"}, {"type": "blocks", "backoff": {"seconds": 0}}])
@@ -182,6 +184,7 @@ def test_processes_end_with_their_parent(q: LocalQueue, start_command: StartComm
     worker.kill()
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_second_signal_ends_all_processes_at_once(q: LocalQueue, start_command: StartCommand) -> None:
     """Even those whose handlers do not stop; Ctrl-C, which reaches all of them, counts once."""
     q.enqueue_many([{"type": "deaf"}, {"type": "deaf"}])
