@@ -42,7 +42,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test lint format types layers core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
+.PHONY: help venv run cluster test checks lint format types layers core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
 	docs docs-serve tools postgresql package test-package publish login image push-image github-release check-tag check-image
 
 help: ## list the targets
@@ -56,10 +56,11 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-# All targets before `unit` use one core each, so they run side by side.
-test: $(DEV) ## lint, types, layers and tests
+test: checks unit ## lint, types, layers and tests
+
+# Each of these uses one core, so two run at a time.
+checks: $(DEV)
 	@$(MAKE) --no-print-directory --output-sync -j 2 properties lint types layers core
-	@$(MAKE) --no-print-directory unit
 
 lint: $(DEV)
 	$(BIN)/ruff format --check .

@@ -130,6 +130,7 @@ def test_each_conclude_of_a_batch_gets_the_outcomes_of_its_own_jobs(
     queue.enqueue("mail", "mail")
     queue.enqueue("mail", group_keys=GroupKeys("ann"))
     held = [Conclusion(job.id, job.lease_token) for job in sorted(queue.dequeue(3), key=lambda job: job.id)]
+    queue.enqueue("mail", group_keys=GroupKeys("ann"))  # a queue without such a ready job forgets its keys
     concludes = Conclude(held[:2]), Conclude(held[2:])
     both, one = queue.perform(*[each if reach is None else Scoped(reach, each) for each in concludes])
     assert ([word(outcome) for outcome in both.outcomes], both.job) == (["CONCLUDED"] * 2, None)
