@@ -14,6 +14,7 @@ import pytest
 import urllib3
 from gunicorn.config import Config
 
+from cqueue import cgroups
 from cqueue.config import Settings
 from cqueue.web.server.gunicorn import QuietLogger, gunicorn_options
 from tests.support import eventually
@@ -24,7 +25,7 @@ from tests.web.web import ANSWER_S, Web
 @pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 1), (3, 2), (16, 15)])
 def test_workers_leave_a_core_to_the_replica(monkeypatch: pytest.MonkeyPatch, cores: int, workers: int) -> None:
     """One worker for up to two cores, otherwise one less than there are cores."""
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
+    monkeypatch.setattr(cgroups, "usable_cores", lambda: cores)
     assert gunicorn_options(Settings(), 5)["workers"] == workers
 
 

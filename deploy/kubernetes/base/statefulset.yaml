@@ -80,7 +80,7 @@ spec:
               value: /etc/cqueue/tokens.toml
             - name: CQUEUE_DATA_DIR
               value: /var/lib/cqueue
-            # By default there is one for each core of the machine but one, however many others share it.
+            # Without a CPU limit, the default is one less than the cores of the machine, which other pods share.
             - name: CQUEUE_WORKERS
               value: "2"
             # 1 GiB of jobs: a full queue refuses more, where a node without memory would be killed. Raise both.

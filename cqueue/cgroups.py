@@ -1,0 +1,46 @@
+"""Reads the limits that Linux control groups set for this process, as in a container or a unit of systemd.
+
+Sources: the kernel's admin-guide/cgroup-v2 (`cpu.max`) and scheduler/sched-bwc (version 1).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from math import ceil
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+MEMBERSHIPS: Final = Path("/proc/self/cgroup")
+MOUNTS: Final = Path("/sys/fs/cgroup")
+
+
+def usable_cores() -> int:
+    """The number of cores that this process can keep busy. A quota of 1.5 cores counts as 2."""
+    return min([len(os.sched_getaffinity(0)), *map(ceil, _cpu_quotas())])
+
+
+def _cpu_quotas() -> Iterator[float]:
+    """The quotas of the process's group and of the groups above it, in cores."""
+    for controller, names in (("", ["cpu.max"]), ("cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"])):
+        for group in _groups(controller):
+            # A group without a quota has no such file, or has "max" (version 2) or -1 (version 1) in the file.
+            with suppress(OSError, ValueError):
+                quota_us, period_us = map(int, " ".join([(group / name).read_text() for name in names]).split())
+                if quota_us > 0:
+                    yield quota_us / period_us
+
+
+def _groups(controller: str) -> list[Path]:
+    """The directories of the process's group and of the groups above it. controller: of version 1; "" for version 2.
+
+    Some of the directories may not exist: a container sees its own group as the topmost one.
+    """
+    group = PurePosixPath("/")
+    with suppress(OSError):
+        for line in MEMBERSHIPS.read_text(errors="surrogateescape").splitlines():
+            _, controllers, path = line.split(":", 2)
+            if controller in controllers.split(","):
+                group = PurePosixPath(path)
+    return [MOUNTS / controller / each.relative_to("/") for each in (group, *group.parents)]
