@@ -118,11 +118,12 @@ def test_operators_are_audited_without_their_token(secured: SecuredApp, caplog: 
     assert not any(secret in caplog.text for secret in secured.callers.secrets.values())
 
 
-def test_the_rate_limit_of_a_caller_makes_sdks_wait(callers: Callers, tmp_path: Path) -> None:
-    """They retry after the code `RequestThrottled`."""
+@pytest.mark.parametrize(("action", "status"), [("ListQueues", 403), ("ReceiveMessage", 503)])
+def test_the_rate_limit_of_a_caller_makes_sdks_wait(callers: Callers, tmp_path: Path, action: str, status: int) -> None:
+    """They retry after the code `RequestThrottled`. Celery receives again only after a 503."""
     with given_secured_app(callers, tmp_path / "missing.sock", request_rate=1) as secured:
-        codes = {call(secured, "viewer", "ListQueues")[:2] for _ in range(3)}
-    assert (403, "RequestThrottled") in codes
+        codes = {call(secured, "consumer", action)[:2] for _ in range(3)}
+    assert (status, "RequestThrottled") in codes
 
 
 def test_a_move_task_ends_with_the_token_of_its_caller(callers: Callers, own_replica: StandInReplica) -> None:
