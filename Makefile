@@ -115,7 +115,7 @@ containers: $(DEV) # with the engine that answers
 
 browser: $(DEV) ## tests with pages in a real browser
 	tests/browser/chromium.sh
-	$(PYTEST) -n 2 --dist worksteal -m browser tests/browser
+	tests/browser/own_network.sh $(PYTEST) -n 2 --dist worksteal -m browser tests/browser
 
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
 	$(PYTEST) -m sqs tests/sqs
@@ -202,9 +202,9 @@ docs: $(DOCS) ## build the documentation site into site/; a dead link fails it
 docs-serve: $(DOCS) ## serve the documentation on localhost:8000, anew with each change
 	@exec $(BIN)/mkdocs serve
 
-tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, jq, promtool (Debian or Ubuntu)
+tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, iproute2, jq, promtool (Debian or Ubuntu)
 	$(APT) update
-	$(APT) install -y --no-install-recommends graphviz haproxy jq prometheus python3-venv \
+	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq prometheus python3-venv \
 		$$(command -v go >/dev/null || echo golang-go)
 
 postgresql:

@@ -191,8 +191,13 @@ def test_the_model_finds_an_old_rule_in_a_few_steps(rule: str) -> None:
         tell(rule)
 
 
+FIRST_SEEDS: Final = {"errors-stay": 20, "found-anywhere": 10, "newest-request-counts": 8}
+"""For rules that few seeds reveal, the search begins at one that did. A stale entry only makes the search longer."""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("rule", sorted({*mutations.RULES} - {"backoff-despite-debounce"}))
 def test_the_model_finds_an_old_rule_in_random_runs(rule: str) -> None:
     """In one of a few seeds, with one node: a rule needs no others. Two debounces during one backoff are too rare."""
-    assert any(run(seed, nodes=1, without=rule).violations for seed in range(40))
+    first = FIRST_SEEDS.get(rule, 0)
+    assert any(run(seed, nodes=1, without=rule).violations for seed in [*range(first, 40), *range(first)])
