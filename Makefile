@@ -80,17 +80,17 @@ layers: $(DEV)
 core: $(DEV)
 	$(PYTEST) -q -m "not hypothesis" --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
 
-# This one process also compiles the tests for `unit`, whose five processes would each do that again.
+# This one process also compiles the tests for `unit`, whose processes would each do that again.
 properties: $(DEV)
 	$(PYTEST) -q -m "hypothesis and not long" $(OTHER_TIERS) tests
 
 unit: $(DEV)
-	$(PYTEST) -n 5 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
+	$(PYTEST) -n 6 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
 
 realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
 	$(PYTEST) -m realtime tests
 
-long: $(DEV) postgresql ## longer tests: hundreds of simulated faults, real clusters under faults, a moment of each benchmark
+long: $(DEV) postgresql ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
 	$(PYTEST) -n 4 --dist worksteal -m long tests
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it

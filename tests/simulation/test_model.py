@@ -420,8 +420,9 @@ class QueueAgainstModel(RuleBasedStateMachine):
         assert again.snapshot() == self.machine.snapshot()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("slice_jobs", [1, pytest.param(1_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("slice_jobs", [1, 1_000])
 def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, slice_jobs: int) -> None:
     """For random sequences of entries."""
     monkeypatch.setattr(containers, "_PART_KEYS", 2)

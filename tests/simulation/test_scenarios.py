@@ -16,6 +16,7 @@ from cqueue.simulation.runner import SCENARIOS, run_scenario
 DESIGN = Path(node.__file__).with_name("DESIGN.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", FIXES)
 def test_a_scenario_fails_without_its_fix(name: str) -> None:
     """It passes with the fix."""

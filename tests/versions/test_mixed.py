@@ -68,6 +68,7 @@ def waits_without_expiring(node: Node) -> bool:
     return bool(job["run_at"] < job["expires_at"])
 
 
+@pytest.mark.long
 def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     start_cluster: StartCluster, start_node: StartNode, ports: Ports, older: Mapping[str, str]
 ) -> None:
