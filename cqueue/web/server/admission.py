@@ -18,6 +18,7 @@ from flask import Request
 from cqueue import logs
 from cqueue.config import ANY_ORIGIN
 from cqueue.core.structures.limiters import TokenBucket
+from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access, bearer_of
 from cqueue.web.auth.jwt import InvalidToken
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL, Principal
@@ -73,7 +74,8 @@ class Admission:
             principal = environ[PRINCIPAL] = self._caller(environ, spec)
             if route.name:
                 principal.check_role(route.name, spec.roles or frozenset())
-        if self._limiter is not None and not is_open:
+        # An SDK of SQS gives up after a few tries. A message that it could not delete is delivered again.
+        if self._limiter is not None and not is_open and not (spec.speaks_sqs and sqs.is_about_held_messages(environ)):
             self._limiter.check(environ, headers)
 
     def _caller(self, environ: Environ, spec: RouteSpec) -> Principal:

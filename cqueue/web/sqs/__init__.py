@@ -64,3 +64,10 @@ def answer_problem(problem: Problem, environ: Environ, request_id: str) -> Answe
     from cqueue.web.sqs import endpoint  # noqa: PLC0415 - see `add_routes`
 
     return endpoint.answer_error(problem, environ, request_id)
+
+
+def is_about_held_messages(environ: Environ) -> bool:
+    """Whether a request in the JSON protocol deletes received messages or changes their visibility."""
+    from cqueue.web.sqs import endpoint  # noqa: PLC0415 - see `add_routes`
+
+    return endpoint.is_about_held_messages(environ)

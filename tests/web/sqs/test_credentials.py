@@ -126,6 +126,13 @@ def test_the_rate_limit_of_a_caller_makes_sdks_wait(callers: Callers, tmp_path: 
     assert (status, "RequestThrottled") in codes
 
 
+@pytest.mark.parametrize("action", [name for name, action in ACTIONS.items() if action.holds])
+def test_a_consumer_can_end_its_messages_beyond_the_rate_limit(callers: Callers, tmp_path: Path, action: str) -> None:
+    """Otherwise a message whose work is done would be delivered again."""
+    with given_secured_app(callers, tmp_path / "missing.sock", request_rate=1) as secured:
+        assert "RequestThrottled" not in {call(secured, "consumer", action)[1] for _ in range(3)}
+
+
 def test_a_move_task_ends_with_the_token_of_its_caller(callers: Callers, own_replica: StandInReplica) -> None:
     """Its other messages stay where they are."""
     before = callers.path.read_text()
