@@ -13,6 +13,7 @@ define install
 @$(BIN)/uv pip install --python $(BIN)/python --no-deps --no-build-isolation $(1) \
 	|| $(PIP) --use-pep517 --no-build-isolation $(1)
 endef
+# A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # What `make test` leaves to other targets.
 OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
@@ -78,14 +79,14 @@ layers: $(DEV)
 
 # Only fixed examples count for the coverage of the state machine: generated ones reach a rare line by luck.
 core: $(DEV)
-	$(PYTEST) -q -m "not hypothesis" --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
+	exec $(PYTEST) -q -m "not hypothesis" --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
 
 # This one process also compiles the tests for `unit`, whose processes would each do that again.
 properties: $(DEV)
-	$(PYTEST) -q -m "hypothesis and not long" $(OTHER_TIERS) tests
+	exec $(PYTEST) -q -m "hypothesis and not long" $(OTHER_TIERS) tests
 
 unit: $(DEV)
-	$(PYTEST) -n 6 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
+	exec $(PYTEST) -n 6 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
 
 realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
 	$(PYTEST) -m realtime tests
@@ -121,7 +122,7 @@ sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.re
 	$(PYTEST) -m sqs tests/sqs
 
 javascript: $(DEV) javascript-build ## build packages/javascript, and test it beside the Python client
-	$(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
+	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
 
 javascript-build: $(SDKS)/javascript/.ready
 	$(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types
@@ -144,19 +145,19 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 	$(BIN)/python -m benchmarks.peers
 
 faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
-	FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py
+	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py
 
 fuzz: $(DEV) ## odd input on every port of real nodes, so many of each kind: FUZZ=100000
-	FUZZ=$(FUZZ) $(BIN)/pytest -s tests/fuzz
+	env FUZZ=$(FUZZ) $(BIN)/pytest -s tests/fuzz
 
 churn: $(DEV) ## consumers that hang up and are killed, and leaders that change, for ten minutes: CHURN_SECONDS=600
-	CHURN_SECONDS=$(CHURN_SECONDS) $(BIN)/pytest -s tests/cluster/test_churn.py
+	env CHURN_SECONDS=$(CHURN_SECONDS) $(BIN)/pytest -s tests/cluster/test_churn.py
 
 fencing: $(DEV) ## workers and nodes under kill -9, SIGSTOP and cut links, effects counted, for five minutes: FENCING_SECONDS=300
-	FENCING_SECONDS=$(FENCING_SECONDS) $(BIN)/pytest -s tests/cluster/test_fencing.py
+	env FENCING_SECONDS=$(FENCING_SECONDS) $(BIN)/pytest -s tests/cluster/test_fencing.py
 
 endurance: $(DEV) ## workers that are killed, and handlers that hang, exit and block, for five minutes: ENDURANCE_SECONDS=300
-	ENDURANCE_SECONDS=$(ENDURANCE_SECONDS) $(BIN)/pytest -s tests/worker/test_endurance.py
+	env ENDURANCE_SECONDS=$(ENDURANCE_SECONDS) $(BIN)/pytest -s tests/worker/test_endurance.py
 
 scale: $(DEV) ## a million jobs, waiting consumers, failover, overload, limits and the price of syncing; writes scale-results.json
 	$(BIN)/python -m benchmarks.depth
