@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
@@ -139,15 +140,26 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
         yield from (run(range(seed, seed + 1)) for seed in seeds)
         return
     from concurrent.futures import ProcessPoolExecutor, as_completed  # noqa: PLC0415 - slow to load
-    from multiprocessing import get_context  # noqa: PLC0415 - as above
+    from multiprocessing import active_children, get_context  # noqa: PLC0415 - as above
 
-    from cqueue.processes import die_with_parent  # noqa: PLC0415 - as above
-
-    # Without `die_with_parent`, the processes of the pool would wait for work for good once this command is killed.
-    with ProcessPoolExecutor(processes or os.cpu_count(), get_context("fork"), die_with_parent, (os.getpid(),)) as pool:
+    with ProcessPoolExecutor(processes or os.cpu_count(), get_context("fork"), _follow_parent, (os.getpid(),)) as pool:
         parts = [seeds[start : start + _SEEDS_PER_TASK] for start in range(0, len(seeds), _SEEDS_PER_TASK)]
-        for done in as_completed([pool.submit(run, part) for part in parts]):
-            yield done.result()
+        try:
+            for done in as_completed([pool.submit(run, part) for part in parts]):
+                yield done.result()
+        except BaseException:
+            # After Ctrl-C, the pool would still run all seeds before it ends.
+            for child in active_children():
+                child.kill()
+            raise
+
+
+def _follow_parent(parent_pid: int) -> None:
+    """In a process of the pool: leave Ctrl-C to the command, and end when the command is killed."""
+    from cqueue.processes import die_with_parent  # noqa: PLC0415 - only these processes need it
+
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    die_with_parent(parent_pid)
 
 
 def _run_scenarios(name: str, seed: int, without: str | None, *, as_json: bool, trace: bool) -> int:
