@@ -16,6 +16,7 @@ from typing import Final
 
 _NOBODY: Final = "02:00:00:00:00:ff"
 _BRIDGE: Final = 254
+_SUBNETS: Final = 256
 
 
 Link = tuple[int, int]
@@ -35,9 +36,7 @@ class Network:
 
     def __init__(self, count: int) -> None:
         token = secrets.token_hex(3)
-        # Addresses reserved for network tests (RFC 2544), with a random subnet for each network.
-        self._prefix = f"198.18.{secrets.randbelow(256)}"
-        self._bridge = f"cq{token}"
+        self._prefix = self._bridge = ""
         self._names = [f"cq{token}-{number}" for number in range(count)]
         try:
             self._make()
@@ -48,7 +47,9 @@ class Network:
             raise NoNetwork(error.stderr.decode().strip()) from error
 
     def _make(self) -> None:
-        _ip("link", "add", self._bridge, "type", "bridge")
+        subnet = _create_bridge()
+        # These addresses are reserved for network tests (RFC 2544).
+        self._prefix, self._bridge = f"198.18.{subnet}", f"cqueue{subnet}"
         _ip("address", "add", f"{self._prefix}.{_BRIDGE}/24", "dev", self._bridge)
         _ip("link", "set", self._bridge, "up")
         for number, name in enumerate(self._names):
@@ -98,6 +99,19 @@ class Network:
                 _ip("netns", "delete", name)
         with suppress(subprocess.CalledProcessError):
             _ip("link", "delete", self._bridge)
+
+
+def _create_bridge() -> int:
+    """Create the bridge `cqueue<subnet>`; returns the subnet. Names are unique, so no two networks share a subnet."""
+    for subnet in range(_SUBNETS):
+        try:
+            _ip("link", "add", f"cqueue{subnet}", "type", "bridge")
+        except subprocess.CalledProcessError as error:
+            if b"File exists" not in error.stderr:
+                raise
+        else:
+            return subnet
+    raise NoNetwork("all subnets are taken: delete the bridges cqueue0 to cqueue255 that killed tests have left")
 
 
 def _hardware(number: int) -> str:
