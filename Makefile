@@ -203,9 +203,9 @@ docs: $(DOCS) ## build the documentation site into site/; a dead link fails it
 docs-serve: $(DOCS) ## serve the documentation on localhost:8000, anew with each change
 	@exec $(BIN)/mkdocs serve
 
-tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, iproute2, jq, promtool (Debian or Ubuntu)
+tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, iproute2, jq, nginx, promtool (Debian or Ubuntu)
 	$(APT) update
-	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq prometheus python3-venv \
+	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nginx prometheus python3-venv \
 		$$(command -v go >/dev/null || echo golang-go)
 
 postgresql:
