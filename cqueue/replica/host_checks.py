@@ -97,6 +97,7 @@ class HostChecks:
         self.clock_offset = clock_offset
         self.bounds = Bounds(bounds, cluster_number)
         self._next_s = 0.0
+        self._leads = False
         self._consensus: Consensus
 
     def attach(self, consensus: Consensus) -> None:
@@ -107,19 +108,20 @@ class HostChecks:
             self.clock_offset.attach(consensus)
 
     def advance(self, machine: StateMachine, now_s: float) -> None:
-        """Run the checks if they are due.
+        """Run the checks if they are due. A new leader runs them at once, so that its limits precede its first job.
 
         Raises:
             Unusable: the cluster's jobs have ids of another range.
         """
-        if now_s < self._next_s:
+        leads = self._consensus.is_leader
+        if now_s < self._next_s and leads == self._leads:
             return
-        self._next_s = now_s + CHECK_S
+        self._next_s, self._leads = now_s + CHECK_S, leads
         self.bounds.check(machine.state)
         self.disk_reserve.advance(machine, now_s)
         if self.clock_offset is not None:
             self.clock_offset.advance(now_s)
-        has_space = not self._consensus.is_leader or self.disk_reserve.has_majority(now_s)
+        has_space = not leads or self.disk_reserve.has_majority(now_s)
         self.bounds.keep(self._consensus, machine, now_s, has_space=has_space)
 
 
@@ -134,12 +136,13 @@ class Bounds:
     whose jobs have ids of another number does not start: a consumer could conclude a job of one cluster while it means
     that of another.
 
-    first_id: 0: the cluster answers alone. _wanted: the (jobs, bytes) last proposed. _settings: those to use while the
-    disks have space.
+    first_id: 0: the cluster answers alone. _settings: the limits (jobs, bytes) to use while the disks have space.
+    _proposed: the last proposal, which is not repeated before `_again_s`.
     """
 
     def __init__(self, settings: tuple[int, int], cluster_number: int | None) -> None:
-        self._settings = self._wanted = settings
+        self._settings = settings
+        self._proposed: SetBounds | None = None
         self._number = cluster_number
         self.first_id = 0 if cluster_number is None else first_id(cluster_number)
         self._again_s = 0.0
@@ -185,11 +188,12 @@ class Bounds:
         has_ids = machine.state.next_id >= self.first_id and machine.state.next_token >= TIMED_TOKENS
         has_bounds = (machine.state.max_jobs, machine.state.max_bytes) == wanted
         is_in_log = has_bounds and (has_ids or not self.first_id)
-        if not is_in_log and consensus.why_not_yet(operation):
+        # A leader that has not applied its whole log yet may have jobs of another range, which `check` has not seen.
+        if not is_in_log and (not consensus.is_current or consensus.why_not_yet(operation)):
             operation = SetBounds(*wanted)
             is_in_log = has_bounds
-        if not is_in_log and (now_s >= self._again_s or wanted != self._wanted):
-            self._wanted = wanted
+        if not is_in_log and (now_s >= self._again_s or operation != self._proposed):
+            self._proposed = operation
             self._again_s = now_s + PROPOSE_AGAIN_S
             consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(operation)]))
 

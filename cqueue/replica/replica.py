@@ -236,6 +236,7 @@ class Replica:
         """
         now_s = self._clock.monotonic_s()
         consensus = self._consensus
+        self._host_checks.advance(self.machine, now_s)
         is_full_tick = consensus.is_full_tick
         for handler in self._long_requests.values():
             if is_full_tick or handler.open:
@@ -247,7 +248,6 @@ class Replica:
                 else:
                     self._end(request)
             self._proposals.propose_again(now_s)
-            self._host_checks.advance(self.machine, now_s)
             self.metrics.observe_leader(consensus.epoch)
             self._leader_duties.perform(consensus, self.machine)
         if (self._proposals.queue or self._waiting.candidates) and consensus.leader_id is not None:

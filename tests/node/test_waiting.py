@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -178,7 +177,6 @@ def test_a_client_can_wait_for_a_result_on_any_node(start_cluster: StartCluster)
 def test_the_leaders_limits_apply_to_the_cluster(start_node: StartNode) -> None:
     """`--max-jobs` is part of the log; at the limit only enqueue is refused, with 503."""
     node = start_node(max_jobs=2)
-    time.sleep(0.5)  # the limit enters the log shortly after the node is ready
     full = node.ask("PUT", "/jobs/enqueue", [{}, {}, {}])
     assert (full.status, full.body["code"]) == (503, "queue_full")
     assert int(full.headers["retry-after"]) > 0

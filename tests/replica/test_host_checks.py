@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from cqueue import ipc
 from cqueue.core import limits
@@ -285,3 +286,29 @@ def test_only_the_node_with_the_wrong_clock_reports_an_offset(
 def test_the_offset_is_the_median_over_all_members(against_others_ms: list[int], offset_ms: int | None) -> None:
     """With two clocks it is unknown which one is wrong, so both nodes report the difference."""
     assert median_offset(against_others_ms) == offset_ms
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("seed", range(3))
+def test_the_limits_of_a_leader_hold_from_its_first_job_on(nodes: int, seed: int) -> None:
+    """Also for an enqueue that has waited for the election."""
+    with simulated(None):
+        cluster = Cluster(World(seed), Setup(nodes, bounds=(2, limits.BYTES_MAX_DEFAULT)))
+        asked = [operate(cluster, node_id, Enqueue([NewJob("A", b"null")] * 3)) for node_id in cluster.ids]
+        answered(cluster, *asked)
+        assert not any(is_done(each) for each in asked)
+        assert any(b"queue_full" in each.answer[2] for each in asked)
+
+
+def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids() -> None:
+    """Otherwise a wrong cluster number would enter the log, and then no longer look wrong."""
+    with simulated(None):
+        cluster = Cluster(World(5), Setup(3))
+        until(cluster, lambda: all(each.status().level == LEVEL for each in replicas(cluster)))
+        answered(cluster, operate(cluster, cluster.ids[0], ENQUEUE))
+        for node_id in cluster.ids:
+            cluster.crash(node_id, wipe=False)
+        cluster.setup = replace(cluster.setup, number=1)
+        for node_id in cluster.ids:
+            cluster.start(node_id)
+        until(cluster, lambda: any("its jobs have ids of the number 0" in line for line in cluster.violations))
