@@ -278,6 +278,8 @@ class Cluster:
             len(members) > 2  # noqa: PLR2004 - one of two is not a minority
             # A joining node counts for the majority before it can vote, if it fails right away.
             and not joining
+            # After a power cut, a member with committed entries that the others have lost is about to recover.
+            and not (self.lost_entries and len({node.last_committed for node in members}) > 1)
             and all(
                 node.consensus is not None
                 and node.stop_by_s is None
@@ -449,6 +451,11 @@ class SimNode:
             return False
         held = [self.consensus._journal.entry_at(index) for index, _ in self.disk.stored]
         return all(entry is None or entry[1:] != last for entry, last in zip(held, self.disk.stored, strict=True))
+
+    @property
+    def last_committed(self) -> Entry | None:
+        """The last entry that it knows to be committed; None while it is down."""
+        return None if self.consensus is None else self.consensus._journal.entry_at(self.consensus.commit_index)
 
     @property
     def is_as_snapshot(self) -> bool:

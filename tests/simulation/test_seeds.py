@@ -31,6 +31,11 @@ def test_fixed_seeds_have_no_violations() -> None:
     assert [_violations(seed) for seed in range(TOGETHER)] == [""] * TOGETHER
 
 
+def test_no_node_is_emptied_while_another_is_about_to_recover_from_a_power_cut() -> None:
+    """Two of three nodes would be without their data, which no cluster survives. This seed did that."""
+    assert _violations(30_422) == ""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("_part", range(5))
 def test_random_seeds_have_no_violations(_part: int) -> None:
@@ -59,11 +64,12 @@ def test_a_seed_has_the_same_trace_in_every_process() -> None:
     assert len(traces) == 1
 
 
-def test_a_killed_simulation_leaves_no_process(tmp_path: Path) -> None:
-    """The processes that run its seeds end with it."""
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_an_interrupted_simulation_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
+    """The processes that run its seeds end with it, and do not run the remaining seeds first."""
     command = Command([*CQUEUE, "simulate", "--seed", "1-1000", "--jobs", "2"], tmp_path / "log")
     with closing(command):
         command.start()
         eventually(lambda: len(command.processes()) == 3)
-        command.send_signal(signal.SIGKILL)
+        command.send_signal(number)
         command.wait_gone()
