@@ -22,6 +22,28 @@ def test_a_single_job_does_not_wait_for_the_many_jobs_of_another_key(queue: Driv
     assert queue.dequeue_ids(3) == [1, 101, 2]
 
 
+@pytest.mark.parametrize("changes", [{"priority": 900}, {"queue": "other"}])
+def test_a_batch_skips_a_job_that_is_no_longer_the_best_of_its_key(queue: Driver, changes: dict[str, object]) -> None:
+    """The next job of that key is handed out instead, and no job is handed out twice."""
+    queue.enqueue("mail", group_keys=ANN)
+    queue.enqueue("mail", "mail", group_keys=BOB)
+    queue.update(2, **changes)
+    assert queue.dequeue_ids(2) == [1, 3]
+    assert queue.dequeue_ids(2, queues=("default", "other")) == [2]
+    assert check(queue.machine) == []
+
+
+def test_a_batch_has_the_best_job_of_each_key_after_ageing_was_turned_off(queue: Driver) -> None:
+    """Also if the best job was added since."""
+    queue.enqueue("mail", group_keys=ANN)
+    queue.enqueue("mail", group_keys=BOB)
+    queue.set_queue(ageing_ms=10)
+    queue.set_queue(ageing_ms=0)
+    queue.enqueue("mail", group_keys=BOB, priority=1)
+    assert [queue.dequeue_ids(2), queue.dequeue_ids(2)] == [[1, 3], [2]]
+    assert check(queue.machine) == []
+
+
 def test_jobs_without_a_key_share_a_turn(queue: Driver) -> None:
     """Including those that were added before any job had a key."""
     queue.enqueue("mail", "mail", "mail")

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.job_history import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, Usage, carried
-from cqueue.core.jobs import QUEUED, GroupKeys, Job
+from cqueue.core.jobs import GroupKeys, Job
 from cqueue.core.settings import QueueSettings
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
@@ -178,7 +178,8 @@ class FairQueue:
         served, requeued, keys = len(taken), [], self.keys
         joined, now = keys.joined, keys.now
         for (rank, row), job in zip(rows, self._jobs.find([rank[3] for rank, _ in rows]), strict=True):
-            if job is None or job.status != QUEUED:
+            # A row keeps its old rank when its best job leaves or gets another priority, and when ageing changes.
+            if job is None or row.best() != rank[2:]:
                 break
             turn, since, _, _ = rank
             flow, details = row.flow, job.details
