@@ -41,7 +41,7 @@ __all__ = [
     "__version__",
 ]
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _NAMES = {
     "cqueue.client.async_client": ("AsyncClient",),

@@ -24,11 +24,12 @@ from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, Se
 
 LEVEL_FIRST: Final = 1
 """The level of a new cluster, which every version can read."""
-LEVEL: Final = 5
+LEVEL: Final = 6
 """The highest level that this version can read."""
 V0_3: Final = 3
 V0_4: Final = 4
 V0_5: Final = 5
+V0_6: Final = 6
 """The levels of versions whose rules differ from earlier ones; see `State.rules`."""
 
 _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
@@ -56,14 +57,17 @@ _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
     SetLimit: (0, 0, 2, 2),
     DropLimit: (0, 0, 1, 1),
 }
-"""How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it."""
+"""How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it.
+
+Level 5 reads all of them.
+"""
 _LATER: Final = [
     {
         kind: [(field.name, field.default) for field in fields(kind)[counts[at] :]]
         for kind, counts in _FIELDS.items()
         if counts[at]
     }
-    for at in range(LEVEL - 1)
+    for at in range(V0_4)
 ]
 """The fields that each of these levels cannot read, with their default values."""
 
@@ -87,7 +91,7 @@ def level_of(operation: ops.Operation) -> int:
             for part in (operation, *parts)
         ):
             return level
-    return LEVEL
+    return V0_5
 
 
 def without_ignorable(operation: ops.Operation) -> ops.Operation:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from cqueue.core import expiry
 from cqueue.core.expiry import expire_in, set_deadline
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import size
 from cqueue.core.jobs import CONCLUDED, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
 from cqueue.core.queues import Finished, Queue
@@ -132,6 +132,7 @@ RULES_OF: Final[dict[int, dict[JobChange, Rule]]] = {
     V0_3: _RULES_0_3,
     V0_4: _RULES_0_4,
     V0_5: RULES,
+    V0_6: RULES,
 }
 """The table for each value of `State.rules`."""
 
@@ -259,12 +260,17 @@ def own_of(job: Job, settings: QueueSettings) -> Own:
 
 
 def change_rules(state: State, rules: int) -> None:
-    """Apply the rules of this feature level from now on, unless the jobs were converted already."""
-    if state.rules < V0_5:
-        state.rules = rules
-        # A new leader may write a few entries of the old level after a change of it.
-        if rules >= V0_5:
-            _convert_all(state)
+    """Apply the rules of this feature level from now on.
+
+    A new leader may write a few entries of the old level after a change of the level. From level 5 on, which converts
+    the jobs, the rules do not go back for these entries.
+    """
+    if state.rules >= V0_5:
+        state.rules = max(state.rules, rules)
+        return
+    state.rules = rules
+    if rules >= V0_5:
+        _convert_all(state)
 
 
 def _convert_all(state: State) -> None:

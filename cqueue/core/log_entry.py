@@ -28,10 +28,10 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import Operation
 
-RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5)
+RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6)
 """The feature level that introduced the rules of each format, from 1 on. Versions below it cannot read the format."""
 FORMAT: Final = len(RULES)
 """The newest format."""
@@ -58,7 +58,7 @@ def encode(session: int, number: int, done_below: int, operations: list[bytes]) 
 
 def stamp(entry: bytes, stamp_ms: int, level: int = LEVEL_FIRST) -> bytes:
     """Set the leader's time, and the format for the feature level that the members have agreed on."""
-    return _STAMP.pack(FORMAT if level >= V0_5 else bisect(RULES, level), stamp_ms) + entry[STAMP_BYTES:]
+    return _STAMP.pack(bisect(RULES, level), stamp_ms) + entry[STAMP_BYTES:]
 
 
 def decode(entry: bytes, operations: list[Operation] | None = None) -> tuple[int, int, int, int, list[Operation]]:

@@ -42,7 +42,7 @@ class State:
 
     Attributes:
         index, now_ms: index and log time of the entry being applied, in ms since the Unix epoch.
-        rules: the feature level whose rules apply to the entry; one of `log_entry.RULES`. At `V0_5` it stays.
+        rules: the feature level whose rules apply to the entry, see `log_entry.RULES`. From `V0_5` on, it only rises.
         next_id, next_token: the next job id and lease token.
         live: number of unfinished jobs.
         bytes: sum of `size` over all jobs.

@@ -14,7 +14,7 @@ import pysyncobj.syncobj as pysyncobj_module
 
 from cqueue import ipc
 from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4
+from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5
 from cqueue.simulation import (  # noqa: F401 - the scenarios are registered
     checkers,
     disk,
@@ -58,7 +58,7 @@ LIMITS: Final = {
     "SWEEP_SLOTS_MAX": 2,
 }
 """Small enough to be reached in a run, and for the model to keep up."""
-LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, LEVEL, LEVEL)
+LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, V0_5, LEVEL)
 """Some clusters start with an earlier version, and are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
 """Some clusters give ids as if they answered together with others."""

@@ -110,7 +110,7 @@ def test_operations_and_fields_of_the_fourth_level_require_it() -> None:
     assert level_of(Release([Held(1, 2), Held(2, 3, delay_ms=1)])) == 4
     assert level_of(Release([Held(1, 2)])) == LEVEL_FIRST
     assert level_of(Dequeue(1, key=DequeueKey("b7", 1, 0))) == 4
-    assert level_of(Update([1], Changes(lease_ms=5))) == LEVEL
+    assert level_of(Update([1], Changes(lease_ms=5))) == 5
 
 
 @pytest.mark.parametrize(

@@ -161,7 +161,7 @@ def test_a_new_timestamp_replaces_the_old_one() -> None:
     assert log_entry.stamp(log_entry.stamp(SAMPLE, 5), 7) == log_entry.stamp(SAMPLE, 7)
 
 
-@pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 4)])
+@pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 5)])
 def test_the_format_of_an_entry_follows_the_agreed_feature_level(level: int, layout: int) -> None:
     """The format decides which rules apply, whatever another leader wrote before."""
     for before in (LEVEL_FIRST, LEVEL):

@@ -9,6 +9,7 @@ import pytest
 
 from cqueue.core.feature_level import LEVEL_FIRST
 from cqueue.core.figures import Figures, FiguresFound, Report, add_time, cell_of, condensed, percentile, range_of
+from cqueue.core.jobs import Unique
 from cqueue.core.operations import Conclude, Conclusion, Dequeue, Fail, FailedAttempt, Purge, Reach
 from cqueue.core.queries import GetFigures, ListConsumers, ListFailures
 from cqueue.core.results import ConsumersFound, ConsumerState, Dequeued, FailureGroup, FailuresFound
@@ -105,6 +106,13 @@ def test_the_depth_of_a_type_counts_every_waiting_job(queue: Driver) -> None:
     queue.purge(7)
     assert [queue.machine.state.queues[name].depth_of("mail") for name in ("default", "a")] == [3, 1]
     assert [counts_of(queue, queue=name, kind="mail")[-1][3] for name in ("default", "a")] == [3, 1]
+
+
+def test_a_debounced_job_counts_for_the_depth_of_its_new_type(queue: Driver) -> None:
+    """Also if no job of that type was enqueued before."""
+    for kind in ("scan", "mail"):
+        queue.enqueue(kind, unique=Unique("k", "queued"), debounce_ms=2_000)
+    assert [counts_of(queue, kind=kind) for kind in ("scan", "mail")] == [[(1, 0, 0, 0)], [(0, 0, 0, 1)]]
 
 
 def test_a_dead_letter_queue_has_a_depth(queue: Driver) -> None:

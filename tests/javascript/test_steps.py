@@ -106,10 +106,10 @@ def test_another_handler_can_undo_the_steps_of_a_dead_letter(q: LocalQueue, run:
 
 
 def test_jobs_with_steps_go_on_after_the_upgrade_of_a_node(
-    start_node: StartNode, older: Mapping[str, str], project: Path, cleanup: ExitStack, tmp_path: Path
+    start_node: StartNode, without_steps: Mapping[str, str], project: Path, cleanup: ExitStack, tmp_path: Path
 ) -> None:
-    """A worker of this version loses no step at an older node, and no attempt."""
-    node = start_node(variables=older, data_dir=str(tmp_path / "data"))
+    """A worker of this version loses no step at a node of 0.4, and no attempt."""
+    node = start_node(variables=without_steps, data_dir=str(tmp_path / "data"))
     handler = """
         if (job.type === "charge") await context.step("charge", () => console.log("charged"));
         await context.sleep("night", { days: 1 });

@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 from msgspec.structs import replace
 
 from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4
+from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5
 from cqueue.core.jobs import DependsOn
 from cqueue.core.operations import (
     Dequeue,
@@ -109,7 +109,7 @@ class QueueAgainstModel(RuleBasedStateMachine):
 
     # -- entries ------------------------------------------------------------------------------
 
-    @initialize(level=st.sampled_from([LEVEL_FIRST, V0_3, V0_4, LEVEL, LEVEL, LEVEL]))
+    @initialize(level=st.sampled_from([LEVEL_FIRST, V0_3, V0_4, V0_5, LEVEL, LEVEL, LEVEL]))
     def start(self, level: int) -> None:
         """Start a session and set low limits; the cluster may run an older version."""
         self.level = level
@@ -184,14 +184,14 @@ class QueueAgainstModel(RuleBasedStateMachine):
         operation = Update([self.choose(who)[0] for (who,) in jobs], changes)
         self.propose([operation if reach is None else Scoped(reach, operation)], step_ms)
 
-    @precondition(lambda self: self.level == LEVEL)
+    @precondition(lambda self: self.level >= V0_5)
     @rule(update=newer_updates, step_ms=STEPS_MS)
     def update_own_values(self, update: Any, step_ms: int | None) -> None:
         """A client changes what jobs have of their own, or gives it back to their queue."""
         jobs, changes = update
         self.propose([Update([self.choose(who)[0] for (who,) in jobs], changes)], step_ms)
 
-    @precondition(lambda self: self.level == LEVEL)
+    @precondition(lambda self: self.level >= V0_5)
     @rule(settlement=newer_settlements, reach=st.none() | REACHES, step_ms=STEPS_MS)
     def use_steps(self, settlement: Any, reach: Reach | None, step_ms: int | None) -> None:
         """Store them, wait for them, and start again from one."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
+from cqueue.core.feature_level import LEVEL, V0_5
 from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.versions.previous import NoHistory, export, previous, variables_of
 
@@ -15,7 +16,17 @@ __all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]
 @pytest.fixture(scope="session")
 def older(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The environment variables with which `cqueue` is the previous version."""
+    return _version_before(LEVEL, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def without_steps(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+    """The same for version 0.4, the last one without steps."""
+    return _version_before(V0_5, tmp_path_factory)
+
+
+def _version_before(level: int, directories: pytest.TempPathFactory) -> Mapping[str, str]:
     try:
-        return variables_of(export(previous(), tmp_path_factory.mktemp("older")))
+        return variables_of(export(previous(level), directories.mktemp("older")))
     except NoHistory as error:
-        pytest.skip(f"the version before this one is not to be had: {error}")
+        pytest.skip(f"the version before level {level} is not to be had: {error}")

@@ -25,8 +25,8 @@ class NoHistory(Exception):
 
 
 @cache
-def previous() -> str:
-    """The commit of the previous version. The missing history of a shallow clone is fetched first.
+def previous(level: int = LEVEL) -> str:
+    """The last commit with a lower level than this one. The missing history of a shallow clone is fetched first.
 
     Raises:
         NoHistory: this is not a clone, or its history is not available.
@@ -35,9 +35,9 @@ def previous() -> str:
         _git("fetch", "--quiet", "--unshallow")
     raised = _git("log", "--format=%H", "-G^LEVEL: Final = ", "--", *MODULES)
     for commit in ("HEAD", *(f"{commit}^" for commit in raised.decode().split())):
-        if level_at(commit) < LEVEL:
+        if level_at(commit) < level:
             return _git("rev-parse", commit).decode().strip()
-    raise NoHistory(f"no commit reads less than level {LEVEL}")
+    raise NoHistory(f"no commit reads less than level {level}")
 
 
 def level_at(commit: str) -> int:

@@ -153,10 +153,10 @@ def test_a_client_dequeues_from_nodes_of_both_versions(
 
 
 def test_jobs_with_steps_go_on_after_the_upgrade(
-    start_node: StartNode, older: Mapping[str, str], tmp_path: Path
+    start_node: StartNode, without_steps: Mapping[str, str], tmp_path: Path
 ) -> None:
-    """A worker of this version loses no step at an older node, and no attempt."""
-    node = start_node(variables=older, data_dir=str(tmp_path / "data"))
+    """A worker of this version loses no step at a node of 0.4, and no attempt."""
+    node = start_node(variables=without_steps, data_dir=str(tmp_path / "data"))
     address, effects = f"{node.host}:{node.port}", []
     worker = Worker(address)
 

@@ -67,6 +67,10 @@ STEPS: Final[tuple[tuple[str, str, Any], ...]] = (
     ("PUT", "/jobs/enqueue", [{"queue": "orders", "order_key": "bob"}, {"queue": "orders", "order_key": "bob"}]),
     ("POST", "/jobs/14/update", {"expires_in_seconds": DAY_S, "tags": {"to": "bob"}}),
     ("PUT", "/schedules/nightly", {"cron": "0 3 * * *", "job": {"queue": "reports"}, "overlap": "replace"}),
+    ("PUT", "/jobs/enqueue", {"queue": "refunds"}),
+    ("POST", "/jobs/dequeue", {"queue": "refunds", "lease_seconds": DAY_S}),
+    ("POST", "/jobs/15/progress", {"lease_token": TOKEN, "steps": [{"name": "check", "value": {"cents": 1250}}]}),
+    ("POST", "/jobs/15/release", {"lease_token": TOKEN, "wait_for": "approval"}),
 )
 
 

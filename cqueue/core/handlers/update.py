@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits
-from cqueue.core.feature_level import V0_4, V0_5
+from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import join_line, unblock
 from cqueue.core.handlers.steps import check_step, forget_steps
 from cqueue.core.job_changes import (
@@ -115,6 +115,8 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
         run_at_ms = max(run_at_ms, job.due_ms)  # a failed attempt is not retried earlier
     queue.count(job.status, job.type, -1)
     queue.count(job.status, given.get("type", job.type), 1)
+    if state.statistics is not None and state.rules >= V0_6:
+        state.statistics.enqueued(job.queue, new.type, 0)  # the history has a depth only for types that it knows
     job.with_details().own = None
     with expiry.left(state, job):
         renew(state, job, "debounce")

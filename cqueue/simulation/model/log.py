@@ -64,10 +64,11 @@ class Model(State):
         """Apply an entry; returns one response per operation, or None if the entry must not be applied."""
         stamp_ms, session, number, done_below, operations = log_entry.decode(data)
         rules = log_entry.RULES[data[0] - 1]
-        if self.rules < V0_5:  # later, a new leader may write a few entries of the old level
-            self.rules = rules
-            if rules >= V0_5:
-                convert(self)
+        was_converted = self.rules >= V0_5
+        # A new leader may write a few entries of the old level.
+        self.rules = max(self.rules, rules) if was_converted else rules
+        if rules >= V0_5 and not was_converted:
+            convert(self)
         self.index = index
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:
