@@ -88,7 +88,7 @@ def test_every_job_is_concluded_once_despite_unreliable_consumers(
 def _churn(
     cluster: Cluster, start_command: StartCommand, crowds: list[Command], seed: str, chance: random.Random
 ) -> list[str]:
-    """Kill consumers and change leaders for `SECONDS`; returns a description of each event."""
+    """Kill consumers and change leaders for `SECONDS`, and until one was too late; returns a line for each event."""
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
 
     def start() -> Command:
@@ -102,7 +102,7 @@ def _churn(
     until_s = time.monotonic() + SECONDS
     leader_s = time.monotonic()
     nobody_comes = threading.Event()
-    while time.monotonic() < until_s:
+    while time.monotonic() < until_s or not any("lease_lost" in crowd.log for crowd in crowds):
         nobody_comes.wait(chance.expovariate(CROWDS / LIFE_S))
         victim = chance.randrange(CROWDS)
         living[victim].kill()
