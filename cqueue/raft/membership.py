@@ -30,7 +30,15 @@ from cqueue.core.feature_level import LEVEL, level_of
 from cqueue.core.log_entry import UnreadableEntry
 from cqueue.core.operations import Operation
 from cqueue.ipc import ADD, TRANSFER, Change, Failure, Order
-from cqueue.raft.configuration import MEMBERS, CatchUp, Configuration, decode_members, encode_members, forced_term
+from cqueue.raft.configuration import (
+    MEMBERS,
+    CatchUp,
+    Configuration,
+    decode_members,
+    encode_members,
+    forced_term,
+    history_of,
+)
 from cqueue.raft.elections import Recovery
 from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.pysyncobj_base import FOLLOWER, NO_OP, Message, Peer
@@ -78,7 +86,7 @@ class Membership(LogReplication):
     level_max: the highest feature level this node can decode (cqueue.core.feature_level).
     _first: the members according to the settings, used while the log has no configuration.
     _newer: a newer configuration received from another member, or None.
-    _linked: the nodes that the transport connects to.
+    _linked: the nodes that the transport connects to. _leaving_members: those of them whose removal is not committed.
     _unused_incarnation: the next one, if the present one is outdated; unique to this start.
     _levels: {connected peer: the highest level it supports}.
     _all_read_all: the members have agreed on this version's highest level. It never falls, so no further check is
@@ -92,6 +100,7 @@ class Membership(LogReplication):
     _first: Configuration
     _newer: Configuration | None = None
     _linked: set[Peer]
+    _leaving_members: set[str]
     _unused_incarnation: int
     _levels: dict[Peer, int]
     _all_read_all = False
@@ -107,7 +116,7 @@ class Membership(LogReplication):
         self._unused_incarnation = incarnation - 2
         self._incarnations, self._recovering, self._asked, self._levels = {}, {}, {}, {}
         self._learners, self._removed, self._outcomes = set(), {}, {}
-        self._first = first
+        self._first, self._leaving_members = first, set()
         self._configuration = self._journal.configuration or first
         self._linked = {Peer(member) for member in self._configuration.others(node_id)}
         self._check_level()
@@ -185,13 +194,26 @@ class Membership(LogReplication):
     def _link(self) -> None:
         """Make the transport connect to exactly the nodes that are needed now."""
         newer = () if self._newer is None else self._newer.others(self._me.id)
-        wanted = (self._peers | self._learners | {Peer(member) for member in newer}) - {PLACEHOLDER}
+        self._leaving_members = self._members_being_removed()
+        others = {Peer(member) for member in (*newer, *self._leaving_members)}
+        wanted = (self._peers | self._learners | others) - {PLACEHOLDER}
         for peer in sorted(self._linked - wanted, key=lambda peer: str(peer.id)):
             self._transport.dropNode(peer)
             self._outgoing.pop(peer, None)
         for peer in sorted(wanted - self._linked, key=lambda peer: str(peer.id)):
             self._transport.addNode(peer)
         self._linked = wanted
+
+    def _members_being_removed(self) -> set[str]:
+        """The former members whose removal is not known to be committed.
+
+        The removal may be in this log alone. Such a member can then be elected, and has to reach this node to replace
+        the entry. A forced bootstrap is never undone, so the members that it left behind are not among them.
+        """
+        committed = self._journal.entry_at(self.commit_index)
+        if committed is None or history_of(committed[2]) != history_of(self.term) or not self._has_open_configuration():
+            return set()
+        return self._journal.members_since(self.commit_index) - {*self._configuration.members, str(self._me.id)}
 
     def _on_connected(self, node: Peer) -> None:
         super()._on_connected(node)
@@ -428,6 +450,8 @@ class Membership(LogReplication):
 
     def _advance_change(self) -> None:
         """Continue the change under way; give it up if this node no longer leads."""
+        if self._members_being_removed() != self._leaving_members:
+            self._link()
         if not self.is_leader:
             self._abandon_change()
             return

@@ -189,6 +189,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """The newest configuration at or before `index`."""
         return next((held for at, held in reversed(self._configurations) if at <= index), None)
 
+    def members_since(self, index: int) -> set[str]:
+        """The members of the configuration at `index`, and of all later ones."""
+        held = [self.configuration_at(index), *(later for at, later in self._configurations if at > index)]
+        return {member for configuration in held if configuration is not None for member in configuration.members}
+
     def set_configuration(self, index: int, configuration: Configuration) -> None:
         """Set the configuration as of `index`; it overrides all entries up to there."""
         self._configurations = [(index, configuration), *(later for later in self._configurations if later[0] > index)]

@@ -36,6 +36,11 @@ def test_no_node_is_emptied_while_another_is_about_to_recover_from_a_power_cut()
     assert _violations(30_422) == ""
 
 
+def test_a_node_follows_a_leader_whose_removal_only_its_own_log_has() -> None:
+    """The node had appended the removal as the leader, and had stopped before any other node got the entry."""
+    assert _violations(423_809_410_012) == ""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("_part", range(5))
 def test_random_seeds_have_no_violations(_part: int) -> None:
