@@ -144,8 +144,12 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
 
     with ProcessPoolExecutor(processes or os.cpu_count(), get_context("fork"), _follow_parent, (os.getpid(),)) as pool:
         parts = [seeds[start : start + _SEEDS_PER_TASK] for start in range(0, len(seeds), _SEEDS_PER_TASK)]
+        # Python ignores a KeyboardInterrupt in the handlers of a fork, so Ctrl-C waits until the processes are started.
+        blocked_before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
-            for done in as_completed([pool.submit(run, part) for part in parts]):
+            tasks = [pool.submit(run, part) for part in parts]
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked_before)
+            for done in as_completed(tasks):
                 yield done.result()
         except BaseException:
             # After Ctrl-C, the pool would still run all seeds before it ends.
