@@ -28,6 +28,9 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for name in ("MAKEFLAGS", "MAKELEVEL"):
     os.environ.pop(name, None)
 
+# With its default of 700, the garbage collector takes a tenth of the time of a simulation.
+gc.set_threshold(20_000)
+
 LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_fixed_seeds_have_no_violations")
 
 
