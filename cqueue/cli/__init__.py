@@ -6,6 +6,8 @@ used, and the server code and slow libraries that it needs only when it runs.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -77,6 +79,12 @@ SYNONYMS: Final[Mapping[str, str]] = {
 
 class _Cli(click.Group):
     """A group that imports its commands on demand and handles the errors of all of them."""
+
+    def __call__(self, *args: Any, **extra: Any) -> Any:
+        """Run as a program. Collecting garbage during imports and at the exit would take a third of a short command."""
+        gc.set_threshold(10_000)
+        atexit.register(gc.freeze)
+        return super().__call__(*args, **extra)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [*_MODULES, *super().list_commands(ctx)]
