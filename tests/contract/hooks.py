@@ -8,6 +8,7 @@ filters are removed from requests, so that one request can take the job that ano
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 from contextlib import suppress
 from itertools import count
@@ -36,6 +37,10 @@ NARROWING: Final = {
     "order_key",
 }
 """What may keep a job from the next request; an `Idempotency-Key` may, too."""
+
+# The garbage collector would visit the modules and schemas of schemathesis again and again.
+gc.freeze()
+gc.set_threshold(50_000)
 
 _numbers = count()
 _seen: set[str] = set()
