@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import json
+import weakref
 
 import pytest
+from werkzeug.test import EnvironBuilder
 
 from cqueue import ipc
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.web.http import problems
 from cqueue.web.http.problems import KINDS, Problem
 from tests.support import eventually
+from tests.web.conftest import given_app
 from tests.web.web import Web
 
 
@@ -138,3 +142,17 @@ def test_an_unexpected_exception_is_logged_as_an_internal_error(own_web: Web) ->
     assert b"Traceback" not in reply.body
     assert b"msgspec" not in reply.body
     eventually(lambda: "request_failed request_id=odd-one method=GET path=/jobs/1\nTraceback" in own_web.log)
+
+
+def test_a_refused_request_is_freed_at_once() -> None:
+    """In a reference cycle, hundreds of large bodies would stay in memory until the next collection."""
+    with given_app() as app:
+        environ = EnvironBuilder(path="/queues/mail", method="PATCH", json={"no_such_setting": 1}).get_environ()
+        body = weakref.ref(environ["wsgi.input"])
+        gc.disable()
+        try:
+            assert app.wsgi_app.answer(environ).status.startswith("422")
+            del environ
+            assert body() is None
+        finally:
+            gc.enable()

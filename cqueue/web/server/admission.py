@@ -202,6 +202,7 @@ REQUEST_HEADERS: Final = (
     "Consumer-Id",
     "Content-Type",
     "Dequeue-Key",
+    "Idempotency-Awaited",
     "Idempotency-Key",
     "Last-Event-ID",
     "Prefer",
@@ -261,7 +262,7 @@ class Origins:
 
         It is the same for all preflights to a path; the browser compares it with its request.
         """
-        routes = self._app.create_url_adapter(Request(environ))
+        routes = self._app.create_url_adapter(Request(environ, populate_request=False))
         methods = sorted(routes.allowed_methods()) if routes else []
         if not methods or "HTTP_ACCESS_CONTROL_REQUEST_METHOD" not in environ:
             return None

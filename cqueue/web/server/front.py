@@ -162,7 +162,7 @@ class Front:
         return self._match(environ)
 
     def _match(self, environ: Environ) -> tuple[Route, tuple[Any, ...]]:
-        adapter = self._app.create_url_adapter(Request(environ))
+        adapter = self._app.create_url_adapter(Request(environ, populate_request=False))
         if adapter is None or environ["REQUEST_METHOD"] == "OPTIONS":
             return _SERVER if environ["PATH_INFO"] == "*" else _NO_ROUTE, ()
         try:
@@ -183,7 +183,8 @@ class Front:
 
 
 def _answer_error(error: Exception, environ: Environ, route: Route) -> Answer:
-    request, request_id = Request(environ), problems.request_id_of(environ)
+    # In the environment, the request would form a cycle, which keeps the body in memory until the next collection.
+    request, request_id = Request(environ, populate_request=False), problems.request_id_of(environ)
     problem = _problem_of(error, request)
     if problem is None:
         path = path_of(environ)

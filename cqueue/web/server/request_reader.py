@@ -94,6 +94,8 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
         if self._timer is not None:
             self._timer.close()
         self._readable.close()
+        # The request refers to this reader. In that cycle its body would stay in memory until the next collection.
+        self._request = None
 
     def end_when_idle(self) -> None:
         """Read no further requests, except one that has begun to arrive."""
