@@ -137,6 +137,7 @@ class KnownQueue(Struct, frozen=True):
     lease_ms: int
     delay_ms: int
     wait_ms: int
+    retention_ms: int
     message_bytes_max: int
     is_fifo: bool
     hashes_bodies: bool
@@ -177,6 +178,7 @@ class KnownQueues:
             settings.lease_ms,
             settings.delay_ms,
             settings.wait_ms,
+            settings.expires_in_ms,
             message_bytes_max=int(label("MaximumMessageSize")),
             is_fifo=name.endswith(FIFO),
             hashes_bodies=label("ContentBasedDeduplication") == "true",

@@ -9,6 +9,7 @@ another consumer has received it since: then nothing changes, and the client get
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 from hashlib import md5
@@ -19,7 +20,19 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from cqueue.core import limits
 from cqueue.core.jobs import FINISHED, Details, Job
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, EarlyEnd, EndLease, Extend, Extension, Held, PerJob
+from cqueue.core.operations import (
+    Cancel,
+    Conclude,
+    Conclusion,
+    Dequeue,
+    EarlyEnd,
+    EndLease,
+    Extend,
+    Extension,
+    Held,
+    PerJob,
+    Release,
+)
 from cqueue.core.queries import GetJob
 from cqueue.core.results import Outcome, Refusal, Settled
 from cqueue.ipc import encode
@@ -36,12 +49,15 @@ from cqueue.web.sqs import errors, messages
 from cqueue.web.sqs.call import BatchResult, Call, Entry, KnownQueue, OfQueue, Result, check_entries
 from cqueue.web.sqs.errors import SqsError
 from cqueue.web.sqs.queue_attributes import ACCOUNT, FIFO, arn_of
+from cqueue.web.sqs.retention import is_past_retention
 
 MESSAGES_MAX: Final = 10
 WAIT_S_MAX: Final = 20
 VISIBILITY_S_MAX: Final = limits.LEASE_MS_MAX // 1000
 
 _SHORTEST_MS: Final = 1
+_DROPPING_S_MAX: Final = 1.0
+"""A receive that finds only messages past their retention period for so long returns none."""
 _PREFIX_MARK: Final = ".*"
 _HANDLE: Final = re.compile(r"([1-9][0-9]{0,18})\.([1-9][0-9]{0,18})").fullmatch
 _from_json: Final = msgspec.json.Decoder(str).decode
@@ -95,13 +111,27 @@ def receive_message(call: Call, given: ReceiveMessage) -> Answer:
         messages.check_id("ReceiveRequestAttemptId", attempt_id)
     operation = encode(once(attempt_id, dequeue, principal_of(call.environ).identity) if attempt_id else dequeue)
     replica, caller = call.service.replica, client_of(call.environ)
-    jobs, _ = complete(replica.link, replica.dequeuing(operation, wait_ms, caller))
+    ends_s = time.monotonic() + _DROPPING_S_MAX
+    while True:
+        leased, _ = complete(replica.link, replica.dequeuing(operation, wait_ms, caller))
+        jobs = _drop_old(call, queue, leased)
+        if jobs or not leased or attempt_id or time.monotonic() > ends_s:
+            break
     on_lost = None
     if not attempt_id:  # else the client can repeat the request and get the same messages
         jobs, on_lost = replica.deliverable(call.environ, caller, jobs)
     answer = call.answer(Messages(list(map(_converter(call.environ, given), jobs)) if jobs else UNSET))
     answer.on_lost = on_lost
     return answer
+
+
+def _drop_old(call: Call, queue: KnownQueue, leased: list[Job]) -> list[Job]:
+    """Cancel the jobs that are past the retention period; returns the others."""
+    old = {job.id: job for job in leased if is_past_retention(job, queue.retention_ms)}
+    if old:
+        _settle(call, Cancel(list(old)))
+        _settle(call, Release([Held(job.id, job.lease_token) for job in old.values()]))
+    return [job for job in leased if job.id not in old]
 
 
 def _converter(environ: Environ, given: ReceiveMessage) -> Callable[[Job], _Message]:
