@@ -65,7 +65,8 @@ USER 10001:10001
 WORKDIR /var/lib/cqueue
 EXPOSE 3000
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=5s --start-period=60s --retries=3 \
+# A node with millions of jobs takes minutes to start. One that is ready earlier is healthy at once.
+HEALTHCHECK --interval=5s --timeout=5s --start-period=600s --retries=3 \
     CMD ["python", "-IS", "/opt/cqueue/healthcheck.py"]
 ENTRYPOINT ["cqueue"]
 CMD ["serve"]

@@ -1,6 +1,6 @@
 """Reads the limits that Linux control groups set for this process, as in a container or a unit of systemd.
 
-Sources: the kernel's admin-guide/cgroup-v2 (`cpu.max`) and scheduler/sched-bwc (version 1).
+Sources: the kernel's admin-guide/cgroup-v2; for version 1, scheduler/sched-bwc and admin-guide/cgroup-v1/memory.
 """
 
 from __future__ import annotations
@@ -14,6 +14,11 @@ from typing import Final
 
 MEMBERSHIPS: Final = Path("/proc/self/cgroup")
 MOUNTS: Final = Path("/sys/fs/cgroup")
+_CACHES: Final = {
+    "": ("active_file", "inactive_file", "slab_reclaimable"),
+    "memory": ("total_active_file", "total_inactive_file"),
+}
+"""The lines of `memory.stat` with memory that the kernel can free, in version 2 and in version 1."""
 
 
 def usable_cores() -> int:
@@ -30,6 +35,24 @@ def _cpu_quotas() -> Iterator[float]:
                 quota_us, period_us = map(int, " ".join([(group / name).read_text() for name in names]).split())
                 if quota_us > 0:
                     yield quota_us / period_us
+
+
+def memory_limits() -> Iterator[tuple[int, int]]:
+    """The limit and the free memory in bytes, of the process's group and of each group above it that has a limit.
+
+    Cached files count as free, because the kernel drops them before it kills a process.
+    """
+    for controller, limit_name, usage_name in (
+        ("", "memory.max", "memory.current"),
+        ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes"),
+    ):
+        for group in _groups(controller):
+            # A group without a limit has no such file, or has "max" (version 2) or a huge number (version 1) in it.
+            with suppress(OSError, ValueError):
+                limit_bytes, used_bytes = (int((group / name).read_text()) for name in (limit_name, usage_name))
+                lines = map(str.split, (group / "memory.stat").read_text().splitlines())
+                cached_bytes = sum(int(size) for name, size in lines if name in _CACHES[controller])
+                yield limit_bytes, limit_bytes - used_bytes + cached_bytes
 
 
 def _groups(controller: str) -> list[Path]:

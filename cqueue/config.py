@@ -169,11 +169,12 @@ class Settings:
         high=1_000_000_000,
     )
     max_bytes: int = _setting(
-        limits.BYTES_MAX_DEFAULT,
-        "Bytes all jobs may take up; beyond them finished jobs are forgotten, then enqueue gets 503. The leader's "
-        "setting counts.",
-        low=1024 * 1024,
+        0,
+        "Bytes all jobs may take up; beyond them finished jobs are forgotten, then enqueue gets 503. 0 means what fits "
+        "into the memory of the smallest node, up to 8 GiB. The leader's setting counts.",
+        low=0,
         high=512 * 1024 * 1024 * 1024,
+        see="deployment.md#memory-and-disk",
     )
     events_max: int = _setting(
         100_000, "Newest changes of jobs this node keeps for GET /events; 0: none.", low=0, high=10_000_000

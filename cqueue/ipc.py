@@ -179,7 +179,8 @@ class NodeStatus(Struct, frozen=True):
     consumers_waiting: dequeues waiting for a job on this node. accepts_jobs: False while too few members have free disk
     space for new jobs. disk_low: this node has too little; disk_required_bytes: how much it needs, 0 without a data
     directory. clock_offset_ms: how far its clock is ahead of the other members' clocks; None: no other member has
-    responded. last_index, last_term: of the last entry in its log, whether committed or not.
+    responded. last_index, last_term: of the last entry in its log, whether committed or not. capacity: {limit:
+    (used, allowed)} for each limit at which requests are refused.
     """
 
     node: NodeId
@@ -201,6 +202,7 @@ class NodeStatus(Struct, frozen=True):
     clock_offset_ms: int | None = None
     last_index: Index = 0
     last_term: int = 0
+    capacity: dict[str, tuple[int, int]] = {}
 
 
 class MemberDigest(Struct, frozen=True):

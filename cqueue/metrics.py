@@ -73,6 +73,7 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_queue_oldest_job_age_seconds": _of_queues(
         "gauge", "Longest time for which a job has been ready to be handed out, or 0."
     ),
+    "cqueue_queue_depth_allowed": _of_queues("gauge", "The `max_depth` of the queue, if it has one."),
     "cqueue_queue_paused": _of_queues("gauge", "Whether the queue is paused: 1 or 0."),
     "cqueue_queue_push_failing": _of_queues(
         "gauge", "Whether the push target of the queue fails, asked for a pause or may not be called: 1 or 0."
@@ -134,6 +135,10 @@ METRICS: Final[dict[str, Metric]] = {
     ),
     "cqueue_disk_low": Metric("gauge", "Whether less space than that is free: 1 or 0."),
     "cqueue_accepts_jobs": Metric("gauge", "Whether enough nodes have free disk space for new jobs: 1 or 0."),
+    "cqueue_capacity_used": Metric(
+        "gauge", "How much is used of a limit at which requests are refused.", ("limit",), known=()
+    ),
+    "cqueue_capacity_allowed": Metric("gauge", "How much that limit allows.", ("limit",), known=()),
     "cqueue_clock_offset_seconds": Metric(
         "gauge", "How far the node's clock is ahead of the other members' clocks; negative if behind.", known=()
     ),

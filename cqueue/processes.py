@@ -74,6 +74,13 @@ def keep_freed_memory() -> None:
         libc.mallopt(_M_MMAP_THRESHOLD, ALLOCATION_KEPT_BYTES)
 
 
+def return_freed_memory() -> None:
+    """Give the memory that this process has freed back to the system; glibc does so only at the end of its heap."""
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "malloc_trim"):
+        libc.malloc_trim(0)
+
+
 def spare_the_collector() -> None:
     """Freeze loaded objects and raise the collector's threshold.
 
@@ -232,6 +239,7 @@ def _compute_and_exit(parent: int, writer: int, body: Callable[[], bytes], kept:
         die_with_parent(parent)
         # All cores may be busy: requests have priority over this.
         os.nice(NICE)
+        gc.disable()  # a collection writes to the objects that it visits, whose pages the kernel then has to copy
         for last, following in pairwise([2, *sorted(kept), min(65536, os.sysconf("SC_OPEN_MAX"))]):
             os.closerange(last + 1, following)
         try:

@@ -1,4 +1,4 @@
-"""The CPU quota of a process, in the layouts of containers and of systemd."""
+"""The CPU quota and the memory limit of a process, in the layouts of containers and of systemd."""
 
 from __future__ import annotations
 
@@ -31,14 +31,52 @@ LAYOUTS = {
 """{name: (the groups of the process, the files of the groups, the usable cores of a machine with 8)}."""
 
 
+def given_groups(memberships: str | None, files: dict[str, str], root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the process be in these groups, which have these files."""
+    for name, text in (files if memberships is None else files | {"memberships": memberships}).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    monkeypatch.setattr(cgroups, "MEMBERSHIPS", root / "memberships")
+    monkeypatch.setattr(cgroups, "MOUNTS", root)
+
+
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_lowest_quota_limits_the_usable_cores(layout: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A quota is rounded up."""
     memberships, files, cores = LAYOUTS[layout]
-    for name, text in (files if memberships is None else files | {"memberships": memberships}).items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    monkeypatch.setattr(cgroups, "MEMBERSHIPS", tmp_path / "memberships")
-    monkeypatch.setattr(cgroups, "MOUNTS", tmp_path)
+    given_groups(memberships, files, tmp_path, monkeypatch)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
     assert cgroups.usable_cores() == cores
+
+
+@pytest.mark.parametrize(
+    ("memberships", "files", "expected"),
+    [
+        ("0::/\n", {"memory.max": "max\n", "memory.current": "900\n", "memory.stat": ""}, []),
+        (
+            "0::/work.slice/cqueue.service\n",
+            {
+                "work.slice/memory.max": "1000\n",
+                "work.slice/memory.current": "900\n",
+                "work.slice/memory.stat": "anon 600\nactive_file 100\ninactive_file 200\n",
+            },
+            [(1000, 400)],
+        ),
+        (
+            "5:memory:/docker/a1\n",
+            {
+                "memory/memory.limit_in_bytes": "1000\n",
+                "memory/memory.usage_in_bytes": "900\n",
+                "memory/memory.stat": "inactive_file 50\ntotal_inactive_file 200\n",
+            },
+            [(1000, 300)],
+        ),
+    ],
+    ids=["no limit", "a service in a limited slice", "version 1, a container"],
+)
+def test_cached_files_count_as_free_memory(
+    memberships: str, files: dict[str, str], expected: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel drops them before it kills a process."""
+    given_groups(memberships, files, tmp_path, monkeypatch)
+    assert list(cgroups.memory_limits()) == expected

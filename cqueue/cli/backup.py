@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -23,6 +24,7 @@ from cqueue.text_output import escaped
 
 if TYPE_CHECKING:
     from cqueue.core.state_machine import StateMachine
+    from cqueue.raft.snapshots import Image
 
 ANSWER_S_MAX: Final = 660.0
 """Read timeout in seconds. A node may take ten minutes to make a backup."""
@@ -50,13 +52,13 @@ def backup(file: str, nodes: NodeOptions, *, stale: bool) -> None:
     is correct.
     """
     path = "/cluster/backup?consistency=stale" if stale else "/cluster/backup"
-    with administer(nodes) as client, _target(file) as target, closing(client.download(path, ANSWER_S_MAX)) as parts:
-        index, size = _receive(parts, target)
+    with administer(nodes) as client, _target(file) as write, closing(client.download(path, ANSWER_S_MAX)) as parts:
+        index, size = _receive(parts, write)
     output.words(f"{file}: the state at index {index}, {size:,} bytes")
 
 
-def _receive(parts: Iterator[bytes], target: BinaryIO) -> tuple[int, int]:
-    """Write a backup to `target`. Returns its log index and its size in bytes."""
+def _receive(parts: Iterator[bytes], write: Callable[[bytes], object]) -> tuple[int, int]:
+    """Pass a backup to `write`. Returns its log index and its size in bytes."""
     from cqueue.raft import snapshots  # noqa: PLC0415 - part of the server, not needed for --help
 
     check = snapshots.Check()
@@ -66,7 +68,7 @@ def _receive(parts: Iterator[bytes], target: BinaryIO) -> tuple[int, int]:
     with click.progressbar(length=expected, label="backup", file=sys.stderr, hidden=not sys.stderr.isatty()) as bar:
         for part in chain((first,), parts):
             check.update(part)
-            target.write(part)
+            write(part)
             bar.update(len(part))
     try:
         index, _, _ = check.finish()
@@ -76,28 +78,29 @@ def _receive(parts: Iterator[bytes], target: BinaryIO) -> tuple[int, int]:
 
 
 @contextmanager
-def _target(file: str) -> Iterator[BinaryIO]:
-    """Open the target: stdout, or a temporary file that replaces `file` when the context ends without an error."""
+def _target(file: str) -> Iterator[Callable[[bytes], object]]:
+    """Write to stdout, or to a temporary file that replaces `file` when the context ends without an error."""
     if file == _STDIO:
         if sys.stdout.isatty():
             raise click.UsageError("a terminal cannot show a backup: name a FILE, or redirect stdout")
-        yield sys.stdout.buffer
+        yield sys.stdout.buffer.write
         sys.stdout.buffer.flush()
         return
     from cqueue.raft.data_directory import sync_directory  # noqa: PLC0415 - as above
+    from cqueue.raft.snapshots import PacedWriter  # noqa: PLC0415
 
     path = Path(file)
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".part", dir=path.parent)
         part = Path(name)
         try:
-            with os.fdopen(descriptor, "wb") as target:
-                yield target
-                target.flush()
-                os.fsync(descriptor)
+            target = PacedWriter(descriptor)
+            yield target.write
+            target.sync()
             part.replace(path)
             sync_directory(path.parent)
         finally:
+            os.close(descriptor)
             part.unlink(missing_ok=True)
     except OSError as error:
         raise Unusable(f"{file}: cannot be written: {error.strerror}") from error
@@ -119,9 +122,9 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
     """
     from cqueue.replica import backups  # noqa: PLC0415 - as above
 
-    encoded, index, _, machine = _read(file)
-    backups.restore(encoded, Path(data_dir), force=force)
-    output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {index}")
+    image, state, machine = _read(file)
+    backups.restore(image.index, image.term, state, Path(data_dir), force=force)
+    output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {image.index}")
 
 
 @click.command(
@@ -133,11 +136,11 @@ def inspect(file: str, *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
-    encoded, index, state, machine = _read(file)
+    image, state, machine = _read(file)
     found: dict[str, Any] = {
-        "index": index,
+        "index": image.index,
         "time": time_text(machine.now_ms),
-        "bytes": len(encoded),
+        "bytes": image.bytes,
         "sha256": hashlib.sha256(state).hexdigest(),
         "next_id": machine.state.next_id,
         "jobs": len(machine.state.jobs),
@@ -154,16 +157,22 @@ def inspect(file: str, *, as_json: bool) -> None:
         output.echo(f"queue {escaped(queue):{_SHOWN_CHARS - 6}}{shown}")
 
 
-def _read(file: str) -> tuple[bytes, int, bytes, StateMachine]:
-    """Read a backup. Returns it, its log index, the encoded state and the state machine."""
+def _read(file: str) -> tuple[Image, memoryview, StateMachine]:
+    """Read a backup. Returns what its header says, the encoded state, which is mapped, and the state machine."""
     from cqueue.core.snapshots import UnreadableSnapshot  # noqa: PLC0415 - as above
     from cqueue.core.state_machine import StateMachine  # noqa: PLC0415
     from cqueue.raft import snapshots  # noqa: PLC0415
 
     try:
-        encoded = sys.stdin.buffer.read() if file == _STDIO else Path(file).read_bytes()
-        index, _, state = snapshots.decode(encoded)
-        return encoded, index, state, StateMachine.restore(state)
+        with ExitStack() as stack:
+            source = sys.stdin.buffer if file == _STDIO else stack.enter_context(Path(file).open("rb"))
+            if file == _STDIO or not source.seekable():  # a pipe cannot be mapped
+                piped, source = source, stack.enter_context(tempfile.TemporaryFile())
+                shutil.copyfileobj(piped, source)
+                source.flush()
+            image = snapshots.verify(source.fileno())
+            state = snapshots.state_in(source.fileno(), image)
+        return image, state, StateMachine.restore(state)
     except OSError as error:
         raise Unusable(f"{file}: cannot be read: {error.strerror}") from error
     except (snapshots.UnreadableImage, UnreadableSnapshot) as error:

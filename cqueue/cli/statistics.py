@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 )
 @read_options
 def status(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """Show which queues fail now, and which are paused, full or late."""
+    """Show which queues fail now, which are paused, full or late, and which limits are near."""
     found = ask(nodes, queries.status(**freshness), as_json=as_json)
     if found is not None:
         output.echo("\n".join(_lines(found)))
@@ -39,6 +39,8 @@ def status(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
 def _lines(found: StatusReport) -> Iterator[str]:
     """The report in the words of the web page."""
     yield _title(found)
+    for near in found.limits:
+        yield f"  limit {near.limit}: {near.used:,} of {near.allowed:,} used"
     for failing in found.failing:
         dead = f", {failing.dead:,} dead" if failing.dead else ""
         yield f"  {output.shown(failing.queue)} {_about(failing)}{dead}"
@@ -57,6 +59,9 @@ def _title(found: StatusReport) -> str:
         others = len(found.failing) - 1
         more = f" and {others} other{'s' * (others > 1)}" if others else ""
         return f"Failing now: {output.shown(found.failing[0].queue)}{more}"
+    if found.limits:
+        fullest = found.limits[0]
+        return f"{'Full' if fullest.used >= fullest.allowed else 'Nearly full'}: {fullest.limit.replace('_', ' ')}"
     if not found.total:
         return "No queues yet"
     if found.attention:

@@ -397,7 +397,7 @@ class AsyncStream(StreamOperations):
         protocol = self._protocol
         try:
             async with connect(**protocol.connect_options(self._http.tls())) as connection:
-                await connection.send(protocol.subscription())
+                await connection.send(protocol.subscription(connection.response))
                 self._connection = connection
                 while True:
                     protocol.receive(await connection.recv())

@@ -14,7 +14,6 @@ When the sending call gives up or is interrupted, the next one continues with th
 
 from __future__ import annotations
 
-import os
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,6 +23,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from cqueue.client import jobs, retry
 from cqueue.client.request import Request, RetryMode, encode
 from cqueue.client.retry import Answer, Reply, RetryPolicy, Send
+from cqueue.client.sessions import AWAITED, KEY
 from cqueue.errors import OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:
@@ -38,7 +38,6 @@ BYTES_MAX: Final = 1_000_000
 JOB_BYTES_MAX: Final = 65_536
 """Larger jobs are sent on their own: a batch would save them little, and they would delay the others."""
 
-KEY: Final = "Idempotency-Key"
 _OK: Final = range(200, 300)
 _FULL: Final = frozenset(("queue_full", "keys_full"))
 """Errors that a smaller batch may avoid."""
@@ -111,22 +110,24 @@ class Batch:
         self.sent: asyncio.Task[Reply] | None = None
         self.in_doubt = False
         self._body = b""
-        self._key = ""
+        self._key_headers: dict[str, str] = {}
 
     def remaining(self, sender: Call) -> list[Call]:
         """The calls that have not been interrupted, the sending one first."""
         return [call for call in self.calls if call.waits or call is sender]
 
     def request(self, sender: Call, own: Send) -> Send:
-        """The request for all jobs, the same at each attempt. own: that of `sender` for its job and the next node."""
+        """The request for all jobs, the same at each attempt. It has the key of the call that sent it first.
+
+        own: the request of `sender` for its job and the next node.
+        """
         if not self._body:
             self.calls = self.remaining(sender)
             if len(self.calls) == 1:
                 return own
             self._body = b"[%b]" % b",".join([call.body for call in self.calls])
-            self._key = f'"{os.urandom(16).hex()}"'
-        headers = {**own.headers, KEY: self._key} if KEY in own.headers else own.headers
-        return own._replace(headers=headers, body=self._body)
+            self._key_headers = {name: own.headers[name] for name in (KEY, AWAITED) if name in own.headers}
+        return own._replace(headers={**own.headers, **self._key_headers}, body=self._body)
 
 
 _NONE: Final = Batch([], "")

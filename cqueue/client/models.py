@@ -366,12 +366,24 @@ class Attention(Struct, frozen=True, kw_only=True):
     oldest_age_seconds: float | None = None
 
 
+class NearLimit(Struct, frozen=True):
+    """A limit of the cluster or node of which at least 80 % are used. When all is used, requests are refused."""
+
+    limit: str
+    used: int
+    allowed: int
+
+
 class StatusReport(Struct, frozen=True):
-    """Queues that fail, the worst first, and others that need attention. total: number of all queues."""
+    """Queues that fail, the worst first, and others that need attention.
+
+    total: number of all queues. limits: those that are reached or near, the fullest first.
+    """
 
     failing: tuple[Failing, ...]
     attention: tuple[Attention, ...]
     total: int
+    limits: tuple[NearLimit, ...] = ()
 
 
 class Failure(Struct, frozen=True):

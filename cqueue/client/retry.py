@@ -30,6 +30,7 @@ from cqueue import logs
 from cqueue.addresses import NODE_VARIABLE
 from cqueue.client.connections import call_after_fork
 from cqueue.client.request import Request, RetryMode, Seconds, seconds_of
+from cqueue.client.sessions import KEY, Session
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 # -- errors -----------------------------------------------------------------------------------------
@@ -299,7 +300,7 @@ class RetryPolicy:
 
     def _attempts_of_one(self, call: Request[T]) -> Steps[T]:
         if not call.leases or call.key is not None:
-            return (yield from self._tries_of(call, None))
+            return (yield from self._tries_in_session(call, None))
         try:
             # The one that has waited longest: it may have jobs to release.
             keys = self._dequeue_keys.pop(0)
@@ -307,14 +308,32 @@ class RetryPolicy:
             keys = DequeueKeys()
         own = self._dequeue_keys
         try:
-            return (yield from self._tries_of(call, keys))
+            return (yield from self._tries_in_session(call, keys))
         finally:
             own.append(keys)
 
-    def _tries_of(self, call: Request[T], keys: DequeueKeys | None) -> Steps[T]:
+    def _tries_in_session(self, call: Request[T], keys: DequeueKeys | None) -> Steps[T]:
+        """Send a request with the key of a session, if it needs a key and has none of its own.
+
+        A request that was neither done nor refused keeps its session for good. Another call of its batch may go on with
+        the key, which a later request of the session would make outdated.
+        """
+        headers = self._headers_of(call)
+        if KEY in headers or not self._keys or call.again is not RetryMode.WITH_KEY:
+            return (yield from self._tries_of(call, headers, keys))
+        session = Session.take()
+        try:
+            result = yield from self._tries_of(call, headers | session.next_headers(), keys)
+        except Refused:
+            session.give_back()
+            raise
+        session.give_back()
+        return result
+
+    def _tries_of(self, call: Request[T], headers: dict[str, str], keys: DequeueKeys | None) -> Steps[T]:
         began_s = self.clock()
         until_s = began_s + call.wait_s + (self.timeout_s if call.timeout_s is None else call.timeout_s)
-        headers, may_repeat = self._headers_of(call)
+        may_repeat = call.again is RetryMode.ALWAYS or KEY in headers
         rounds = 0
         doubt: CqueueError | None = None
         while True:
@@ -377,20 +396,16 @@ class RetryPolicy:
             return OutcomeUnknown(error.detail, code=error.code, request_id=error.request_id)
         return error
 
-    def _headers_of(self, call: Request[Any]) -> tuple[dict[str, str], bool]:
-        """The headers, and whether the request may be retried when its outcome is unknown."""
+    def _headers_of(self, call: Request[Any]) -> dict[str, str]:
         headers = dict(self.headers)
         if call.body is not None:
             headers["Content-Type"] = _JSON
         consumer = call.consumer or self.consumer
         if consumer is not None:
             headers["Consumer-Id"] = consumer
-        key = call.key
-        if key is None and self._keys and call.again is RetryMode.WITH_KEY:
-            key = os.urandom(16).hex()
-        if key is not None:
-            headers["Idempotency-Key"] = f'"{key}"'
-        return headers, call.again is RetryMode.ALWAYS or key is not None
+        if call.key is not None:
+            headers[KEY] = f'"{call.key}"'
+        return headers
 
 
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:

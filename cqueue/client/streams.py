@@ -38,10 +38,13 @@ from cqueue.client.retry import (
     RetryPolicy,
     Send,
 )
+from cqueue.client.sessions import AWAITED, KEY
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 if TYPE_CHECKING:
     from ssl import SSLContext
+
+    from websockets.http11 import Response
 
 # -- jobs that wait here ----------------------------------------------------------------------------
 
@@ -158,6 +161,7 @@ class _Message(Struct, omit_defaults=True):
     id: int
     body: Raw
     key: str | UnsetType = UNSET
+    awaited: int | UnsetType = UNSET
 
 
 class _Incoming(Struct):
@@ -219,6 +223,7 @@ class StreamProtocol:
         self.answers: dict[int, Reply | None] = {}
         self._tries = 0
         self._until_s: float | None = None
+        self._takes_awaited = False
 
     @property
     def is_ready(self) -> bool:
@@ -254,16 +259,21 @@ class StreamProtocol:
             "max_size": None,
         }
 
-    def subscription(self) -> str:
-        """The first message on each connection."""
+    def subscription(self, handshake: Response | None = None) -> str:
+        """The first message on each connection. handshake: its response, which says what messages may contain."""
+        fields = "" if handshake is None else handshake.headers.get("X-Cqueue-Message-Fields", "")
+        self._takes_awaited = "awaited" in fields
         return encode(_Message("subscribe", _SUBSCRIBE, Raw(self._subscription))).decode()
 
     def request(self, send: Send) -> tuple[int, str]:
         """Convert a request to a message; returns its id, for `pop_reply`, and the frame."""
         self._last_id += 1
         verb = send.target.rpartition("/")[2]
-        key = send.headers.get("Idempotency-Key")
-        message = _Message(verb, self._last_id, Raw(send.body or b"{}"), UNSET if key is None else key.strip('"'))
+        message = _Message(verb, self._last_id, Raw(send.body or b"{}"))
+        if KEY in send.headers:
+            message.key = send.headers[KEY].strip('"')
+        if AWAITED in send.headers and self._takes_awaited:
+            message.awaited = int(send.headers[AWAITED])
         self.answers[self._last_id] = None
         return self._last_id, encode(message).decode()
 

@@ -23,6 +23,7 @@ from cqueue.client.options import StreamOptions
 from cqueue.client.queries import JobFilter
 from cqueue.client.request import Request
 from cqueue.client.retry import CONNECT_S_MAX, Answer, Lost, NotSent, Pause, Reply, RetryPolicy, Send, Steps, release_of
+from cqueue.client.sessions import KEY
 from cqueue.client.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.errors import CqueueError
 
@@ -248,7 +249,7 @@ class _Call(batching.Call):
         joint = batch.request(self, request)
         # For the next call, if an exception ends this one. It may be a time limit of this thread alone, so the others
         # do not get it. With a key, they can send the request again at once.
-        batch.reply = None if batching.KEY in joint.headers else _INTERRUPTED
+        batch.reply = None if KEY in joint.headers else _INTERRUPTED
         try:
             reply = self._send(joint)
         except BaseException:
@@ -388,7 +389,7 @@ class Stream(StreamOperations):
         protocol = self._protocol
         try:
             with connect(**protocol.connect_options(self._http.tls())) as connection:
-                connection.send(protocol.subscription())
+                connection.send(protocol.subscription(connection.response))
                 with self._changed:
                     self._connection = connection
                     if self._closing.is_set():

@@ -106,7 +106,8 @@ class Deliveries:
     __slots__ = ("_by_name", "_weight")
 
     def __init__(self) -> None:
-        self._by_name: dict[str, Delivered] = {}
+        # A dict would search for its first name behind all that were deleted before it.
+        self._by_name: OrderedDict[str, Delivered] = OrderedDict()
         self._weight = 0
 
     def has_none_for(self, key: DequeueKey) -> bool:

@@ -56,16 +56,17 @@ def expires_ms(state: State, job: Job) -> int:
     """When a waiting job expires by its own deadline or by that of its queue, as far as that is known; 0: never."""
     if job.details is not None and job.details.expires_ms:
         return job.details.expires_ms
-    if state.rules < V0_5 or not job.awaits_first_consumer or job.status not in {QUEUED, SCHEDULED}:
+    if state.rules < V0_5 or job.status not in {QUEUED, SCHEDULED}:
         return 0
-    return ends_ms(state.queues[job.queue], job.due_ms or job.ready_ms)
+    queue = state.queues[job.queue]
+    return ends_ms(queue, job.due_ms or job.ready_ms) if queue.expiry_applies_to(job) else 0
 
 
 def has_expired(state: State, queue: Queue, job: Job) -> bool:
     """Whether a ready job has expired. The timers processed per entry are limited, so that it may still be there."""
     if job.details is not None and job.details.has_expired(state.now_ms):
         return True
-    may_have = queue.has_overdue(state.now_ms) and job.awaits_first_consumer
+    may_have = queue.has_overdue(state.now_ms) and queue.expiry_applies_to(job)
     return may_have and ends_ms(queue, job.ready_ms) <= state.now_ms
 
 
@@ -81,10 +82,10 @@ def as_answer(state: State, job: Job) -> Job:
 
 def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
     """Record jobs that have become ready. Call this only if `queue.first_waits` is not None."""
-    ids = [job.id for job in jobs if job.awaits_first_consumer]
+    ids = [job.id for job in jobs if queue.expiry_applies_to(job)]
     if queue.first_waits is not None and ids:
         queue.first_waits.add(ready_ms, ids)
-        state.usage.bytes += len(ids) * TIME_BYTES
+        _count(state, queue, len(ids))
         expires_at_ms = ends_ms(queue, ready_ms)
         if expires_at_ms and not 0 < queue.expiry_due_ms <= expires_at_ms:
             plan(state, queue)
@@ -92,13 +93,18 @@ def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
 
 def leave(state: State, queue: Queue, jobs: list[Job]) -> None:
     """Record that jobs are no longer ready. Call this only if `queue.first_waits` is not None."""
-    waited = [job for job in jobs if job.awaits_first_consumer]
+    waited = [job for job in jobs if queue.expiry_applies_to(job)]
     if queue.first_waits is not None and waited:
         for job in waited:
             queue.first_waits.discard(job.ready_ms, job.id)
-        state.usage.bytes -= len(waited) * TIME_BYTES
+        _count(state, queue, -len(waited))
         if queue.expiry_due_ms:
             plan(state, queue)
+
+
+def _count(state: State, queue: Queue, jobs: int) -> None:
+    queue.first_waiting += jobs
+    state.usage.bytes += jobs * TIME_BYTES
 
 
 @contextmanager
@@ -121,8 +127,8 @@ def plan(state: State, queue: Queue) -> None:
         queue.expiry_due_ms = state.queue_expiries.move(queue.name, queue.expiry_due_ms, due_ms)
 
 
-def follow_settings(state: State, queue: Queue) -> None:
-    """Apply the settings `paused` and `expires_in_ms`, whether or not they have changed."""
+def follow_pauses(state: State, queue: Queue) -> None:
+    """Apply the setting `paused`, whether or not it has changed."""
     pauses = queue.pauses
     was_paused = bool(pauses) and not pauses[-1][1]
     if queue.settings.paused and not was_paused:
@@ -133,16 +139,22 @@ def follow_settings(state: State, queue: Queue) -> None:
     queue.pauses = pauses = [pause for pause in pauses if not pause[1] or pause[1] > oldest_ms]
     if len(pauses) > limits.PAUSES_MAX:
         pauses[:2] = [(pauses[0][0], pauses[1][1])]
-    if bool(queue.settings.expires_in_ms) != (queue.first_waits is not None):
-        build(state, queue)
-    plan(state, queue)
+
+
+def start_over(state: State, queue: Queue) -> None:
+    """Forget which jobs of a queue wait for their first consumer."""
+    _count(state, queue, -queue.first_waiting)
+    queue.first_waits = TimerWheel() if queue.settings.expires_in_ms else None
+
+
+def enter_all(state: State, queue: Queue, jobs: list[Job]) -> None:
+    """Like `enter`, for jobs that became ready at different times."""
+    for ready_ms, alike in grouped([job.ready_ms for job in jobs], jobs):
+        enter(state, queue, ready_ms, alike)
 
 
 def build(state: State, queue: Queue) -> None:
-    """Find the jobs of a queue that wait for their first consumer, or forget them if the queue has no expiry."""
-    if queue.first_waits is not None:
-        state.usage.bytes -= sum([1 for _ in queue.first_waits]) * TIME_BYTES
-    queue.first_waits = TimerWheel() if queue.settings.expires_in_ms else None
-    ready = state.jobs.some(list(queue.ready.ids())) if queue.first_waits is not None else []
-    for ready_ms, alike in grouped([job.ready_ms for job in ready], ready):
-        enter(state, queue, ready_ms, alike)
+    """Find all jobs of a queue that wait for their first consumer, if the queue has an expiry."""
+    if queue.settings.expires_in_ms:
+        start_over(state, queue)
+        enter_all(state, queue, state.jobs.some(list(queue.ready.ids())))

@@ -1,105 +1,55 @@
 """Remembers which operation was done under each Idempotency-Key, so that a retried request is not done twice.
 
-A key is remembered for at least `limits.KEY_MS`, in log time; when the store is full, operations
-with new keys are refused. It stores a receipt instead of the answer: enough to rebuild the answer
-from the jobs, without a copy of their payloads.
+An ordinary key is remembered for `limits.KEY_MS` of log time, so these keys take memory for each request.
 
-Source: the Idempotency-Key header, draft-ietf-httpapi-idempotency-key-header.
+A key such as `5f0c9a17e2b84d36.42` names a session of a client and numbers its requests. The client also says from
+which number on it still awaits answers. Keys below that number are deleted, and their requests refused, so a session
+takes memory only for its open requests. A session is kept for `limits.KEY_MS` after its last use.
+
+Nothing is forgotten early. When the store is full, operations with new keys are refused, except for reports on held
+jobs, which are done without being remembered.
+
+Sources: the Idempotency-Key header, draft-ietf-httpapi-idempotency-key-header; Raft dissertation (Ongaro 2014) 6.3.
 """
 
 from __future__ import annotations
 
+import re
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from functools import partial
-from itertools import repeat
+from collections.abc import Callable
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.expiry import as_answer
-from cqueue.core.handlers.queries import find_limit, find_schedule, queue_state
-from cqueue.core.jobs import IN_PROGRESS, Details, Job
-from cqueue.core.operations import ClientOperation, Dequeue, Scoped, reaches
-from cqueue.core.results import (
-    Accepted,
-    Dequeued,
-    Enqueued,
-    LimitState,
-    Outcome,
-    QueueState,
-    Refusal,
-    Result,
-    ScheduleFound,
-    Settled,
-)
+from cqueue.core.feature_level import V0_3, V0_4, V0_6
+from cqueue.core.log_entry import inner_of
+from cqueue.core.operations import ClientOperation, Idempotent, OnHeldJob
+from cqueue.core.receipts import Receipt, listed_bytes, receipt_of, replay_result
+from cqueue.core.results import Refusal, Result
 from cqueue.core.state import State
-from cqueue.core.structures.containers import Counts, Sharded
+from cqueue.core.structures.containers import Counts, Sharded, TimerWheel
 
-_NO_DETAILS: Final = Details()
+KEY_BYTES: Final = 340
+"""The memory of a key, plus its length and the lists of its receipt."""
+SESSION_BYTES: Final = 340
+"""The memory of a session without its keys."""
+SESSION_KEY: Final = re.compile(r"([A-Za-z0-9_-]{16,64})\.([1-9][0-9]{0,14})(?:\n|\Z)")
+"""The name of a session and a number. After a line break follows which operation of the request the key is for."""
 
-
-class Added(Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """An enqueue that added all its jobs: `count` of them, from id `first` on."""
-
-    first: int
-    count: int
-
-
-class HandedOut(Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """A dequeue: (id, attempt, lease token, end of lease in ms) of each job, and its consumer.
-
-    receives_before: see `jobs.Details`, of each job; empty if all are 0.
-    """
-
-    jobs: list[tuple[int, int, int, int]]
-    consumer: str | None
-    started_ms: int
-    started_index: int
-    receives_before: list[int] = []
-
-
-class SettledJobs(Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """An operation on jobs by id, with its outcomes. job_id: the job included in the answer; 0: none."""
-
-    outcomes: list[Outcome]
-    job_id: int
-
-
-class AddedSome(Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """An enqueue for which some unique keys were taken."""
-
-    ids: list[int]
-    duplicates: list[int]
-    replaced: list[int] = []
-
-
-class Changed(Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """An operation on a queue, whose current state is the answer; "": an operation without a result."""
-
-    queue: str
-
-
-class Rescheduled(Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """An operation on a schedule, whose current state is the answer."""
-
-    schedule: str
-
-
-class ChangedLimit(Struct, array_like=True, frozen=True, gc=False, tag=7):
-    """An operation on a shared limit, whose current state is the answer."""
-
-    limit: str
-
-
-Receipt = Added | HandedOut | SettledJobs | AddedSome | Changed | Rescheduled | ChangedLimit
+_number_of: Final = attrgetter("number")
 
 
 class Remembered(Struct, array_like=True, frozen=True, gc=False):
-    """One key. since_ms: when it was used. weight: its share of `limits.KEYS_WEIGHT_MAX`.
+    """One key.
 
-    key: the caller, a line break and the key as sent by the client; only the latter for feature levels 1 and 2.
+    Attributes:
+        key: the caller, a line break and the key as sent by the client; only the latter for feature levels 1 and 2.
+        since_ms: when it was used.
+        weight: its memory in bytes; up to feature level 5, its share of `limits.KEYS_WEIGHT_MAX`.
+        number: of the request in its session; 0 for an ordinary key.
     """
 
     key: str
@@ -107,159 +57,203 @@ class Remembered(Struct, array_like=True, frozen=True, gc=False):
     since_ms: int
     weight: int
     receipt: Receipt
+    number: int = 0
+
+
+class ClientSession(Struct, array_like=True, gc=False):
+    """One session of a client.
+
+    Attributes:
+        name: the caller, a line break and the name that the client chose.
+        awaited: requests with a lower number are refused.
+        keys: of its requests from `awaited` on, by number.
+        until_ms: when it is deleted; 0: it is not stored yet.
+    """
+
+    name: str
+    awaited: int
+    keys: list[Remembered] = []
+    until_ms: int = 0
 
 
 class IdempotencyStore:
-    """The remembered keys.
+    """The remembered keys and the sessions of clients.
 
-    _order: oldest first, including replaced ones. _weight: sum of the weights of the current ones. _weights: the same
-    for each caller.
+    Attributes:
+        weight: the sum of the weights of all keys and sessions. _weights: the same for each caller.
+        repeated: how many operations of the last log entry were answered from a receipt.
+        _by_key: all keys, also those of sessions.
+        _order: the ordinary keys, oldest first, including replaced ones.
+        _session_ends: the names of the sessions by `until_ms`.
     """
 
-    __slots__ = ("_by_key", "_order", "_weight", "_weights")
+    __slots__ = ("_by_key", "_order", "_session_ends", "_sessions", "_weights", "repeated", "weight")
 
     def __init__(self) -> None:
         self._by_key: Sharded[str, Remembered] = Sharded()
         self._order: deque[Remembered] = deque()
-        self._weight = 0
+        self._sessions: Sharded[str, ClientSession] = Sharded()
+        self._session_ends: TimerWheel[str] = TimerWheel()
+        self.weight = self.repeated = 0
         self._weights: Counts[str] = Counts()
 
     def __len__(self) -> int:
         return len(self._by_key)
 
-    def find(self, keys: tuple[str, ...], now_ms: int) -> Remembered | None:
-        """The entry of the first known key in `keys`, or None. Also deletes a few expired entries."""
+    def perform_once(self, state: State, keyed: Idempotent, perform: Callable[[ClientOperation], Result]) -> Result:
+        """Call `perform` with the operation, or repeat its result if the key is known."""
+        self.forget_expired(state.now_ms)
+        session, number = self._session_of(keyed, state.now_ms) if state.rules >= V0_6 else (None, 0)
+        if session is not None and number < session.awaited:
+            detail = f"the key {keyed.key!r} is outdated: its session awaits answers from number {session.awaited} on"
+            return Refusal("key_reused", detail)
+        own = f"{keyed.caller}\n{keyed.key}"
+        # Entries of levels 1 and 2 store keys without the caller. A client may retry across a change of level, and a
+        # new leader may write a few entries of the old level after the change, so look up both forms.
+        known = self._find(own, state.now_ms) or self._find(keyed.key, state.now_ms)
+        if known is not None:
+            if known.fingerprint != keyed.fingerprint:
+                return Refusal("key_reused", f"the key {keyed.key!r} was used for another request")
+            self.repeated += 1
+            return replay_result(state, known.receipt, keyed.operation)
+        counts_bytes = state.rules >= V0_6
+        weight = KEY_BYTES + len(own) if counts_bytes else keyed.weight
+        has_room = self._has_room(weight, keyed.caller, state)
+        if not has_room or (session is not None and len(session.keys) >= limits.SESSION_KEYS_MAX):
+            if counts_bytes and isinstance(inner_of(keyed), OnHeldJob):
+                return perform(keyed.operation)
+            return Refusal("keys_full", "too many idempotency keys are stored at the moment")
+        result = perform(keyed.operation)
+        receipt = receipt_of(result)
+        if receipt is not None:
+            key = own if state.rules >= V0_3 else keyed.key
+            weight += listed_bytes(receipt) if counts_bytes else 0
+            self._remember(Remembered(key, keyed.fingerprint, state.now_ms, weight, receipt, number), session)
+        return result
+
+    def forget_expired(self, now_ms: int) -> None:
+        """Delete a few expired keys and sessions."""
         for _ in range(limits.KEYS_FORGOTTEN_MAX):
             if not self._order or self._order[0].since_ms + limits.KEY_MS > now_ms:
                 break
             oldest = self._order.popleft()
             if self._by_key.get(oldest.key) is oldest:
-                self._by_key.remove(oldest.key)
-                self._count(oldest, -1)
-        found = (self._by_key.get(key) for key in keys)
-        return next((known for known in found if known is not None and known.since_ms + limits.KEY_MS > now_ms), None)
+                self._forget(oldest)
+        forgotten = 0
+        while forgotten < limits.KEYS_FORGOTTEN_MAX and (names := self._session_ends.take_due(now_ms, 1)):
+            session = self._sessions[names[0]]
+            forgotten += 1 + len(session.keys)
+            self._end_session(session)
 
-    def has_room(self, weight: int, caller: str = "") -> bool:
-        """Whether an entry of this weight fits in. caller: "": it has no share of its own, and may take all."""
-        total, most = self._weight + weight, limits.KEYS_WEIGHT_MAX
-        if total <= most - most // limits.RESERVE or not caller:
+    def weight_at(self, now_ms: int) -> int:
+        """An estimate of `weight` without the expired keys and sessions, which only later requests delete."""
+        stored = len(self._order) + len(self._sessions)
+        expired = bisect_right(self._order, now_ms - limits.KEY_MS, key=attrgetter("since_ms"))
+        return self.weight * (stored - expired - self._session_ends.count_due(now_ms)) // max(stored, 1)
+
+    def _find(self, key: str, now_ms: int) -> Remembered | None:
+        known = self._by_key.get(key)
+        return known if known is not None and (known.number or known.since_ms + limits.KEY_MS > now_ms) else None
+
+    def _has_room(self, weight: int, caller: str, state: State) -> bool:
+        """Whether a key of this weight fits in. The last tenth is for callers that have little, see `limits.SHARE`."""
+        total, most = self.weight + weight, weight_max(state)
+        if total <= most - most // limits.RESERVE or not caller or state.rules < V0_4:
             return total <= most
         return total <= most and self._weights.of(caller) + weight <= most // limits.SHARE
 
-    def remember(self, remembered: Remembered) -> None:
-        """Add an entry, or replace the one with the same key."""
+    def _remember(self, remembered: Remembered, session: ClientSession | None) -> None:
+        """Add a key, which replaces an expired one."""
         older = self._by_key.get(remembered.key)
         if older is not None:
-            self._count(older, -1)
-        self._by_key.put(remembered.key, remembered)
-        self._order.append(remembered)
-        self._count(remembered, 1)
+            self._forget(older)
+        self._add(remembered)
+        if session is None:
+            self._order.append(remembered)
+            return
+        if not session.until_ms:
+            session.until_ms = remembered.since_ms + limits.KEY_MS
+            self._begin_session(session)
+        insort(session.keys, remembered, key=_number_of)
 
-    def _count(self, remembered: Remembered, sign: int) -> None:
-        self._weight += sign * remembered.weight
-        caller, line_break, _ = remembered.key.partition("\n")
+    def _add(self, remembered: Remembered) -> None:
+        self._by_key.put(remembered.key, remembered)
+        self._count(remembered.key, remembered.weight)
+
+    def _forget(self, remembered: Remembered) -> None:
+        self._by_key.remove(remembered.key)
+        self._count(remembered.key, -remembered.weight)
+
+    def _count(self, name: str, weight: int) -> None:
+        """Add a weight to the total, and to that of the caller with which the name of a key or session begins."""
+        self.weight += weight
+        caller, line_break, _ = name.partition("\n")
         if caller and line_break:
-            self._weights.change(caller, sign * remembered.weight)
+            self._weights.change(caller, weight)
+
+    # -- sessions ------------------------------------------------------------------------------
+
+    def _session_of(self, keyed: Idempotent, now_ms: int) -> tuple[ClientSession | None, int]:
+        """The session of a key after this use, and the number of the request; (None, 0) for an ordinary key.
+
+        Only a request with `awaited` begins a session, which is stored with its first key. A request without `awaited`
+        still belongs to a session that exists: a proxy may have dropped the header of a retry.
+        """
+        parts = SESSION_KEY.match(keyed.key)
+        if parts is None:
+            return None, 0
+        name, number = f"{keyed.caller}\n{parts[1]}", int(parts[2])
+        session = self._sessions.get(name)
+        if session is not None and session.until_ms <= now_ms:
+            self._end_session(session)
+            session = None
+        if session is None:
+            return (ClientSession(name, keyed.awaited), number) if keyed.awaited else (None, 0)
+        session.until_ms = self._session_ends.move(session.name, session.until_ms, now_ms + limits.KEY_MS)
+        session.awaited = max(session.awaited, keyed.awaited)
+        answered = bisect_left(session.keys, session.awaited, key=_number_of)
+        for remembered in session.keys[:answered]:
+            self._forget(remembered)
+        del session.keys[:answered]
+        return session, number
+
+    def _begin_session(self, session: ClientSession) -> None:
+        self._sessions.put(session.name, session)
+        self._session_ends.add(session.until_ms, [session.name])
+        self._count(session.name, SESSION_BYTES)
+
+    def _end_session(self, session: ClientSession) -> None:
+        for remembered in session.keys:
+            self._forget(remembered)
+        self._sessions.remove(session.name)
+        self._session_ends.discard(session.until_ms, session.name)
+        self._count(session.name, -SESSION_BYTES)
+
+    # -- snapshots -----------------------------------------------------------------------------
 
     def dump(self) -> list[Remembered]:
-        """All entries for a snapshot, oldest first."""
+        """The ordinary keys for a snapshot, oldest first."""
         return [each for each in self._order if self._by_key.get(each.key) is each]
 
+    def dump_sessions(self) -> list[ClientSession]:
+        """The sessions with their keys for a snapshot, by name."""
+        return [self._sessions[name] for name in sorted(self._sessions)]
+
     @classmethod
-    def load(cls, remembered: list[Remembered]) -> IdempotencyStore:
+    def load(cls, remembered: list[Remembered], sessions: list[ClientSession]) -> IdempotencyStore:
         """Restore from a snapshot."""
         keys = cls()
         for each in remembered:
-            keys.remember(each)
+            keys._remember(each, None)
+        for session in sessions:
+            keys._begin_session(session)
+            for each in session.keys:
+                keys._add(each)
         return keys
 
 
-def receipt_of(result: Result) -> Receipt | None:
-    """The receipt of a result; None if a repeated request should be done again."""
-    if isinstance(result, Enqueued):
-        if result.duplicates:
-            return AddedSome(result.ids, result.duplicates, result.replaced)
-        return Added(result.ids[0], len(result.ids))
-    if isinstance(result, Dequeued) and result.jobs:
-        first = result.jobs[0]
-        taken = [(job.id, job.attempt, job.lease_token, job.due_ms) for job in result.jobs]
-        before = [job.receives - job.attempt for job in result.jobs]
-        return HandedOut(taken, first.consumer, first.started_ms, first.started_index, before if any(before) else [])
-    if isinstance(result, Settled):
-        return SettledJobs(result.outcomes, 0 if result.job is None else result.job.id)
-    return _receipt_of_settings(result)
-
-
-def _receipt_of_settings(result: Result) -> Receipt | None:
-    if isinstance(result, QueueState):
-        return Changed(result.queue)
-    if isinstance(result, ScheduleFound):
-        return Rescheduled(result.schedule.name)
-    if isinstance(result, LimitState):
-        return ChangedLimit(result.limit)
-    return Changed("") if isinstance(result, Accepted) else None
-
-
-def replay_result(state: State, receipt: Receipt, operation: ClientOperation) -> Result:
-    """Rebuild the result of `operation` from its receipt.
-
-    Jobs that were deleted since, or moved to a queue that the operation does not cover, are left out, or None.
-    """
-    if isinstance(receipt, Added):
-        return Enqueued(list(range(receipt.first, receipt.first + receipt.count)))
-    if isinstance(receipt, AddedSome):
-        return Enqueued(receipt.ids, receipt.duplicates, receipt.replaced)
-    if isinstance(receipt, HandedOut):
-        jobs = map(partial(_as_handed_out, state, receipt), receipt.jobs, receipt.receives_before or repeat(0))
-        return Dequeued([job for job in jobs if job is not None and _covers(operation, job)])
-    if isinstance(receipt, SettledJobs):
-        state.shown.add(receipt.job_id)
-        job = state.jobs.get(receipt.job_id)
-        return Settled(receipt.outcomes, as_answer(state, job) if job is not None and _covers(operation, job) else None)
-    return _replay_settings(state, receipt)
-
-
-def _covers(operation: ClientOperation, job: Job) -> bool:
-    """Whether the caller of an operation named the queue of a job, or may access it."""
-    if isinstance(operation, Dequeue):
-        return job.queue in operation.queues
-    return not isinstance(operation, Scoped) or reaches(operation.reach, job.queue)
-
-
-def _replay_settings(state: State, receipt: Changed | Rescheduled | ChangedLimit) -> Result:
-    if isinstance(receipt, Rescheduled):
-        schedule = find_schedule(state, receipt.schedule, None)
-        return schedule if isinstance(schedule, Refusal) else ScheduleFound(schedule)
-    if isinstance(receipt, ChangedLimit):
-        return find_limit(state, receipt.limit)
-    if not receipt.queue:
-        return Accepted()
-    return queue_state(state, state.queues.get(receipt.queue) or state.new_queue(receipt.queue))
-
-
-def _as_handed_out(state: State, receipt: HandedOut, taken: tuple[int, int, int, int], before: int) -> Job | None:
-    job_id, attempt, token, due_ms = taken
-    job = state.jobs.get(job_id)
-    if job is None:
-        return None
-    details = job.details
-    if details is not None:
-        # Restore the job as it was handed out, without later changes of its status.
-        changes = tuple(change for change in details.changes if change.lease_token < token)
-        details = replace(details, changes=changes, percent=None, note=None, progress_ms=0, cancel_requested_ms=0)
-        details.receives_before, details.ready_ms, details.is_taken, details.superseded_by = before, 0, False, 0
-        details = None if details == _NO_DETAILS else details
-    return replace(
-        job,
-        details=details,
-        status=IN_PROGRESS,
-        attempt=attempt,
-        lease_token=token,
-        due_ms=due_ms,
-        consumer=receipt.consumer,
-        started_ms=receipt.started_ms,
-        started_index=receipt.started_index,
-        finished_ms=0,
-        finished_index=0,
-        result=None,
-    )
+def weight_max(state: State) -> int:
+    """The limit of `IdempotencyStore.weight`: a quarter of the limit for jobs, within fixed bounds."""
+    if state.rules < V0_6:
+        return limits.KEYS_WEIGHT_MAX
+    return min(max(state.max_bytes // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)

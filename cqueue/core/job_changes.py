@@ -277,18 +277,22 @@ def _convert_all(state: State) -> None:
     """Let all jobs store only their own values: those that differ from the settings of their queue."""
     for queue in state.queues.values():
         queue.ready_times = TimeCounts()
-        finished, queue.finished = queue.finished[0], (Finished([]), Finished([]), Finished([]))
-        load_finished(state, list(finished))
     for job in state.jobs:
         if job.status != CONCLUDED:
             _convert(state, job, state.queues[job.queue])
+    state.deletable_bytes = 0
+    for queue in state.queues.values():
+        finished, queue.finished = queue.finished[0], (Finished([]), Finished([]), Finished([]))
+        load_finished(state, list(finished))
     for taken in state.uniques.dump():
         holder = state.jobs.get(taken.job_id)
         if holder is None or holder.queue != taken.queue:
             state.uniques.leave(taken.queue, taken.key, taken.job_id)
     for queue in state.queues.values():
         state.settings_changed(queue)
-        expiry.follow_settings(state, queue)
+        expiry.follow_pauses(state, queue)
+        expiry.build(state, queue)
+        expiry.plan(state, queue)
 
 
 def _convert(state: State, job: Job, queue: Queue) -> None:

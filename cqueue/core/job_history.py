@@ -173,6 +173,16 @@ def size(job: Job) -> int:
     return limits.JOB_BYTES + carried(job)
 
 
+def memory_of(jobs: list[Job]) -> int:
+    """The memory that finished jobs take, which are in no index."""
+    usage = Usage()
+    for job in [job for job in jobs if job.details is not None or job.group_keys is not None]:
+        usage.add(job)
+        usage.bytes += carried(job) - len(job.payload) - len(job.result or b"")
+    plain_bytes = len(jobs) * BASE_BYTES + sum([len(job.payload) + len(job.result or b"") for job in jobs])
+    return plain_bytes + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
+
+
 def carried(job: Job) -> int:
     """The bytes that a job adds to an answer."""
     taken, details = len(job.payload) + len(job.result or b""), job.details

@@ -179,9 +179,14 @@ KEY_CHARS_MAX = 255
 """Length of an Idempotency-Key."""
 KEY_MS = 600_000
 """How long an Idempotency-Key is remembered, at least."""
+KEYS_BYTES_MIN = 512 * 1024 * 1024
+KEYS_BYTES_MAX = 2 * 1024 * 1024 * 1024
+"""The remembered keys and the sessions of clients may take a quarter of the limit for jobs, within these two bounds.
+Then new keys get 503 `keys_full`."""
 KEYS_WEIGHT_MAX = 2_000_000
-"""Total weight of the remembered keys: each counts one, plus one for every job of its operation. At
-the limit, operations with new keys answer 503 `keys_full`."""
+"""The limit up to feature level 5: each key counts one, plus one for every job of its operation."""
+SESSION_KEYS_MAX = 10_000
+"""Keys that one session of a client keeps; they are all deleted in one log entry."""
 UNSEEN_ANSWERS_MAX = 10
 """Answers to a client that names its dequeues, of which it may not have received the jobs."""
 DELIVERED_JOBS_MAX = 1_000_000

@@ -375,7 +375,9 @@ class Answer(Struct, array_like=True, frozen=True, tag=25):
     value: bytes
 
 
-PerJob = Answer | Conclude | Fail | Release | Extend | Progress | Cancel | Redrive | Purge | EndLease | Update
+OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease
+"""What consumers report on the jobs that they hold."""
+PerJob = Answer | OnHeldJob | Cancel | Redrive | Purge | Update
 
 
 # -- schedules -------------------------------------------------------------------------------------
@@ -472,19 +474,23 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
     fingerprint: SHA-256 of the encoded operation. caller: the owner of the key, without line breaks; "" without
     authentication. Feature levels 1 and 2 ignore the caller, so that all callers share their keys.
 
-    Answer: that of the operation, or `Refusal` key_reused (the key was used for another operation)
-    or keys_full. A dequeue that found nothing and a refusal of the whole operation are not stored,
-    so that a retry does the operation again.
+    awaited: for a key of a session, the lowest number whose answer the client still awaits; 0: the request does not
+    say. See `cqueue.core.idempotency`. Levels below 6 ignore this field, so it needs no level.
+
+    Answer: that of the operation, or `Refusal` key_reused (the key was used for another operation, or is no longer
+    awaited) or keys_full. A dequeue that found nothing and a refusal of the whole operation are not stored, so that a
+    retry does the operation again.
     """
 
     key: str
     fingerprint: bytes
     operation: ClientOperation
     caller: str = ""
+    awaited: Amount = 0
 
     @property
     def weight(self) -> int:
-        """Its share of `limits.KEYS_WEIGHT_MAX`: one, plus one for every job it may affect."""
+        """Up to feature level 5, its share of `limits.KEYS_WEIGHT_MAX`: one, plus one for every job it may affect."""
         operation = self.operation.operation if isinstance(self.operation, Scoped) else self.operation
         if isinstance(operation, Dequeue):
             return 1 + operation.count

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final, get_args
+from typing import Final, Literal, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,6 +23,8 @@ from cqueue.core.structures.ready_queue import ReadyJobs
 DEFAULTS = QueueSettings()
 COUNTED = ("enqueue", *get_args(Event))
 """The keys of `totals`: the events of `cqueue.core.jobs`, and enqueue."""
+Switch = Literal["ageing", "expiry"]
+"""See `cqueue.core.switches`."""
 _LATER = frozenset((SCHEDULED, BLOCKED))
 """Waiting, but not ready."""
 _CHANGEABLE = [name for name in QueueSettings.__struct_fields__ if name in SetQueue.__struct_fields__]
@@ -34,7 +36,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     """A queue in a snapshot, without what can be derived from its jobs.
 
     finished: ids, in the order in which they finished. bucket: `limiters.content_of` it. turns: of its fairness and
-    limit keys, if any. push: state of its push target, if reported. pauses: see `Queue`.
+    limit keys, if any. push: state of its push target, if reported. pauses, unreached: see `Queue`.
     """
 
     name: str
@@ -48,6 +50,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     turns: Turns | None = None
     push: PushNote | None = None
     pauses: list[tuple[int, int]] = []
+    unreached: list[tuple[Switch, int, int]] = []
 
 
 class Queue:
@@ -60,14 +63,16 @@ class Queue:
         _totals_before, _totals_before_that: `totals` before the current minute of log time, and
             before the previous one.
         ready_times: how many of these became ready at each time.
-        finished: ids of the finished jobs that no unfinished job depends on, in the order of `retention.line_of`.
+        finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
         retention_due_ms: when to check them next; 0: no check is scheduled.
         bucket: token bucket, if there is a rate limit.
         refill_due_ms: when the rate limit allows the next job; 0: now, or there is none.
         push: state of the push target; None: not reported.
         pauses: beginnings and ends of the pauses that matter to its waiting jobs; the last end is 0 while it is paused.
         first_waits: ready jobs that the queue's expiry applies to, by the time since which they are; None: it has none.
+        first_waiting: their number.
         expiry_due_ms: when the first of them expires; 0: there is none, or the queue is paused.
+        unreached: {switch: the ids of the jobs that it has yet to reach}.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
@@ -81,7 +86,9 @@ class Queue:
         self.finished = (Finished([]), Finished([]), Finished([]))
         self.pauses: list[tuple[int, int]] = []
         self.first_waits: TimerWheel[int] | None = None
+        self.first_waiting = 0
         self.expiry_due_ms = 0
+        self.unreached: dict[Switch, range] = {}
         self.retention_due_ms = 0
         self.bucket: TokenBucket | None = None
         self.refill_due_ms = 0
@@ -116,6 +123,16 @@ class Queue:
     def lease_ms(self, job: Job) -> int:
         """The lease time of one of its jobs if the consumer does not choose one."""
         return job.lease_ms or self.settings.lease_ms
+
+    def ahead_of(self, job: Job) -> int:
+        """Number of ready jobs of its type and with the same keys that have a better priority, or a lower id."""
+        if not isinstance(self.ready, FairQueue):
+            return self.ready.ahead_of(job)
+        return self.ready.ahead_of(job, has_late_jobs=self.settings.ageing_ms > 0 or "ageing" in self.unreached)
+
+    def expiry_applies_to(self, job: Job) -> bool:
+        """Whether the queue decides how long one of its jobs may wait."""
+        return job.awaits_first_consumer and job.id not in self.unreached.get("expiry", ())
 
     def has_overdue(self, now_ms: int) -> bool:
         """Whether a job has waited too long for its first consumer."""
@@ -183,6 +200,7 @@ class Queue:
             self.ready.keys.dump() if isinstance(self.ready, FairQueue) else None,
             self.push,
             self.pauses,
+            [(switch, ids.start, ids.stop) for switch, ids in sorted(self.unreached.items())],
         )
 
     @classmethod
@@ -197,6 +215,7 @@ class Queue:
         )
         queue.retention_due_ms = record.retention_due_ms
         queue.push, queue.pauses = record.push, record.pauses
+        queue.unreached = {switch: range(start, stop) for switch, start, stop in record.unreached}
         if record.bucket is not None:
             queue.bucket = TokenBucket(record.settings.rate_milli, record.settings.rate_burst, *record.bucket)
         if record.turns is not None:

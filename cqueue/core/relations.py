@@ -6,7 +6,7 @@ These are indexes: `cqueue.core.handlers.blocking` decides what follows for jobs
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -209,7 +209,7 @@ class OrderKeys:
         """The first job of each line with several, for a snapshot."""
         return sorted(line.first for _, line in self._lines.items() if line.others is not None)
 
-    def load(self, jobs: list[Job], firsts: list[int]) -> None:
+    def load(self, jobs: Iterable[Job], firsts: list[int]) -> None:
         """Restore from a snapshot, which has these jobs."""
         ordered = [job for job in jobs if job.order_key and job.status not in FINISHED]
         known = frozenset(firsts)

@@ -7,12 +7,14 @@ regardless, since those jobs may read their results.
 from __future__ import annotations
 
 from bisect import insort
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5
-from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, carried, labels_bytes, options_needed
+from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, carried, labels_bytes, memory_of, options_needed
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, WAITING, Job, Parents, Status
 from cqueue.core.operations import NewJob, Reach, reaches
 from cqueue.core.queues import Finished, Queue
@@ -25,15 +27,36 @@ _LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD
 """What succeeded is deleted first, and what failed last."""
 
 
-def line_of(state: State, job: Job) -> Finished:
+def _line_of(state: State, job: Job) -> Finished:
     """Those of `Queue.finished` among which a finished job is."""
     return state.queues[job.queue].finished[_LINES[job.status] if state.rules >= V0_5 else 0]
+
+
+def make_deletable(state: State, job: Job) -> None:
+    """Subject a finished job to retention, after all others. From now on, change the job only while `resized`."""
+    _line_of(state, job).add([job.id])
+    state.deletable_bytes += memory_of([job])
+
+
+def exempt(state: State, job: Job) -> None:
+    """Undo `make_deletable`."""
+    _line_of(state, job).discard(job.id)
+    state.deletable_bytes -= memory_of([job])
+
+
+@contextmanager
+def resized(state: State, job: Job) -> Iterator[None]:
+    """While the size of a job changes, which may be a deletable one."""
+    before_bytes = memory_of([job])
+    yield
+    is_deletable = job.status in FINISHED and not state.dependencies.is_needed(job.id)
+    state.deletable_bytes += memory_of([job]) - before_bytes if is_deletable else 0
 
 
 def load_finished(state: State, job_ids: list[int]) -> None:
     """Add finished jobs of a queue, in the order in which they finished."""
     for job in state.jobs.some(job_ids):
-        line_of(state, job).add([job.id])
+        make_deletable(state, job)
 
 
 def plan_check(state: State, queue: Queue) -> None:
@@ -69,6 +92,7 @@ def keep_newest(state: State, queue: Queue, added: int) -> None:
         over = min(queue.kept - queue.settings.retention_jobs, added)
     for line in queue.finished if over > 0 else ():
         if ids := line.take(min(over, len(line))):
+            state.deletable_bytes -= memory_of(state.jobs.some(ids))
             _delete(state, ids, queue)
             over -= len(ids)
     if not queue.retention_due_ms:
@@ -107,7 +131,7 @@ def keep_parents(state: State, parents: Parents) -> None:
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         if parent is not None and parent.status in FINISHED and not state.dependencies.is_needed(parent_id):
-            line_of(state, parent).discard(parent_id)
+            exempt(state, parent)
         state.dependencies.need(parent_id)
         if parent is not None and (parent.details is None or not parent.details.is_parent):
             state.writable(parent).with_details().is_parent = True
@@ -119,7 +143,7 @@ def release_parents(state: State, job: Job) -> None:
         state.dependencies.release(parent_id)
         parent = state.jobs.get(parent_id)
         if parent is not None and parent.status in FINISHED and not state.dependencies.is_needed(parent_id):
-            line_of(state, parent).add([parent_id])
+            make_deletable(state, parent)
             keep_newest(state, state.queues[parent.queue], 1)
 
 
@@ -127,7 +151,7 @@ def delete_job(state: State, job: Job) -> None:
     """Delete a finished job, or one that `transitions.purge` ended, and its queue if that is no longer of use."""
     queue = state.queues[job.queue]
     if job.status in FINISHED and not state.dependencies.is_needed(job.id):
-        line_of(state, job).discard(job.id)
+        exempt(state, job)
     _delete(state, [job.id], queue)
     if queue.is_forgettable:
         delete_queue(state, queue)
@@ -138,6 +162,7 @@ def delete_queue(state: State, queue: Queue) -> None:
     state.retention.discard(queue.retention_due_ms, queue.name)
     state.refills.discard(queue.refill_due_ms, queue.name)
     state.queue_expiries.discard(queue.expiry_due_ms, queue.name)
+    state.switching.discard(queue.name)
     if isinstance(queue.ready, FairQueue):
         for limiter in queue.ready.keys.limiters.values():
             state.key_refills.discard(limiter.planned_ms, (queue.name, limiter.key))

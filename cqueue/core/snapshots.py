@@ -1,19 +1,25 @@
 """The snapshot format: writes the whole state as bytes and restores it.
 
 Equal states give equal bytes on every replica. Indexes are not stored; they are rebuilt from the jobs.
+
+A snapshot is one msgpack array, but is written and read a few thousand jobs at a time, so that neither needs a second
+copy of the state in memory.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import struct
+from collections.abc import Iterator
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw, Struct
+from msgspec.structs import astuple
 
 from cqueue.core import expiry, id_ranges, queue_limits
 from cqueue.core.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.feature_level import V0_4, V0_5
-from cqueue.core.idempotency import IdempotencyStore, Remembered
+from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, size
 from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, WAITING, Details, GroupKeys, Job
 from cqueue.core.queue_limits import plan_key_refill, plan_refill
@@ -23,6 +29,7 @@ from cqueue.core.retention import load_finished
 from cqueue.core.schedules import Schedule
 from cqueue.core.state import State
 from cqueue.core.statistics import Statistics
+from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
 
@@ -31,6 +38,16 @@ RESTORE_SKIPS: Final = 10**12
 """Ids and lease tokens skipped when a cluster starts from a backup. It must exceed the number given
 between the backup and the loss of the cluster: at 100,000 a second, this many take 115 days. JSON
 numbers are exact up to 2**53, which leaves room for 9,000 restores."""
+BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The most that is encoded of a block of jobs at once; the jobs of a larger block are encoded one by one."""
+_ITEMS_AT_A_TIME: Final = 256
+"""Items of other lists that are encoded at once. Schedules are the largest ones, with up to 64 KiB."""
+_JOBS_AT_A_TIME: Final = 4_096
+"""Jobs that are decoded at once."""
+_NO_JOB: Final = Raw(b"\xc0")
+
+Piece = bytes | memoryview
+"""A part of an encoded snapshot."""
 
 
 class UnreadableSnapshot(Exception):
@@ -38,7 +55,7 @@ class UnreadableSnapshot(Exception):
 
 
 class Snapshot(Struct, array_like=True):
-    """The contents of a snapshot. `jobs` are ordered by id. firsts: see `OrderKeys.dump`.
+    """The contents of a snapshot. jobs: an array of `Job`, ordered by id. firsts: see `OrderKeys.dump`.
 
     rules: see `State`; older versions did not need it.
     """
@@ -50,7 +67,7 @@ class Snapshot(Struct, array_like=True):
     next_token: int
     max_jobs: int
     max_bytes: int
-    jobs: list[Job]
+    jobs: Raw
     queues: list[QueueRecord]
     uniques: list[Taken]
     sessions: list[SessionState]
@@ -62,58 +79,101 @@ class Snapshot(Struct, array_like=True):
     statistics: bytes | None = None
     deliveries: list[Delivered] = []
     rules: int = V0_4
+    clients: list[ClientSession] = []
 
 
-_encode = msgspec.msgpack.Encoder().encode
+_encoder = msgspec.msgpack.Encoder()
+_encode = _encoder.encode
 _decode = msgspec.msgpack.Decoder(Snapshot).decode
+_decode_job = msgspec.msgpack.Decoder(Job).decode
 _split = msgspec.msgpack.Decoder(list[Raw]).decode
 
 
-def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> bytes:
-    """Encode the state as a snapshot."""
-    return _encode(
-        Snapshot(
-            SNAPSHOT_FORMAT,
-            state.index,
-            state.now_ms,
-            state.next_id,
-            state.next_token,
-            state.max_jobs,
-            state.max_bytes,
-            list(state.jobs),
-            [queue.dump() for queue in state.queues.values()],
-            state.uniques.dump(),
-            sessions.dump(),
-            keys.dump(),
-            list(state.dependencies.ended),
-            list(state.schedules),
-            state.order_keys.dump(),
-            state.shared_limits.dump(),
-            None if state.statistics is None else state.statistics.dump(),
-            state.deliveries.dump(),
-            state.rules,
-        )
+def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[Piece]:
+    """Encode the state as a snapshot, piece by piece. The state must not change meanwhile."""
+    snapshot = Snapshot(
+        SNAPSHOT_FORMAT,
+        state.index,
+        state.now_ms,
+        state.next_id,
+        state.next_token,
+        state.max_jobs,
+        state.max_bytes,
+        Raw(),
+        [queue.dump() for queue in state.queues.values()],
+        state.uniques.dump(),
+        sessions.dump(),
+        keys.dump(),
+        list(state.dependencies.ended),
+        list(state.schedules),
+        state.order_keys.dump(),
+        state.shared_limits.dump(),
+        None if state.statistics is None else state.statistics.dump(),
+        state.deliveries.dump(),
+        state.rules,
+        keys.dump_sessions(),
     )
+    fields = astuple(snapshot)
+    yield _array_head(len(fields))
+    for field in fields:
+        if field is snapshot.jobs:
+            yield _array_head(len(state.jobs))
+            for block in state.jobs.blocks():
+                yield from _encode_block(block, min(BLOCK_BYTES_MAX, state.bytes))
+        elif isinstance(field, list):
+            yield _array_head(len(field))
+            for start in range(0, len(field), _ITEMS_AT_A_TIME):
+                yield b"".join(map(_encode, field[start : start + _ITEMS_AT_A_TIME]))
+        else:
+            yield _encode(field)
 
 
-def load(data: bytes) -> tuple[State, Sessions, IdempotencyStore]:
-    """Restore the state from a snapshot.
+def _array_head(count: int) -> bytes:
+    """The start of a msgpack array with so many items, in its shortest form."""
+    if count < 1 << 4:
+        return bytes([0x90 + count])
+    return struct.pack(">BH", 0xDC, count) if count < 1 << 16 else struct.pack(">BI", 0xDD, count)
+
+
+def _encode_block(block: list[Job | None], bytes_max: int) -> Iterator[bytes]:
+    """Encode the jobs of a block, if possible without referring to any of them from Python.
+
+    That would change the job's reference count, so that a forked process would get its own copy of the memory page. For
+    small jobs, these pages are half of the state.
+    """
+    buffer = bytearray(bytes_max)
+    try:
+        with memoryview(buffer):  # a buffer cannot grow while it has a view
+            _encoder.encode_into(block, buffer)
+    except BufferError:
+        yield from (_encode(job) for job in block if job is not None)
+    else:
+        yield b"".join([job for job in _split(buffer) if job != _NO_JOB])
+
+
+def load(data: Piece) -> tuple[State, Sessions, IdempotencyStore]:
+    """Restore the state from a snapshot, which may be a mapped file. The state does not refer to `data`.
 
     Raises:
         UnreadableSnapshot: it has another format or is damaged.
     """
     try:
         snapshot = _decode(data)
-        statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
+        if snapshot.format != SNAPSHOT_FORMAT:
+            raise UnreadableSnapshot(f"snapshot format {snapshot.format}, this version reads {SNAPSHOT_FORMAT}")
+        state = _load_state(snapshot)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise UnreadableSnapshot(f"damaged snapshot: {error}") from error
-    if snapshot.format != SNAPSHOT_FORMAT:
-        raise UnreadableSnapshot(f"snapshot format {snapshot.format}, this version reads {SNAPSHOT_FORMAT}")
+    return state, Sessions.load(snapshot.sessions), IdempotencyStore.load(snapshot.keys, snapshot.clients)
+
+
+def _load_state(snapshot: Snapshot) -> State:
     state = State()
     state.index, state.now_ms = snapshot.applied_index, snapshot.now_ms
     state.next_id, state.next_token = snapshot.next_id, snapshot.next_token
     state.max_jobs, state.max_bytes = snapshot.max_jobs, snapshot.max_bytes
-    state.rules, state.statistics = snapshot.rules, statistics
+    state.rules = snapshot.rules
+    state.statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)
     for schedule in snapshot.schedules:
@@ -124,61 +184,90 @@ def load(data: bytes) -> tuple[State, Sessions, IdempotencyStore]:
         _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues])
     except (KeyError, AttributeError) as error:
         raise UnreadableSnapshot(f"damaged snapshot: a job is of a queue it does not hold, {error}") from error
-    state.order_keys.load(snapshot.jobs, snapshot.firsts)
+    state.order_keys.load(state.jobs, snapshot.firsts)
     for record in snapshot.limits:
         queue_limits.update_limit(state, state.shared_limits.load(record))
     for queue in state.queues.values():
         _load_plans(state, queue)
-    return state, Sessions.load(snapshot.sessions), IdempotencyStore.load(snapshot.keys)
+    return state
 
 
-def skip_given_numbers(data: bytes) -> bytes:
+def skip_given_numbers(data: Piece) -> list[Piece]:
     """Prepare a backup for a new cluster: skip the ids and lease tokens that may have been given since.
 
     Resources that check fencing tokens then accept the new holders, and no new job gets the id of a
     lost one. The result depends only on `data`, so that all nodes restore the same state.
     """
-    parts = _split(data)
+    parts: list[Piece] = [memoryview(part) for part in _split(data)]
     places = [Snapshot.__struct_fields__.index(name) for name in ("next_id", "next_token")]
     next_id, next_token = (msgspec.msgpack.decode(parts[at], type=int) for at in places)
     for at, number in zip(places, id_ranges.after_restore(next_id, next_token, RESTORE_SKIPS), strict=True):
-        parts[at] = Raw(_encode(number))
-    return _encode(parts)
+        parts[at] = _encode(number)
+    return [_array_head(len(parts)), *parts]
 
 
-def _load_jobs(state: State, jobs: list[Job], finished: list[list[int]]) -> None:
+def _decode_jobs(encoded: Raw) -> Iterator[list[Job]]:
+    """Decode an array of jobs, some thousand at a time.
+
+    Jobs share equal texts and numbers, as they did before the snapshot. Otherwise they would take 60 % more memory.
+    """
+    left = _split(encoded)[::-1]
+    names: dict[Any, Any] = {}
+    while left:
+        jobs = list(map(_decode_job, reversed(left[-_JOBS_AT_A_TIME:])))
+        del left[-_JOBS_AT_A_TIME:]
+        numbers: dict[int, int] = {}
+        name, number = names.setdefault, numbers.setdefault
+        for job in jobs:
+            job.type, job.queue = name(job.type, job.type), name(job.queue, job.queue)
+            job.priority = number(job.priority, job.priority)
+            job.created_ms = number(job.created_ms, job.created_ms)
+            job.created_index = number(job.created_index, job.created_index)
+            if job.lease_token:
+                job.consumer = name(job.consumer, job.consumer)
+                for field in ("due_ms", "started_ms", "started_index", "finished_ms", "finished_index"):
+                    setattr(job, field, number(getattr(job, field), getattr(job, field)))
+            if job.group_keys is not None:
+                job.group_keys = name(job.group_keys, job.group_keys)
+            if job.details is not None:
+                job.details.dead_letter_source = name(job.details.dead_letter_source, job.details.dead_letter_source)
+        yield jobs
+
+
+def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
     """Add the jobs to all indexes. The queues must exist already. finished: see `QueueRecord`, of each queue."""
     ready: dict[tuple[str, str, int], list[int]] = {}
-    names: dict[str, str] = {}
-    known_keys: dict[GroupKeys, GroupKeys] = {}
-    state.usage.bytes += len(jobs) * BEYOND_SIZE_BYTES
-    for job in jobs:
-        state.jobs.append([job.id], [job])
-        job.type = names.setdefault(job.type, job.type)
-        job.queue = names.setdefault(job.queue, job.queue)
-        queue = state.queues[job.queue]
-        queue.count(job.status, job.type, 1)
-        if job.status == QUEUED:
-            queue.ready_times.add(job.ready_ms, 1)
-        state.bytes += size(job)
-        state.usage.add(job)
-        state.live += job.status not in FINISHED
-        if job.group_keys is not None:
-            job.group_keys = known_keys.setdefault(job.group_keys, job.group_keys)
-            _load_group_keys(state, queue, job, job.group_keys)
-        elif job.status == QUEUED:
-            ready.setdefault((job.queue, job.type, job.priority), []).append(job.id)
-            queue.ready.append_tags(job, [job.id])
-        if job.due_ms:
-            state.due.add(job.due_ms, [job.id])
-        if job.details is not None:
-            source = job.details.dead_letter_source
-            job.details.dead_letter_source = names.setdefault(source, source)
-            _load_details(state, job, job.details)
+    for jobs in _decode_jobs(encoded):
+        for _, consecutive in grouped([job.id - at for at, job in enumerate(jobs)], jobs):
+            state.jobs.append([job.id for job in consecutive], consecutive)
+        state.usage.bytes += len(jobs) * BEYOND_SIZE_BYTES
+        for job in jobs:
+            _load_job(state, job, ready)
     for (name, kind, priority), ids in ready.items():
         state.queues[name].ready.append(kind, priority, ids)
     for of_queue in finished:
         load_finished(state, of_queue)
+
+
+def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int]]) -> None:
+    """Add a job to the indexes. ready: collects the ready jobs without keys, by queue, type and priority."""
+    queue = state.queues[job.queue]
+    queue.count(job.status, job.type, 1)
+    if job.status == QUEUED:
+        queue.ready_times.add(job.ready_ms, 1)
+    state.bytes += size(job)
+    state.usage.add(job)
+    state.live += job.status not in FINISHED
+    if job.group_keys is not None:
+        _load_group_keys(state, queue, job, job.group_keys)
+    elif job.status == QUEUED:
+        ready.setdefault((job.queue, job.type, job.priority), []).append(job.id)
+        if job.details is not None:
+            queue.ready.append_tags(job, [job.id])
+    if job.due_ms:
+        state.due.add(job.due_ms, [job.id])
+    if job.details is not None:
+        _load_details(state, job, job.details)
 
 
 def _load_details(state: State, job: Job, details: Details) -> None:
@@ -201,8 +290,10 @@ def _load_group_keys(state: State, queue: Queue, job: Job, group_keys: GroupKeys
 def _load_plans(state: State, queue: Queue) -> None:
     if queue.retention_due_ms:
         state.retention.add(queue.retention_due_ms, [queue.name])
-    if state.rules >= V0_5 and queue.settings.expires_in_ms:
+    if state.rules >= V0_5:
         expiry.build(state, queue)
+    if queue.unreached:
+        state.switching.add(queue.name)
     plan_refill(state, queue)
     state.settings_changed(queue)
     if isinstance(queue.ready, FairQueue):

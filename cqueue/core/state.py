@@ -47,6 +47,7 @@ class State:
         live: number of unfinished jobs.
         bytes: sum of `size` over all jobs.
         usage: memory taken beyond `bytes`.
+        deletable_bytes: memory of the jobs in `Queue.finished`; it decides nothing.
         max_jobs, max_bytes: limits of the cluster.
         due: when leases end and SCHEDULED jobs become ready.
         expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
@@ -54,6 +55,7 @@ class State:
         retention: when to check the finished jobs of a queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
+        switching: names of the queues in which a switch has jobs left to reach.
         pushed: settings of the queues with a push target, by name; replaced on every change.
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
         statistics: what happened lately; None until the first entry of feature level 3.
@@ -76,6 +78,7 @@ class State:
     live: int = 0
     bytes: int = 0
     usage: Usage = field(default_factory=Usage)
+    deletable_bytes: int = 0
     max_jobs: int = limits.JOBS_MAX_DEFAULT
     max_bytes: int = limits.BYTES_MAX_DEFAULT
     jobs: Jobs = field(default_factory=Jobs)
@@ -93,6 +96,7 @@ class State:
     retention: TimerWheel[str] = field(default_factory=TimerWheel)
     refills: TimerWheel[str] = field(default_factory=TimerWheel)
     key_refills: TimerWheel[tuple[str, str]] = field(default_factory=TimerWheel)
+    switching: set[str] = field(default_factory=set)
     pushed: dict[str, QueueSettings] = field(default_factory=dict)
     default_times: dict[str, tuple[int, int]] = field(default_factory=dict)
     statistics: Statistics | None = None

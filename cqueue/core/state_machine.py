@@ -9,17 +9,16 @@ Results refer to live jobs: encode them before the next `apply`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final, get_args
 
 from msgspec import Struct
 
-from cqueue.core import expiry, limits, log_entry, retention, snapshots
+from cqueue.core import expiry, limits, log_entry, retention, snapshots, switches
 from cqueue.core import operations as ops
 from cqueue.core.change_feed import Feed
 from cqueue.core.deduplication import Sessions
-from cqueue.core.feature_level import V0_3, V0_4
 from cqueue.core.handlers import queries
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
@@ -27,13 +26,13 @@ from cqueue.core.handlers.enqueue import enqueue, enqueue_each
 from cqueue.core.handlers.queue_settings import drop_limit, drop_queue, note_push, set_bounds, set_limit, set_queue
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, expire_lease, reaches_all, settle
-from cqueue.core.idempotency import IdempotencyStore, Remembered, receipt_of, replay_result
+from cqueue.core.idempotency import IdempotencyStore
 from cqueue.core.job_changes import change_rules
 from cqueue.core.jobs import IN_PROGRESS, SCHEDULED
 from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.queries import Query
 from cqueue.core.queue_limits import refill, refresh_key, update_limit
-from cqueue.core.results import Refusal, Result
+from cqueue.core.results import Result
 from cqueue.core.schedules import Outcome
 from cqueue.core.state import State
 from cqueue.core.structures.containers import NEVER_MS
@@ -105,7 +104,6 @@ class StateMachine:
         state: the jobs, queues and schedules.
         sessions: which batches were applied, so that one proposed twice is applied once.
         keys: which operations were done under which Idempotency-Key.
-        repeated_now: number of operations in the last entry that were answered from `keys`.
         slot_outcomes: outcomes of the schedule slots that the last entry processed.
     """
 
@@ -113,7 +111,6 @@ class StateMachine:
         self.state = State()
         self.sessions = Sessions()
         self.keys = IdempotencyStore()
-        self.repeated_now = 0
         self.slot_outcomes: list[Outcome] = []
 
     @property
@@ -157,7 +154,7 @@ class StateMachine:
     def next_due_ms(self) -> int | None:
         """Log time of the next change caused by time alone, possibly in the past; None: nothing is due."""
         times_ms = [due_ms for timer in self.state.timers if (due_ms := timer.next_ms()) is not None]
-        if self.state.dependencies.ended:
+        if self.state.dependencies.ended or self.state.switching:
             times_ms.append(self.state.now_ms)
         return min(times_ms, default=None)
 
@@ -165,7 +162,7 @@ class StateMachine:
         """A lower bound for `next_due_ms`, cheap enough for every entry."""
         state = self.state
         return min(
-            state.now_ms if state.dependencies.ended else NEVER_MS,
+            state.now_ms if state.dependencies.ended or state.switching else NEVER_MS,
             state.due.from_ms,
             state.expiries.from_ms,
             state.queue_expiries.from_ms,
@@ -186,7 +183,7 @@ class StateMachine:
             UnreadableEntry: this version cannot read the entry; nothing was changed.
         """
         stamp_ms, session, number, done_below, operations = log_entry.decode(data, operations)
-        self.repeated_now = 0
+        self.keys.repeated = 0
         self.slot_outcomes = []
         state, rules = self.state, log_entry.RULES[data[0] - 1]
         if rules != state.rules:
@@ -220,42 +217,26 @@ class StateMachine:
 
     def _perform(self, operation: ops.Operation) -> Result:
         if isinstance(operation, ops.Idempotent):
-            return self._perform_once(operation)
+            return self.keys.perform_once(self.state, operation, self._perform)
         result = _HANDLERS[type(operation)](self.state, operation)
         if self.state.dependencies.ended or self.state.order_keys.ended:
             _follow_up(self.state)
-        return result
-
-    def _perform_once(self, keyed: ops.Idempotent) -> Result:
-        own = f"{keyed.caller}\n{keyed.key}"
-        # Entries of levels 1 and 2 store keys without the caller. A client may retry across a change of level, and a
-        # new leader may write a few entries of the old level after the change, so look up both forms.
-        known = self.keys.find((own, keyed.key), self.now_ms)
-        if known is not None:
-            if known.fingerprint != keyed.fingerprint:
-                return Refusal("key_reused", f"the key {keyed.key!r} was used for another request")
-            self.repeated_now += 1
-            return replay_result(self.state, known.receipt, keyed.operation)
-        weight = keyed.weight
-        if not self.keys.has_room(weight, keyed.caller if self.state.rules >= V0_4 else ""):
-            return Refusal("keys_full", "too many idempotency keys are stored at the moment")
-        result = self._perform(keyed.operation)
-        receipt = receipt_of(result)
-        if receipt is not None:
-            key = own if self.state.rules >= V0_3 else keyed.key
-            self.keys.remember(Remembered(key, keyed.fingerprint, self.now_ms, weight, receipt))
         return result
 
     def query(self, query: Query, now_ms: int = 0) -> Result:
         """Answer from the current state, without changing it. now_ms: the log's time, if no entry has it yet."""
         return queries.as_of(now_ms, queries.answer(self.state, query))
 
-    def snapshot(self) -> bytes:
-        """The whole state as bytes; equal states give equal bytes."""
+    def snapshot_pieces(self) -> Iterator[snapshots.Piece]:
+        """The whole state as bytes, in pieces of a few megabytes at most; equal states give equal bytes."""
         return snapshots.dump(self.state, self.sessions, self.keys)
 
+    def snapshot(self) -> bytes:
+        """The same in one piece, to compare small states."""
+        return b"".join(self.snapshot_pieces())
+
     @classmethod
-    def restore(cls, data: bytes) -> StateMachine:
+    def restore(cls, data: snapshots.Piece) -> StateMachine:
         """Create a state machine from the snapshot `data`.
 
         Raises:
@@ -269,6 +250,8 @@ class StateMachine:
 def run_due(state: State) -> None:
     """Process what is due by now, at most `State.due_max` items of each kind."""
     now_ms, count_max = state.now_ms, state.due_max
+    if state.switching:
+        switches.go_on(state)
     for job_id in state.due.take_due(now_ms, count_max):
         job = state.jobs[job_id]
         if job.status == IN_PROGRESS:

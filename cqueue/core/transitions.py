@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.feature_level import V0_3, V0_4, V0_5
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, add_step, carried
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, add_step, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -251,7 +251,7 @@ def _is_superseded(state: State, job: Job, details: Details) -> bool:
 def reopen(state: State, job: Job) -> None:
     """Undo the end of a DEAD or CANCELLED job, and what it caused. The caller then gives it another status."""
     if not state.dependencies.is_needed(job.id):
-        retention.line_of(state, job).discard(job.id)
+        retention.exempt(state, job)
     job.finished_ms = job.finished_index = 0
     if job.cancel_requested:
         job.with_details().cancel_requested_ms = 0
@@ -284,7 +284,7 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
         state.bytes += len(result)
     _count_finished(state, job)
     if job.details is None or not job.details.is_parent or not state.dependencies.is_needed(job.id):
-        retention.line_of(state, job).add([job.id])
+        retention.make_deletable(state, job)
         retention.keep_newest(state, queue, 1)
 
 
@@ -298,6 +298,7 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
         state.due.discard_all(end_ms, ending)
     are_alike = _set_concluded(state, jobs, items)
     state.live -= len(jobs)
+    state.deletable_bytes += memory_of(jobs)
     state.finished_now += ids
     state.emit("conclude", jobs)
     if state.statistics is not None:

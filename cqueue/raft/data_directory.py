@@ -12,6 +12,7 @@ import os
 import pwd
 import shutil
 import sqlite3
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile, mkstemp
@@ -165,16 +166,17 @@ def restrict_files(directory: Path) -> None:
                     path.chmod(mode & (_OF_DIRECTORIES if path.is_dir() else FILE_MODE))
 
 
-def write_file(path: Path, data: bytes) -> None:
-    """Write `data` to `path` atomically: after a crash, the file has either its old or its new contents."""
+def write_file(path: Path, fill: Callable[[int], None]) -> None:
+    """Write `path` atomically: after a crash, the file has either its old or its new contents.
+
+    fill: writes the contents to a descriptor, and syncs them.
+    """
     descriptor, name = mkstemp(prefix=f".{path.name}.", suffix=".part", dir=path.parent)
     try:
-        with os.fdopen(descriptor, "wb") as part:
-            part.write(data)
-            part.flush()
-            os.fsync(descriptor)
+        fill(descriptor)
         Path(name).replace(path)
     finally:
+        os.close(descriptor)
         with suppress(FileNotFoundError):
             Path(name).unlink()
     sync_directory(path.parent)

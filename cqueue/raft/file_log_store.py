@@ -54,6 +54,7 @@ class FileStore(Store):
     _unsynced_s: since when something is not on disk, on the monotonic clock; None if all is.
     _syncing: what is on disk once the sync in the thread has ended, as for `_on_synced`.
     _needed_from: as of what is on disk, number of the first segment that is still needed.
+    _read: {index: entry} of the segment that `read` has read last.
 
     Args:
         directory: the data directory, created if it is missing.
@@ -63,6 +64,8 @@ class FileStore(Store):
     Raises:
         Unusable: the directory cannot be created, read or locked, or its data is damaged; the message names the file.
     """
+
+    has_files = True
 
     def __init__(
         self,
@@ -81,6 +84,7 @@ class FileStore(Store):
         self.meta = Meta(node_id)
         self._cut = 0
         self._appended: list[Entry] = []
+        self._read: dict[int, Entry] = {}
         self._segments: list[Segment] = []
         self._unsynced: list[Segment] = []
         self._unsynced_s: float | None = None
@@ -174,6 +178,20 @@ class FileStore(Store):
         contents, self._loaded = self._loaded or read_journal(self._directory), None
         return contents.entries
 
+    def read(self, index: int) -> Entry:
+        """See `Store`. The entries that follow are mostly needed next, so it reads the whole segment."""
+        if index not in self._read:
+            # An earlier segment may hold an entry with this index that was replaced since.
+            segment = next(each for each in reversed(self._segments) if 0 < each.first_index <= index)
+            entries: list[Entry] = []
+            try:
+                for payload in segment.records_again():
+                    _repeat(_decode_record(payload), entries, segment.path)
+            except OSError as error:
+                raise unusable(segment.path, error) from error
+            self._read = {entry[1]: entry for entry in entries if entry[1] <= segment.last_index}
+        return self._read[index]
+
     def append(self, entry: Entry) -> None:
         """See `Store`."""
         self._appended.append(entry)
@@ -205,6 +223,8 @@ class FileStore(Store):
                 self._begin_segment()
             self._segments[-1].append(_encode_record(Record(self.meta, self._cut, self._appended)))
             note_indexes(self._segments, self._cut, self._appended)
+            if self._cut:
+                self._read = {}
             if sync or self.syncs:
                 self._sync()
             elif self._unsynced_s is None:
@@ -407,4 +427,5 @@ def note_indexes(segments: Sequence[Segment], cut: int, appended: Sequence[Entry
         for segment in segments:
             segment.last_index = min(segment.last_index, cut - 1)
     if appended:
+        segments[-1].first_index = min(segments[-1].first_index or sys.maxsize, appended[0][1])
         segments[-1].last_index = appended[-1][1]

@@ -10,7 +10,7 @@ hold entries that the cluster has replaced since. It rejoins in the same way.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +18,6 @@ from typing import NamedTuple
 from cqueue import logs
 from cqueue.core.feature_level import LEVEL
 from cqueue.errors import Unusable
-from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members, forced_term, history_of
 from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, SQLITE_JOURNAL, damaged
@@ -26,7 +25,7 @@ from cqueue.raft.elections import Elections
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
 from cqueue.raft.raft_log import Journal
-from cqueue.raft.snapshots import FileSnapshots, Snapshots
+from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 
 log = logs.of(__name__)
 
@@ -97,9 +96,7 @@ def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     journal = Journal(store)
     try:
-        snapshots = FileSnapshots(directory)
-        snapshots.load()
-        journal.reconcile(snapshots.latest)
+        journal.reconcile(FileSnapshots(directory).load())
         yield store, journal
     finally:
         journal._destroy()
@@ -112,7 +109,7 @@ class Histories(Elections):
     """
 
     _snapshots: Snapshots
-    _state: Callable[[], bytes]
+    _state: EncodeState
     _needs_replacement = False
 
     def _forget_acknowledged(self, configuration: Configuration | None) -> Configuration | None:
@@ -173,9 +170,8 @@ class Histories(Elections):
         applied = self._journal.entry_at(self.applied_index)
         if self.last_index > 1 and applied is not None:
             _, applied_index, applied_term = applied
-            encoded = snapshots.encode(applied_index, applied_term, self._state())
             try:
-                why = self._snapshots.keep_replaced(applied_index, applied_term, encoded)
+                why = self._snapshots.keep_replaced(applied_index, applied_term, self._state)
             except OSError as error:
                 why = f"holds the data of another cluster, and cannot keep a backup of it: {error.strerror}"
             if why is not None:

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from cqueue import logs
-from cqueue.raft import snapshots
+from cqueue.core.snapshots import Piece
 from cqueue.raft.configuration import decode_members
 from cqueue.raft.forced_bootstrap import Histories
 from cqueue.raft.pysyncobj_base import Message, Peer
 from cqueue.raft.raft_log import Entry, LogCompaction
-from cqueue.raft.snapshots import Image
+from cqueue.raft.snapshots import Image, UnreadableImage
 
 log = logs.of(__name__)
 
@@ -46,12 +46,10 @@ class _Outgoing:
 
 @dataclass(slots=True)
 class _Incoming:
-    """A snapshot being received."""
+    """A snapshot being received. offset: how many of its bytes are stored."""
 
-    index: int
-    term: int
-    bytes: int
-    data: bytearray
+    image: Image
+    offset: int = 0
 
 
 class LogReplication(Histories):
@@ -66,7 +64,7 @@ class LogReplication(Histories):
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
     """
 
-    _on_install: Callable[[bytes], None]
+    _on_install: Callable[[Piece], None]
     compaction: LogCompaction
     _learners: set[Peer]
     _unsent_entries = False
@@ -220,6 +218,8 @@ class LogReplication(Histories):
             return False
         self._note_leader(message)
         self._is_synced_by_leader = "unsynced" not in message
+        if self._incoming is not None and message["entries"] and message["prevLogIdx"] <= self.last_index:
+            self._stop_receiving()  # a new leader has the entries that this node lacks
         return not self._skip_known_entries(node, message)
 
     def _skip_known_entries(self, node: Peer, message: Message) -> bool:
@@ -398,42 +398,48 @@ class LogReplication(Histories):
         index, term, size = message["index"], message["log_term"], message["bytes"]
         if self._is_behind(index) and not self._needs_replacement:
             # An old snapshot must not replace newer state, or delete acknowledged entries.
-            self._incoming = None
+            self._stop_receiving()
             self._answer_append_entries(node, reset=True, nextNodeIdx=self.commit_index + 1)
             return False
         incoming = self._incoming
-        if incoming is None or (incoming.index, incoming.term, incoming.bytes) != (index, term, size):
-            incoming = self._incoming = _Incoming(index, term, size, bytearray())
-        if message["offset"] == len(incoming.data):
-            incoming.data += message["data"]
-        if size and len(incoming.data) == size:
-            self._incoming = None
-            self._install(node, bytes(incoming.data))
+        if incoming is None or incoming.image != Image(index, term, size):
+            self._stop_receiving()
+            incoming = self._incoming = _Incoming(Image(index, term, size))
+        if message["offset"] == incoming.offset and message["data"]:
+            self._snapshots.receive(message["data"])
+            incoming.offset += len(message["data"])
+        if size and incoming.offset == size:
+            self._install(node)
+            self._stop_receiving()
         else:
             counts = self._recovery is None
-            self._send(node, "snapshot_received", index=index, offset=len(incoming.data), counts=counts)
+            self._send(node, "snapshot_received", index=index, offset=incoming.offset, counts=counts)
         return False
+
+    def _stop_receiving(self) -> None:
+        self._incoming = None
+        self._snapshots.drop_received()
 
     def _is_behind(self, index: int) -> bool:
         """Whether everything in a snapshot up to `index` is already committed here."""
         return 0 < index <= self.commit_index
 
-    def _install(self, node: Peer, encoded: bytes) -> None:
+    def _install(self, node: Peer) -> None:
         try:
-            index, term, state = snapshots.decode(encoded)
-        except snapshots.UnreadableImage as error:
+            image = self._snapshots.received()
+        except UnreadableImage as error:
             # PySyncObj acknowledges a snapshot even if it cannot be loaded.
             log.warning("snapshot_refused", error=str(error))
             return
-        configuration = decode_members(snapshots.members_in(encoded))
+        index, term, configuration = image.index, image.term, decode_members(image.members)
         is_replaced = self._is_between_histories or self._needs_replacement
         if is_replaced and not self._discard_history(node, index, term, configuration):
             return
-        self._snapshots.install(encoded)
+        self._snapshots.install(image)
         self.applied_index = index
-        self._on_install(state)
+        self._on_install(self._snapshots.state())
         self._journal.start_over(index, term, configuration)
         self.commit_index = index
         self._journal.setRaftCommitIndex(index)
-        log.info("snapshot_installed", index=index, bytes=len(encoded))
+        log.info("snapshot_installed", index=index, bytes=image.bytes)
         self._answer_append_entries(node, nextNodeIdx=index + 1, success=True)

@@ -20,6 +20,7 @@ from pysyncobj import SyncObjConf
 
 from cqueue.core import log_entry
 from cqueue.core.feature_level import LEVEL
+from cqueue.core.snapshots import Piece
 from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.configuration import MEMBERS, Configuration
@@ -27,7 +28,7 @@ from cqueue.raft.elections import Recovery
 from cqueue.raft.membership import Membership
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal, LogCompaction
-from cqueue.raft.snapshots import Image, Snapshots
+from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
 FULL_TICK_S: Final = 0.02
 """Interval of full iterations, which also check timers, while messages keep arriving."""
@@ -70,8 +71,8 @@ class Consensus(Membership):
         clock: Clock,
         transport: Callable[[Any, Any, set[Any]], Any],
         on_apply: Callable[[int, bytes], None],
-        on_install: Callable[[bytes], None],
-        state: Callable[[], bytes],
+        on_install: Callable[[Piece], None],
+        state: EncodeState,
         restored: Image | None = None,
         state_bytes: Callable[[], int] = lambda: 0,
         level_max: int = LEVEL,
@@ -335,11 +336,10 @@ class Consensus(Membership):
             return False
         begun_s = self._clock.monotonic_s()
         while self.applied_index < self.commit_index:
-            held = self._journal.entry_at(self.applied_index + 1)
-            if held is None:
+            index = self.applied_index + 1
+            if self._journal.entry_at(index) is None:
                 break
-            command, index, _ = held
-            self.applied_index = index
+            command, self.applied_index = self._journal.command_at(index), index
             if command[:1] == REGULAR:
                 self._on_apply(index, command[1:])
             elif command[:1] not in {NO_OP, MEMBERS}:

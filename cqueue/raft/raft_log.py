@@ -1,8 +1,11 @@
-"""The Raft log of one node: held in memory for reading, in a `Store` for durability, and shortened by snapshots.
+"""The Raft log of one node: in memory for reading, in a `Store` for durability, and shortened by snapshots.
 
 `Journal` implements PySyncObj's interface of the same name. The changes of one iteration of the event loop are
 one transaction: `commit` is called before any message that depends on them is sent. PySyncObj's positions count
 from the first entry held; a `Store` uses log indexes.
+
+If the store has files, only the commands of the newest entries stay in memory. Older ones are read again when a
+follower lags far behind, and when the log is applied after a start.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from pysyncobj.journal import Journal as PySyncObjJournal
 
 from cqueue.raft.configuration import MEMBERS, Configuration, decode_members, encode_members
 from cqueue.raft.data_directory import damaged
-from cqueue.raft.snapshots import Image, Snapshots
+from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
 Entry = tuple[bytes, int, int]
 """(command, index, term), as PySyncObj represents an entry."""
@@ -36,6 +39,8 @@ TRAILING_ENTRIES: Final = 1_000
 """Entries kept in the log before the snapshot's index, so that slightly late followers need no snapshot."""
 TRAILING_BYTES: Final = 16 * 1024 * 1024
 """Upper limit for the size of those entries, since one entry may be larger than a megabyte."""
+HELD_BYTES: Final = 16 * 1024 * 1024
+"""The commands that stay in memory although the store has them: twice what a follower is sent ahead of its answer."""
 _DROPPED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Log bytes dropped in one iteration, so that dropping a long log does not stall the loop."""
 
@@ -80,8 +85,10 @@ class Store:
     meta: what is stored besides the entries. Its changes are stored with the next `commit`.
     may_forget: whether a power failure can take entries that the node has acknowledged.
     syncs: whether every commit is on disk when it returns, which takes time.
+    has_files: whether it can `read` the entries that it has committed.
     """
 
+    has_files = False
     may_forget = False
     syncs = False
 
@@ -91,6 +98,14 @@ class Store:
     def load(self) -> list[Entry]:
         """Load the entries, which ascend by index without gaps."""
         return []
+
+    def read(self, index: int) -> Entry:
+        """Read an entry of the log again, which an earlier `commit` has stored.
+
+        Raises:
+            Unusable: it cannot be read, or is damaged.
+        """
+        raise NotImplementedError
 
     def append(self, entry: Entry) -> None:
         """Append one entry."""
@@ -122,7 +137,8 @@ class Store:
 class Journal(PySyncObjJournal):  # type: ignore[misc]
     """The Raft log. Its first entry is the base: everything up to it may exist only in a snapshot.
 
-    _entries: list of (command, index, term), with consecutive indexes.
+    _entries: list of (command, index, term), with consecutive indexes. Before the index `_held_from`, the commands are
+    empty: use `command_at` or `slice` to get a command.
     _ends: for each entry, the total size in bytes of all commands up to and including it.
     _configurations: list of (index, Configuration), ascending: one as of `Meta.members_index`, which overrides all
     entries up to there, and those in later entries.
@@ -140,6 +156,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._note_members(entry)
         self.may_forget = store.may_forget
         self.was_empty = not self._entries and meta.term == 0
+        self._held_from = 0
+        self._unload_old_commands()
 
     @overload
     def __getitem__(self, item: int) -> Entry: ...
@@ -152,9 +170,22 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return len(self._entries)
 
     def entry_at(self, index: int) -> Entry | None:
-        """The entry with this log index, or None if the log does not hold it."""
+        """The entry with this log index, perhaps without its command, or None if the log does not hold it."""
         position = index - self._entries[0][1]
         return self._entries[position] if 0 <= position < len(self._entries) else None
+
+    def command_at(self, index: int) -> bytes:
+        """The command of the entry with this log index, which the log must hold."""
+        return (self._store.read(index) if index < self._held_from else self._entries[index - self._entries[0][1]])[0]
+
+    def _unload_old_commands(self) -> None:
+        """Keep only the newest commands in memory. Call this only when the store has all entries."""
+        if not self._store.has_files or not self._entries:
+            return
+        base, held_from = self._entries[0][1], self.reach_back(self._entries[-1][1], HELD_BYTES)
+        for index in range(max(self._held_from, base), held_from):
+            self._entries[index - base] = (b"", index, self._entries[index - base][2])
+        self._held_from = max(self._held_from, held_from)
 
     def bytes_between(self, first: int, last: int) -> int:
         """Size in bytes of the commands held after log index `first`, up to and including `last`."""
@@ -167,13 +198,18 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         end = self._ends[max(0, min(index - base, len(self._ends) - 1))]
         return base + bisect_left(self._ends, end - bytes_max)
 
+    def count_first(self, bytes_max: int) -> int:
+        """The number of entries at the start of the log that take at most `bytes_max` beside the first one."""
+        return bisect_right(self._ends, self._ends[0] + bytes_max)
+
     def slice(self, index: int, bytes_max: int) -> list[Entry]:
         """The entries from `index` on that fit into `bytes_max`; at least one if there is any."""
         position = index - self._entries[0][1]
         if position >= len(self._entries):
             return []
-        limit = self._ends[position] - len(self._entries[position][0]) + bytes_max
-        return self._entries[position : max(position + 1, bisect_right(self._ends, limit, position))]
+        limit = self._ends[position] - len(self.command_at(index)) + bytes_max
+        entries = self._entries[position : max(position + 1, bisect_right(self._ends, limit, position))]
+        return entries if index >= self._held_from else [(self.command_at(at), at, term) for _, at, term in entries]
 
     @property
     def configuration(self) -> Configuration | None:
@@ -263,6 +299,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._store.delete_from(self._entries[0][1])
             self._entries.clear()
             self._ends.clear()
+            self._held_from = 0
             self._changed = True
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - PySyncObj's name
@@ -275,6 +312,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
                 self._has_promised = True
             del self._entries[entryFrom:]
             del self._ends[entryFrom:]
+            self._held_from = min(self._held_from, index)
             self._changed = True
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803 - PySyncObj's name
@@ -341,6 +379,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         if self._changed:
             self._store.commit(sync=self._has_promised)
             self._changed = self._has_promised = False
+            self._unload_old_commands()
 
     @property
     def has_only_entries(self) -> bool:
@@ -373,7 +412,7 @@ class LogCompaction:
         self,
         journal: Journal,
         snapshots: Snapshots,
-        state: Callable[[], bytes],
+        state: EncodeState,
         state_bytes: Callable[[], int],
         *,
         compact_bytes: int,
@@ -414,8 +453,7 @@ class LogCompaction:
                 self._snapshots.begin(applied, held[2], self._state, members)
         base = self._journal[0][1]
         if base < self._drop_before:
-            count = len(self._journal.slice(base, _DROPPED_BYTES_MAX))
-            self._journal.deleteEntriesTo(min(count, self._drop_before - base))
+            self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))
 
     def take_early(self, applied: int, snapshot_bytes: int, freed_bytes_min: int) -> None:
         """Want a snapshot of `snapshot_bytes` now if it frees at least `freed_bytes_min` of disk space.

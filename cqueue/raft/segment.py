@@ -49,6 +49,7 @@ class Segment:
     is_followed: whether a later segment is known to be on disk.
     end: where the next record begins. cut_bytes: size of the unfinished record that `records` found there.
     last_index: highest log index of an entry that only this segment holds; see `cqueue.raft.file_log_store`.
+    first_index: lowest log index of an entry that was written to it; 0: none.
     """
 
     def __init__(
@@ -61,7 +62,7 @@ class Segment:
         self.is_followed = is_followed
         self.end = HEADER_BYTES
         self.cut_bytes = 0
-        self.last_index = 0
+        self.first_index = self.last_index = 0
         self._allocated_end = 0
         self._descriptor: int | None = None
         self._is_new = False
@@ -108,18 +109,38 @@ class Segment:
         """
         self.end = HEADER_BYTES
         contents = memoryview(self.path.read_bytes())
-        while self.end + _RECORD.size < len(contents):
-            length, crc = _RECORD.unpack_from(contents, self.end)
-            begin = self.end + _RECORD.size
-            payload = contents[begin : begin + length]
-            if not length or len(payload) < length or crc != self._checksum(payload):
-                break
+        for payload in self._whole_records(contents):
             yield payload
-            self.end = begin + length
+            self.end += _RECORD.size + len(payload)
         rest = bytes(contents[self.end :])
         self.cut_bytes = len(rest.rstrip(b"\0"))
         if self.end < self.synced_end or (self.cut_bytes and not self._is_unfinished(rest)):
             raise damaged_file(self.path, f"the record at byte {self.end} is damaged")
+
+    def records_again(self) -> list[memoryview]:
+        """The payload of each record up to `end`, of a segment that was read or written before.
+
+        Raises:
+            Unusable: a record is damaged.
+            OSError: the file cannot be read.
+        """
+        payloads = list(self._whole_records(memoryview(os.pread(self._open(), self.end, 0))))
+        end = HEADER_BYTES + sum([_RECORD.size + len(payload) for payload in payloads])
+        if end < self.end:
+            raise damaged_file(self.path, f"the record at byte {end} is damaged")
+        return payloads
+
+    def _whole_records(self, contents: memoryview) -> Iterator[memoryview]:
+        """The payloads in the contents of the file, up to the first record that is incomplete or damaged."""
+        place = HEADER_BYTES
+        while place + _RECORD.size < len(contents):
+            length, crc = _RECORD.unpack_from(contents, place)
+            begin = place + _RECORD.size
+            payload = contents[begin : begin + length]
+            if not length or len(payload) < length or crc != self._checksum(payload, place):
+                return
+            yield payload
+            place = begin + length
 
     def _is_unfinished(self, rest: bytes) -> bool:
         """Whether the writer of the unreadable record at `end`, where `rest` begins, may have been interrupted."""

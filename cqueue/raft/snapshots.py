@@ -5,6 +5,9 @@ child ends when its parent does. When it has succeeded, the parent renames the f
 The event loop is thus blocked only by the fork. A node without a data directory uses a deleted temporary file,
 whose space is freed when the process ends.
 
+No snapshot is ever in memory as a whole: it is written, sent and received in pieces, and loaded from a mapping of its
+file.
+
     file     header (64 bytes) · state · members
     header   MAGIC (8) · index u64 · term u64 · state bytes u64 · SHA-256 of everything else in the file (32)
 
@@ -14,10 +17,12 @@ big-endian. A truncated file, or one whose digest does not match, is refused as 
 
 from __future__ import annotations
 
+import mmap
 import os
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -28,6 +33,7 @@ from typing import Final
 from msgspec import Struct, structs
 
 from cqueue import logs
+from cqueue.core.snapshots import Piece
 from cqueue.processes import Child, Failed
 from cqueue.raft.data_directory import REPLACED, SNAPSHOT, damaged, restore_file, sync_directory, unusable, write_file
 
@@ -41,10 +47,14 @@ AGAIN_S: Final = 10.0
 TIDY_S: Final = 0.5
 """Time between two checks whether the file was deleted."""
 _PART_NAME: Final = f"{SNAPSHOT}.part"
-_WRITTEN_BYTES: Final = 4 * 1024 * 1024
+_RECEIVED_NAME: Final = f"{SNAPSHOT}.received.part"
+_STEP_BYTES: Final = 4 * 1024 * 1024
+"""So much is read at a time, or written between two syncs."""
 
 Members = bytes
 """An encoded `membership.Configuration`; empty if there is none."""
+EncodeState = Callable[[], Iterable[Piece]]
+"""Encodes the present state of the state machine."""
 
 
 class Image(Struct, frozen=True):
@@ -69,7 +79,7 @@ class Snapshots:
     latest: Image | None = None
     _finished: Image | None = None
 
-    def begin(self, index: int, term: int, state: Callable[[], bytes], members: bytes = b"") -> bool:  # noqa: ARG002 - for stores
+    def begin(self, index: int, term: int, state: EncodeState, members: bytes = b"") -> bool:  # noqa: ARG002 - for stores
         """Start to create a snapshot of the present `state()`; False if one is already being created."""
         self._finished = Image(index, term, 0)
         return True
@@ -86,10 +96,32 @@ class Snapshots:
         """Read a piece of the newest snapshot's encoded form."""
         return b""
 
-    def install(self, encoded: bytes) -> None:
-        """Store a snapshot received from another node, durably if this store is durable."""
+    def state(self) -> Piece:
+        """The encoded state in the newest snapshot; see `state_in`."""
+        return b""
 
-    def keep_replaced(self, index: int, term: int, encoded: bytes) -> str | None:  # noqa: ARG002 - for stores
+    def receive(self, piece: bytes) -> None:
+        """Store the next piece of a snapshot that another node sends.
+
+        Raises:
+            Unusable: it cannot be written. The node cannot follow the others then, just as without its log.
+        """
+
+    def received(self) -> Image:
+        """Verify the snapshot that was received.
+
+        Raises:
+            UnreadableImage: it is truncated, damaged, or of an unknown format.
+        """
+        raise UnreadableImage("this node stores no snapshots")
+
+    def install(self, image: Image) -> None:
+        """Make the snapshot that was `received` the newest one, durably if this store is durable."""
+
+    def drop_received(self) -> None:
+        """Delete what was received and not installed."""
+
+    def keep_replaced(self, index: int, term: int, state: EncodeState) -> str | None:  # noqa: ARG002 - for stores
         """Store a backup of the state that another cluster's is about to replace; returns why that is impossible.
 
         Raises:
@@ -98,34 +130,84 @@ class Snapshots:
         return None
 
 
-def encode(index: int, term: int, state: bytes, members: bytes = b"") -> bytes:
-    """Encode a snapshot: header, state and members."""
-    return _header(index, term, state, members) + state + members
+class PacedWriter:
+    """Appends to a large file, and syncs it every few megabytes, if `syncs`.
+
+    The next sync of a journal on the same disk has to wait for this file's. One sync of a gigabyte at the end would
+    stall the node for longer than an election timeout.
+    """
+
+    def __init__(self, descriptor: int, *, syncs: bool = True) -> None:
+        self.descriptor = descriptor
+        self._syncs = syncs
+        self._unsynced_bytes = 0
+
+    def write(self, piece: Piece) -> None:
+        """Append a piece of any size."""
+        rest = memoryview(piece)
+        while rest:
+            written = os.write(self.descriptor, rest[:_STEP_BYTES])
+            rest = rest[written:]
+            self._unsynced_bytes += written
+            if self._unsynced_bytes >= _STEP_BYTES:
+                self.sync()
+
+    def sync(self) -> None:
+        """Put what was written on disk."""
+        self._unsynced_bytes = 0
+        if self._syncs:
+            os.fsync(self.descriptor)
 
 
-def _header(index: int, term: int, state: bytes, members: bytes) -> bytes:
-    fields = _FIELDS.pack(MAGIC, index, term, len(state))
+def write(file: PacedWriter, index: int, term: int, state: Iterable[Piece], members: Members = b"") -> None:
+    """Write a snapshot to an empty file, which must be open for reading, too."""
+    file.write(bytes(HEADER_BYTES))
+    length = 0
+    for piece in state:
+        file.write(piece)
+        length += len(piece)
+    file.write(members)
+    # The digest begins with the length of the state, which is known only now.
+    fields = _FIELDS.pack(MAGIC, index, term, length)
     digest = sha256(fields)
-    digest.update(state)
-    digest.update(members)
-    return fields + digest.digest()
+    for piece in _pieces_of(file.descriptor, HEADER_BYTES):
+        digest.update(piece)
+    os.lseek(file.descriptor, 0, os.SEEK_SET)
+    file.write(fields + digest.digest())
+    file.sync()
 
 
-def members_in(encoded: bytes) -> bytes:
-    """The encoded members in a snapshot that `decode` has accepted."""
-    return encoded[HEADER_BYTES + _FIELDS.unpack_from(encoded)[3] :]
+def write_backup(path: Path, index: int, term: int, state: Iterable[Piece]) -> None:
+    """Create or replace the file `path` atomically, with a snapshot without members."""
+    write_file(path, lambda descriptor: write(PacedWriter(descriptor), index, term, state))
 
 
-def decode(encoded: bytes) -> tuple[int, int, bytes]:
-    """Verify a snapshot and return its `(index, term, state)`.
+def verify(descriptor: int) -> Image:
+    """Verify the snapshot in an open file.
 
     Raises:
         UnreadableImage: it is truncated, damaged, or of an unknown format.
     """
     check = Check()
-    check.update(encoded)
+    for piece in _pieces_of(descriptor, 0):
+        check.update(piece)
     index, term, length = check.finish()
-    return index, term, encoded[HEADER_BYTES : HEADER_BYTES + length]
+    return Image(index, term, check.bytes, b"".join(_pieces_of(descriptor, HEADER_BYTES + length)))
+
+
+def state_in(descriptor: int, image: Image) -> memoryview:
+    """The encoded state in a file that `verify` has accepted.
+
+    The file is mapped as long as the result exists, so the kernel can drop its pages when memory is short.
+    """
+    mapped = mmap.mmap(descriptor, image.bytes, access=mmap.ACCESS_READ)
+    return memoryview(mapped)[HEADER_BYTES : image.bytes - len(image.members)]
+
+
+def _pieces_of(descriptor: int, offset: int) -> Iterator[bytes]:
+    """The contents of a file from `offset` on."""
+    size = os.fstat(descriptor).st_size
+    return (os.pread(descriptor, min(_STEP_BYTES, size - at), at) for at in range(offset, size, _STEP_BYTES))
 
 
 class Check:
@@ -171,6 +253,7 @@ class FileSnapshots(Snapshots):
     deleted next.
 
     _file: descriptor of the newest snapshot. _part: descriptor of the one that `_work`, a child process, is writing.
+    _received: the file of the one that another node is sending.
 
     Args:
         directory: the data directory. None: use a deleted temporary file, whose space is freed when the process ends.
@@ -186,14 +269,16 @@ class FileSnapshots(Snapshots):
         self._not_before_s = self._tidy_at_s = 0.0
         self._file: int | None = None
         self._part: int | None = None
+        self._received: PacedWriter | None = None
         if directory is not None:
             try:
-                (directory / _PART_NAME).unlink(missing_ok=True)
+                for name in (_PART_NAME, _RECEIVED_NAME):
+                    (directory / name).unlink(missing_ok=True)
             except OSError as error:
                 raise unusable(directory, error) from error
 
-    def load(self) -> tuple[int, int, bytes] | None:
-        """Load the stored snapshot as `(index, term, state)`, or None if there is none.
+    def load(self) -> Image | None:
+        """Open and verify the stored snapshot, which becomes `latest`; None if there is none.
 
         Raises:
             Unusable: it is damaged, or cannot be read.
@@ -203,26 +288,27 @@ class FileSnapshots(Snapshots):
         path = self._directory / SNAPSHOT
         try:
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            with open(self._file, "rb", closefd=False) as file:
-                encoded = file.read()
             os.fsync(self._file)  # with `--fsync never`, versions before 0.4 did not sync it
-            index, term, state = decode(encoded)
+            self.latest = verify(self._file)
         except FileNotFoundError:
             return None
         except OSError as error:
             raise unusable(path, error) from error
         except UnreadableImage as error:
             raise damaged(f"{path}: cannot be used: {error}") from error
-        self.latest = Image(index, term, len(encoded), members_in(encoded))
-        return index, term, state
+        return self.latest
 
-    def begin(self, index: int, term: int, state: Callable[[], bytes], members: bytes = b"") -> bool:
+    def state(self) -> Piece:
+        """See `Snapshots`."""
+        return b"" if self._file is None or self.latest is None else state_in(self._file, self.latest)
+
+    def begin(self, index: int, term: int, state: EncodeState, members: bytes = b"") -> bool:
         """See `Snapshots`. Also False for `AGAIN_S` after a failure."""
         if self._work is not None or time.monotonic() < self._not_before_s:
             return False
         self._making, self._begun_s = Image(index, term, 0, members), time.monotonic()
         try:
-            self._part = self._open_part()
+            self._part = self._create(_PART_NAME)
             self._work = Child(partial(self._fill, self._part, self._making, state), keep=self._part)
         except (OSError, Failed) as error:  # too little memory or disk space: the log goes on growing meanwhile
             self._failed(str(error))
@@ -242,31 +328,20 @@ class FileSnapshots(Snapshots):
         self._not_before_s = time.monotonic() + AGAIN_S
         log.error("snapshot_failed", index=self._making.index, why=why)
 
-    def _open_part(self) -> int:
+    def _create(self, name: str) -> int:
         if self._directory is not None:
-            return os.open(self._directory / _PART_NAME, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        part, name = mkstemp(prefix="cqueue-")
-        Path(name).unlink()
+            return os.open(self._directory / name, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        part, path = mkstemp(prefix="cqueue-")
+        Path(path).unlink()
         return part
 
-    def _fill(self, part: int, image: Image, state: Callable[[], bytes]) -> bytes:
-        encoded = state()
-        self._write(part, _header(image.index, image.term, encoded, image.members), encoded, image.members)
+    def _fill(self, part: int, image: Image, state: EncodeState) -> bytes:
+        write(PacedWriter(part, syncs=self._directory is not None), image.index, image.term, state(), image.members)
         return b""
 
-    def _write(self, part: int, *pieces: bytes) -> None:
-        with open(part, "wb", closefd=False) as file:
-            for piece in pieces:
-                for offset in range(0, len(piece), _WRITTEN_BYTES):
-                    file.write(memoryview(piece)[offset : offset + _WRITTEN_BYTES])
-                    if self._directory is not None:
-                        # Sync in small steps, since the log's next sync has to wait for this one.
-                        file.flush()
-                        os.fsync(part)
-
-    def _replace(self, part: int, image: Image) -> None:
+    def _replace(self, name: str, part: int, image: Image) -> None:
         if self._directory is not None:
-            (self._directory / _PART_NAME).replace(self._directory / SNAPSHOT)
+            (self._directory / name).replace(self._directory / SNAPSHOT)
         if self._file is not None:
             # Closing the last descriptor of a large file takes a while, since that frees its blocks.
             Thread(target=os.close, args=(self._file,)).start()
@@ -288,7 +363,7 @@ class FileSnapshots(Snapshots):
         self._work = None
         size = os.fstat(self._part).st_size
         try:
-            self._replace(self._part, structs.replace(self._making, bytes=size))
+            self._replace(_PART_NAME, self._part, structs.replace(self._making, bytes=size))
         except OSError as error:
             self._failed(str(error))
             return None
@@ -316,24 +391,51 @@ class FileSnapshots(Snapshots):
         """See `Snapshots`."""
         return b"" if self._file is None else os.pread(self._file, count, offset)
 
-    def install(self, encoded: bytes) -> None:
+    def receive(self, piece: bytes) -> None:
         """See `Snapshots`."""
-        index, term, _ = decode(encoded)
+        with self._receiving():
+            if self._received is None:
+                self._received = PacedWriter(self._create(_RECEIVED_NAME), syncs=self._directory is not None)
+            self._received.write(piece)
+
+    def received(self) -> Image:
+        """See `Snapshots`."""
+        with self._receiving():
+            return super().received() if self._received is None else verify(self._received.descriptor)
+
+    def install(self, image: Image) -> None:
+        """See `Snapshots`."""
         if self._work is not None:
             # The snapshot being created is older than the one received.
             self._work.end()
             self._give_up()
+        with self._receiving():
+            received, self._received = self._received, None
+            if received is not None:
+                received.sync()
+                self._replace(_RECEIVED_NAME, received.descriptor, image)
+            if self._directory is not None:
+                (self._directory / _PART_NAME).unlink(missing_ok=True)
+
+    def drop_received(self) -> None:
+        """See `Snapshots`."""
+        if self._received is not None:
+            with self._receiving():
+                if self._directory is not None:
+                    (self._directory / _RECEIVED_NAME).unlink(missing_ok=True)
+            Thread(target=os.close, args=(self._received.descriptor,)).start()
+            self._received = None
+
+    @contextmanager
+    def _receiving(self) -> Iterator[None]:
         try:
-            part = self._open_part()
-            self._write(part, encoded)
-            self._replace(part, Image(index, term, len(encoded), members_in(encoded)))
+            yield
         except OSError as error:
-            # Without the snapshot this node cannot follow the others, just as without its log.
             raise unusable(self._directory or Path(gettempdir()), error) from error
 
-    def keep_replaced(self, index: int, term: int, encoded: bytes) -> str | None:
+    def keep_replaced(self, index: int, term: int, state: EncodeState) -> str | None:
         """See `Snapshots`."""
         if self._directory is None:
             return "holds the data of another cluster in memory: restart it, and add it again"
-        write_file(self._directory / REPLACED.format(index=index, term=term), encoded)
+        write_backup(self._directory / REPLACED.format(index=index, term=term), index, term, state())
         return None

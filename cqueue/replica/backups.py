@@ -13,19 +13,27 @@ from pathlib import Path
 from typing import Final
 
 from cqueue import ipc, logs
-from cqueue.core.snapshots import skip_given_numbers
+from cqueue.core.snapshots import Piece, skip_given_numbers
 from cqueue.core.state_machine import StateMachine
 from cqueue.errors import Unusable
 from cqueue.ipc import Failure
 from cqueue.processes import Failed, Start, Work
 from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import Clock, SystemClock
-from cqueue.raft.data_directory import EXIT_DATA, LOCK_NAME, PREPARED, PREPARED_PART, DirectoryLock, sync_directory
+from cqueue.raft.data_directory import (
+    EXIT_DATA,
+    LOCK_NAME,
+    PREPARED,
+    PREPARED_PART,
+    SNAPSHOT,
+    DirectoryLock,
+    sync_directory,
+)
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.raft.raft_log import Entry, Journal, NotWritten
-from cqueue.raft.snapshots import FileSnapshots
+from cqueue.raft.snapshots import PacedWriter
 from cqueue.replica.host_checks import BALLAST_NAME
 from cqueue.replica.requests import Request
 
@@ -42,9 +50,9 @@ class Backups:
     open: the request whose backup is being written, or None.
     """
 
-    def __init__(self, consensus: Consensus, clock: Clock, state: Callable[[], bytes], start: Start) -> None:
+    def __init__(self, consensus: Consensus, clock: Clock, machine: Callable[[], StateMachine], start: Start) -> None:
         self._clock = clock
-        self._state = state
+        self._machine = machine
         self._start = start
         self._consensus = consensus
         self.open: Request | None = None
@@ -63,7 +71,7 @@ class Backups:
         if tail:
             _, index, term = tail[-1]
         try:
-            self._work = self._start(partial(_write, request.body, index, term, self._state, tail))
+            self._work = self._start(partial(_write, request.body, index, term, self._machine(), tail))
         except Failed as error:
             self._fail(request, "backup_failed", str(error))
             return
@@ -103,22 +111,21 @@ class Backups:
         request.answer(ipc.UNAVAILABLE, self._consensus.applied_index, ipc.encode(Failure(code, why)))
 
 
-def _write(path: str, index: int, term: int, state: Callable[[], bytes], tail: list[Entry]) -> bytes:
-    """Write the state after the entries `tail`, of which the last one has this index and term."""
-    encoded = state()
-    if tail:
-        machine = StateMachine.restore(encoded)
-        for command, at, _ in tail:
-            if command[:1] == REGULAR:
-                machine.apply(at, command[1:])
-        encoded = machine.snapshot()
+def _write(path: str, index: int, term: int, machine: StateMachine, tail: list[Entry]) -> bytes:
+    """Write the state after the entries `tail`, of which the last one has this index and term.
+
+    This runs in the child, whose changes of `machine` do not reach the replica.
+    """
+    for command, at, _ in tail:
+        if command[:1] == REGULAR:
+            machine.apply(at, command[1:])
     with Path(path).open("r+b") as file:
-        file.write(snapshots.encode(index, term, encoded))
+        snapshots.write(PacedWriter(file.fileno()), index, term, machine.snapshot_pieces())
     return b""
 
 
-def restore(encoded: bytes, directory: Path, *, force: bool) -> None:
-    """Create a node's data directory from the backup `encoded`, which the caller has verified.
+def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool) -> None:
+    """Create a node's data directory from the contents of a backup, which the caller has verified.
 
     The first node that is started on the directory takes it over. Existing data stays until all of the new data has
     been written next to it.
@@ -133,24 +140,23 @@ def restore(encoded: bytes, directory: Path, *, force: bool) -> None:
     try:
         shutil.rmtree(part, ignore_errors=True)
         _check_empty(directory, force=force)
-        _prepare(encoded, part)
+        _prepare(index, term, state, part)
         part.rename(directory / PREPARED)
         sync_directory(directory)
         data_directory.finish_replacement(directory)
     except (OSError, NotWritten) as error:
-        why = error.strerror if isinstance(error, OSError) else str(error)
+        why = data_directory.cause_of(directory, error) if isinstance(error, OSError) else str(error)
         raise Unusable(f"--data-dir: {directory}: cannot be used: {why}", exit_code=EXIT_DATA) from error
     finally:
         shutil.rmtree(part, ignore_errors=True)
         held.close()
 
 
-def _prepare(encoded: bytes, directory: Path) -> None:
+def _prepare(index: int, term: int, state: Piece, directory: Path) -> None:
     """Fill a new directory with a snapshot, and a log that starts after it."""
-    index, term, state = snapshots.decode(encoded)
     directory.mkdir(mode=0o700)
     # Leave out the members: a restored node belongs to the cluster in its settings.
-    FileSnapshots(directory).install(snapshots.encode(index, term, skip_given_numbers(state)))
+    snapshots.write_backup(directory / SNAPSHOT, index, term, skip_given_numbers(state))
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     try:
         journal = Journal(store)

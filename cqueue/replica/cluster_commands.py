@@ -17,6 +17,7 @@ from cqueue.processes import Failed, Start, Work
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Epoch
+from cqueue.raft.snapshots import EncodeState
 from cqueue.replica.host_checks import HostChecks, accepts_jobs
 from cqueue.replica.requests import Request
 
@@ -43,11 +44,19 @@ _KEPT_MAX: Final = 16
 
 
 def node_status(
-    consensus: Consensus, machine: StateMachine, checks: HostChecks, *, mode: str, draining: bool, consumers: int
+    consensus: Consensus,
+    machine: StateMachine,
+    checks: HostChecks,
+    *,
+    mode: str,
+    draining: bool,
+    consumers: int,
+    waiting: tuple[int, int],
 ) -> NodeStatus:
     """The node's status.
 
     mode: its durability mode. draining: whether it is shutting down. consumers: how many wait for a job.
+    waiting: how many requests wait, and how many may.
     """
     peers, clock_offset = dict(consensus.peer_states), checks.clock_offset
     not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
@@ -74,6 +83,7 @@ def node_status(
         clock_offset_ms=None if clock_offset is None else clock_offset.offset_ms,
         last_index=consensus.last_index,
         last_term=consensus.last_term,
+        capacity=checks.capacity(machine) | {"waiting_requests": waiting},
     )
 
 
@@ -288,9 +298,7 @@ class ConsistencyCheck:
         first: start of the marks' numbers; random, so that nodes do not use the same ones.
     """
 
-    def __init__(
-        self, consensus: Consensus, first: int, clock: Clock, state: Callable[[], bytes], start: Start
-    ) -> None:
+    def __init__(self, consensus: Consensus, first: int, clock: Clock, state: EncodeState, start: Start) -> None:
         self._number = first
         self._clock = clock
         self._state = state
@@ -372,9 +380,15 @@ class ConsistencyCheck:
             return
         self._work_for = number, index
         try:
-            self._work = self._start(lambda: sha256(self._state()).digest())
+            self._work = self._start(self._digest)
         except Failed as error:
             self._give_up(error)
+
+    def _digest(self) -> bytes:
+        digest = sha256()
+        for piece in self._state():
+            digest.update(piece)
+        return digest.digest()
 
     def _check_work(self) -> None:
         if self._work is None:

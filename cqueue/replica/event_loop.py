@@ -32,10 +32,11 @@ from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import LoopPoller, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Journal, NotWritten, Store
-from cqueue.raft.snapshots import FileSnapshots, Snapshots
+from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 from cqueue.raft.transport import LinkSettings, NoTransport, Resolver, TcpTransport, host_of
 from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
+from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.replica import Replica
 from cqueue.tls import TlsFiles
 
@@ -126,6 +127,7 @@ def prepare(settings: Settings, listener: socket.socket, clock: Clock) -> tuple[
         waiting_max=settings.waiting_max,
         disk_reserve=disk_reserve,
         clock_offset=ClockOffset(clock) if settings.is_cluster else None,
+        memory=MemoryWatch(settings.max_bytes),
     )
     replica.metrics.labels_max = settings.metrics_labels_max
     state = partial(disk_reserve.encode_if_it_fits, replica.state)
@@ -160,26 +162,23 @@ def _leave(consensus: Consensus, replica: Replica, inbox: IpcServer, clock: Cloc
         step(consensus, replica, inbox.flush)
 
 
-def _consensus(
-    settings: Settings, replica: Replica, clock: Clock, incarnation: int, state: Callable[[], bytes]
-) -> Consensus:
+def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: int, state: EncodeState) -> Consensus:
     """Create the node's consensus, with the state restored from disk. state: encodes the state for a snapshot."""
     timing = Timing(settings.election_ms_min / 1000, settings.election_ms_max / 1000, settings.heartbeat_ms / 1000)
     store: Store = Store()
     snapshots = Snapshots()
-    restored = None
     if settings.data_dir:
         directory = Path(settings.data_dir)
         store = FileStore(
             directory, settings.raft_addr or "single", settings.fsync, clock, replica.metrics.journal_synced
         )
         snapshots = FileSnapshots(directory, on_made=replica.metrics.snapshot_made)
-        kept = snapshots.load()
-        if kept is not None:
-            replica.restore(kept[2])
-            restored = snapshots.latest
+        snapshots.load()
     elif settings.is_cluster:
         snapshots = FileSnapshots(None, on_made=replica.metrics.snapshot_made)
+    journal = Journal(store)  # first, because it frees the old entries before the state takes its memory
+    if snapshots.latest is not None:
+        replica.restore(snapshots.state())
     needs_no_log = not isinstance(snapshots, FileSnapshots)
     links = LinkSettings(
         settings.cluster_secret,
@@ -193,7 +192,7 @@ def _consensus(
         settings.node_id,
         settings.peers,
         incarnation=incarnation,
-        journal=Journal(store),
+        journal=journal,
         snapshots=snapshots,
         timing=timing,
         clock=clock,
@@ -202,7 +201,7 @@ def _consensus(
         on_install=replica.restore,
         state=state,
         state_bytes=lambda: replica.machine.state.bytes,
-        restored=restored,
+        restored=snapshots.latest,
         compact_bytes=LOG_BYTES_ALONE if needs_no_log else COMPACT_BYTES,
         trailing_entries=0 if needs_no_log else TRAILING_ENTRIES,
     )

@@ -1,10 +1,10 @@
-"""Checks this node's disk and clock several times a second, and keeps the limits for new jobs in the log up to date."""
+"""Checks this node's disk, memory and clock several times a second, and keeps the limits in the log up to date."""
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -12,9 +12,11 @@ from typing import Any, Final
 
 from cqueue import ipc, logs
 from cqueue.core import limits, log_entry
+from cqueue.core.capacity import capacity_of
 from cqueue.core.id_ranges import TIMED_TOKENS, first_id, number_of
 from cqueue.core.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule
 from cqueue.core.results import Refusal, Result
+from cqueue.core.snapshots import Piece
 from cqueue.core.state import State
 from cqueue.core.state_machine import StateMachine
 from cqueue.errors import Unusable
@@ -22,6 +24,8 @@ from cqueue.ipc import Failure
 from cqueue.raft.clock import Clock
 from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.node import Consensus
+from cqueue.raft.snapshots import EncodeState
+from cqueue.replica.memory import MemoryWatch
 
 log = logs.of(__name__)
 
@@ -82,7 +86,7 @@ class HostChecks:
         bounds: the node's limits for the number of jobs and bytes in the cluster.
         cluster_number: that of a cluster which answers together with others.
         disk_reserve: None: the node has no data directory.
-        clock_offset: None: not measured.
+        clock_offset, memory: None: not measured.
     """
 
     def __init__(
@@ -91,8 +95,11 @@ class HostChecks:
         bounds: tuple[int, int],
         cluster_number: int | None,
         disk_reserve: DiskReserve | None,
+        *,
         clock_offset: ClockOffset | None,
+        memory: MemoryWatch | None,
     ) -> None:
+        self.memory = memory
         self.disk_reserve = disk_reserve or DiskReserve(None, 0, clock)
         self.clock_offset = clock_offset
         self.bounds = Bounds(bounds, cluster_number)
@@ -106,6 +113,8 @@ class HostChecks:
         self.disk_reserve.attach(consensus)
         if self.clock_offset is not None:
             self.clock_offset.attach(consensus)
+        if self.memory is not None:
+            self.memory.attach(consensus)
 
     def advance(self, machine: StateMachine, now_s: float) -> None:
         """Run the checks if they are due. A new leader runs them at once, so that its limits precede its first job.
@@ -122,7 +131,30 @@ class HostChecks:
         if self.clock_offset is not None:
             self.clock_offset.advance(now_s)
         has_space = not leads or self.disk_reserve.has_majority(now_s)
-        self.bounds.keep(self._consensus, machine, now_s, has_space=has_space)
+        max_bytes = self.bounds.settings[1]
+        if self.memory is not None:
+            self.memory.advance(machine.state, now_s)
+            max_bytes = self.memory.max_bytes(machine.state) if leads else max_bytes
+        self.bounds.keep(self._consensus, machine, now_s, max_bytes=max_bytes, has_space=has_space)
+
+    def why_no_new_jobs(self, machine: StateMachine) -> Failure | None:
+        """Why the disks or the memory of the members allow no new jobs; None: they do."""
+        if not accepts_jobs(machine):
+            return Failure(DISK_FULL, WHY_DISK_FULL, RETRY_AFTER_S)
+        return None if self.memory is None else self.memory.failure
+
+    def capacity(self, machine: StateMachine) -> dict[str, tuple[int, int]]:
+        """What is used and what is allowed, for the limits of `cqueue.core.capacity`, the disk and the memory."""
+        found = capacity_of(machine, self._consensus.now_ms())
+        disk = self.disk_reserve
+        if not accepts_jobs(machine):
+            found["jobs"] = machine.state.live, self.bounds.settings[0]
+            found["disk"] = disk.required_bytes, 0
+        elif disk.required_bytes:
+            found["disk"] = disk.required_bytes, disk.free_bytes
+        if self.memory is not None and (fullest := self.memory.fullest) is not None:
+            found["memory"] = fullest.used_bytes, fullest.allowed_bytes
+        return found
 
 
 class Bounds:
@@ -136,12 +168,12 @@ class Bounds:
     whose jobs have ids of another number does not start: a consumer could conclude a job of one cluster while it means
     that of another.
 
-    first_id: 0: the cluster answers alone. _settings: the limits (jobs, bytes) to use while the disks have space.
+    first_id: 0: the cluster answers alone. settings: the limits (jobs, bytes) to use while the disks have space.
     _proposed: the last proposal, which is not repeated before `_again_s`.
     """
 
     def __init__(self, settings: tuple[int, int], cluster_number: int | None) -> None:
-        self._settings = settings
+        self.settings = settings
         self._proposed: SetBounds | None = None
         self._number = cluster_number
         self.first_id = 0 if cluster_number is None else first_id(cluster_number)
@@ -166,12 +198,15 @@ class Bounds:
 
     def why_no_ids(self, consensus: Consensus, state: State) -> str | None:
         """Why the first job has to wait a moment; None: it need not, or only for the upgrade of other members."""
-        is_soon = state.next_id < self.first_id and not consensus.why_not_yet(SetBounds(*self._settings, self.first_id))
+        is_soon = state.next_id < self.first_id and not consensus.why_not_yet(SetBounds(*self.settings, self.first_id))
         return "the cluster gets its first job id now" if is_soon else None
 
-    def keep(self, consensus: Consensus, machine: StateMachine, now_s: float, *, has_space: bool) -> None:
+    def keep(
+        self, consensus: Consensus, machine: StateMachine, now_s: float, *, max_bytes: int, has_space: bool
+    ) -> None:
         """On the leader: propose the limits if those in the log differ.
 
+        max_bytes: the limit for the memory of jobs.
         has_space: whether a majority of the members has disk space for new jobs.
         """
         if self._accepts_jobs and not accepts_jobs(machine):
@@ -182,7 +217,7 @@ class Bounds:
             log.info("new_jobs_accepted", index=machine.applied_index)
         if not consensus.is_leader:
             return
-        wanted = self._settings if has_space else (0, self._settings[1])
+        wanted = self.settings[0] if has_space else 0, max_bytes
         operation = SetBounds(*wanted, self.first_id)
         # Lease tokens of such a cluster follow the time.
         has_ids = machine.state.next_id >= self.first_id and machine.state.next_token >= TIMED_TOKENS
@@ -203,16 +238,12 @@ def accepts_jobs(machine: StateMachine) -> bool:
     return machine.state.max_jobs > 0
 
 
-def why_refused(operation: Operation) -> Failure | None:
-    """Why an operation is refused while the disks are nearly full; None if it is accepted.
-
-    Operations that add jobs, now or by a schedule, are refused. All others are needed to finish or purge existing jobs.
-    """
+def adds_jobs(operation: Operation) -> bool:
+    """Whether an operation adds jobs, now or by a schedule. All others are needed to finish or purge existing jobs."""
     operation = log_entry.inner_of(operation)
-    adds = isinstance(operation, Enqueue | SetSchedule) or (
+    return isinstance(operation, Enqueue | SetSchedule) or (
         isinstance(operation, ChangeSchedule) and operation.verb == "run"
     )
-    return Failure(DISK_FULL, WHY_DISK_FULL, RETRY_AFTER_S) if adds else None
 
 
 def with_reason(result: Result) -> Result:
@@ -233,7 +264,7 @@ class DiskReserve:
     space that it needs until jobs can be purged. Source: cockroachlabs.com/docs/stable/cockroach-debug-ballast
 
     is_low: whether this node is low on space.
-    required_bytes: space that has to be free now, as last measured; 0 without a data directory.
+    required_bytes, free_bytes: space that has to be free now, and that is, as last measured; 0 without a directory.
 
     Args:
         directory: the data directory; None: the node has none, and always has space.
@@ -253,7 +284,7 @@ class DiskReserve:
         self._clock = clock
         self._usage = usage
         self.is_low = False
-        self.required_bytes = 0
+        self.required_bytes = self.free_bytes = 0
         self._ballast_bytes = 0
         self._measure_at_s = 0.0
         self._notify_at_s = inf
@@ -290,7 +321,7 @@ class DiskReserve:
         reserve_bytes = self._reserve_bytes or default_reserve_bytes(total_bytes)
         state = machine.state
         snapshot_bytes = state.bytes - len(state.jobs) * (limits.JOB_BYTES - SNAPSHOT_JOB_BYTES)  # an estimate
-        self.required_bytes = reserve_bytes + snapshot_bytes
+        self.required_bytes, self.free_bytes = reserve_bytes + snapshot_bytes, free_bytes
         self._update_is_low(free_bytes, reserve_bytes)
         if free_bytes < self.required_bytes + reserve_bytes:
             # The snapshot would replace the last one, and the log before it could be dropped.
@@ -317,18 +348,19 @@ class DiskReserve:
             self.is_low, self._notify_at_s = False, 0.0
             log.info("disk_recovered", free_bytes=free_bytes, required_bytes=self.required_bytes)
 
-    def encode_if_it_fits(self, state: Callable[[], bytes]) -> bytes:
-        """Encode the state for a snapshot.
+    def encode_if_it_fits(self, state: EncodeState) -> Iterable[Piece]:
+        """Encode the state for a snapshot. If space may be short, it is encoded once more before, to learn its size.
 
         Raises:
             OSError: writing it would leave too little space for the log.
         """
-        encoded = state()
-        if self._directory is not None:
-            free_bytes = self._usage(self._directory)[2]
-            if free_bytes < len(encoded) + SNAPSHOT_LEAVES_BYTES:
-                raise OSError(f"the disk is nearly full: it takes {len(encoded)} bytes, and {free_bytes} are free")
-        return encoded
+        free_bytes = inf if self._directory is None else self._usage(self._directory)[2]
+        # The estimate counts characters, of which each may take four bytes.
+        if free_bytes < 4 * self.required_bytes + SNAPSHOT_LEAVES_BYTES:
+            size = sum(map(len, state()))
+            if free_bytes < size + SNAPSHOT_LEAVES_BYTES:
+                raise OSError(f"the disk is nearly full: it takes {size} bytes, and {free_bytes} are free")
+        return state()
 
     def _on_space(self, node_id: str, message: dict[str, Any]) -> None:
         if message["is_low"]:

@@ -98,8 +98,8 @@ class ReplicaMetrics:
         """Count the effects of one of this node's batches, which was just applied."""
         self._commits.observe(now_s - batch.begun_s)
         self._batches.observe(len(batch.operations))
-        if machine.repeated_now:
-            self._counted.count(_BY_KEY, machine.repeated_now)
+        if machine.keys.repeated:
+            self._counted.count(_BY_KEY, machine.keys.repeated)
         has_fenced = False
         handed_out: list[Job] = []
         for result in results:

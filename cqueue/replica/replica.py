@@ -11,6 +11,7 @@ Sources: docs/architecture.md; sessions: cqueue.core.deduplication; reads: Raft 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -24,16 +25,18 @@ from cqueue.core.log_entry import count_of, is_long, part_of
 from cqueue.core.operations import Dequeue, Held, Idempotent, Operation, Release
 from cqueue.core.queries import GetJob, Query, ScopedQuery
 from cqueue.core.results import Dequeued, Found, Refusal, Result
+from cqueue.core.snapshots import Piece
 from cqueue.core.state_machine import Applied, StateMachine
 from cqueue.ipc import Failure, NodeStatus
-from cqueue.processes import Child, Start
+from cqueue.processes import Child, Start, return_freed_memory
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.replica import cluster_commands
 from cqueue.replica.backups import Backups
 from cqueue.replica.cluster_commands import AdminCommands, ConsistencyCheck, ConsumerSurvey
-from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, why_refused, with_reason
+from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
 from cqueue.replica.leader_duties import LeaderDuties
+from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.proposals import Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, Reply, Request, Timeouts, decode_request
@@ -64,6 +67,7 @@ class Replica:
         start: starts child processes for work outside the loop.
         disk_reserve: reserves disk space in the data directory; None: no data directory.
         clock_offset: measures this node's clock against the others'; None: not measured.
+        memory: watches the memory of the members, and replaces the limit for bytes in `bounds`; None: not measured.
     """
 
     def __init__(
@@ -80,6 +84,7 @@ class Replica:
         start: Start = Child,
         disk_reserve: DiskReserve | None = None,
         clock_offset: ClockOffset | None = None,
+        memory: MemoryWatch | None = None,
     ) -> None:
         self.machine = StateMachine()
         self.metrics = ReplicaMetrics()
@@ -91,7 +96,9 @@ class Replica:
         self._proposals = Proposals(session, self._waiting.settle)
         self._timeouts = Timeouts()
         self._request_number = 0
-        self._host_checks = HostChecks(clock, bounds, cluster_number, disk_reserve, clock_offset)
+        self._host_checks = HostChecks(
+            clock, bounds, cluster_number, disk_reserve, clock_offset=clock_offset, memory=memory
+        )
         self._leader_duties = LeaderDuties(clock)
         self._events_max = events_max
         self._draining = False
@@ -114,7 +121,7 @@ class Replica:
         self._host_checks.attach(consensus)
         self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self.state, self._start)
         self._long_requests |= {
-            ipc.BACKUP: Backups(consensus, self._clock, self.state, self._start),
+            ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
             ipc.VERIFY: self._consistency_check,
             ipc.ORDER: AdminCommands(consensus, self._session),
             ipc.WAITS: ConsumerSurvey(consensus, self._clock, self._waiting.waits),
@@ -188,9 +195,10 @@ class Replica:
         """Why an operation must not be logged at present; None if it may be."""
         if too_new := self._consensus.why_not_yet(operation):
             return Failure("not_upgraded", too_new, 5)
-        if self.machine.state.next_id < self._host_checks.bounds.first_id and why_refused(operation):
+        if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
             return Failure("not_ready", "the cluster has no job ids yet: its members must have started this version", 1)
-        return None if accepts_jobs(self.machine) else why_refused(operation)
+        failure = self._host_checks.why_no_new_jobs(self.machine)
+        return failure if failure is not None and adds_jobs(operation) else None
 
     def cancel(self, request: Request) -> None:
         """Drop a request whose client is gone. If it is not proposed yet, it will not be."""
@@ -318,13 +326,15 @@ class Replica:
         for request in batch.queries:
             self._answer_query(request)
 
-    def restore(self, state: bytes) -> None:
+    def restore(self, state: Piece) -> None:
         """Replace the present state with that of a snapshot.
 
         Raises:
-            UnreadableSnapshot: the snapshot cannot be decoded; nothing was changed.
+            UnreadableSnapshot: the snapshot cannot be decoded, so the node has to stop.
         """
+        self.machine = StateMachine()  # frees the present state first: there may be no memory for both
         self.machine = StateMachine.restore(state)
+        return_freed_memory()
         self.machine.keep_feed(self._events_max)
         for request in self._waiting.take_all_queries():
             self._answer_query(request)
@@ -338,9 +348,9 @@ class Replica:
             for request in batch.queries:
                 self._answer_query(request)
 
-    def state(self) -> bytes:
+    def state(self) -> Iterator[Piece]:
         """Encode the present state."""
-        return self.machine.snapshot()
+        return self.machine.snapshot_pieces()
 
     def _settle(self, request: Request, result: Result) -> None:
         request.proposed = False
@@ -405,6 +415,7 @@ class Replica:
             mode=self._mode,
             draining=self._draining,
             consumers=self._waiting.consumers,
+            waiting=self._waiting.capacity,
         )
 
 

@@ -134,6 +134,11 @@ class WaitQueue:
         """Number of dequeues waiting for a job, including those that are trying again now."""
         return len(self._group_of)
 
+    @property
+    def capacity(self) -> tuple[int, int]:
+        """How many requests wait, and how many may."""
+        return len(self._group_of) + len(self._job_of), self._limit
+
     def waits(self) -> ipc.Waits:
         """Which consumers wait in which queues, each pair once, up to `_WAITS_MAX`."""
         found: dict[tuple[str | None, str], None] = {}

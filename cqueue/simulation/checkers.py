@@ -203,7 +203,9 @@ def _has_effect(result: Result) -> bool:
 
 
 def _is_repeated(earlier: Result, again: Result) -> bool:
-    """Whether the second response under a key repeats the first one."""
+    """Whether the second response under a key repeats the first one, or refuses a request that came too late."""
+    if isinstance(again, Refusal) and again.code == "key_reused":
+        return True
     if isinstance(earlier, Dequeued):
         # The jobs' options and history may have changed since.
         leases = {(job.id, job.lease_token, job.due_ms) for job in earlier.jobs}
@@ -307,7 +309,7 @@ class _HashableModel:
         # time.
         names = _timeless(dict.fromkeys(show_job(model.jobs[0]))) if model.jobs else ()
         jobs = [[shown[name] for name in names] for shown in map(show_job, model.jobs)]
-        self._bytes = encode((jobs, model.last_job_id, model.last_token, model.keys))
+        self._bytes = encode((jobs, model.last_job_id, model.last_token, model.keys, model.clients))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, _HashableModel) and self._bytes == other._bytes

@@ -142,9 +142,8 @@ class Cluster:
             start=Inline,
         )
         journal, kept = node.open(self._on_append)
-        restored = kept.load()
-        if restored is not None:
-            replica.restore(restored[2])
+        if kept.load() is not None:
+            replica.restore(kept.state())
         consensus = Consensus(
             node.id,
             [other for other in self.first_ids if other != node.id],
@@ -402,7 +401,7 @@ class Cluster:
                 if self.feeds.setdefault(index, changes) != changes:
                     self.violations.append(f"the change feed of {node.life} at index {index} differs")
             if index % STATES_EVERY == 0:
-                state = crc32(node.replica.state())
+                state = crc32(node.replica.machine.snapshot())
                 if self.states.setdefault(index, state) != state:
                     self.violations.append(f"the state of {node.life} at index {index} differs")
 
@@ -453,9 +452,10 @@ class SimNode:
         return all(entry is None or entry[1:] != last for entry, last in zip(held, self.disk.stored, strict=True))
 
     @property
-    def last_committed(self) -> Entry | None:
-        """The last entry that it knows to be committed; None while it is down."""
-        return None if self.consensus is None else self.consensus._journal.entry_at(self.consensus.commit_index)
+    def last_committed(self) -> tuple[int, int] | None:
+        """The index and term of the last entry that it knows to be committed; None while it is down."""
+        entry = None if self.consensus is None else self.consensus._journal.entry_at(self.consensus.commit_index)
+        return entry and entry[1:]
 
     @property
     def is_as_snapshot(self) -> bool:

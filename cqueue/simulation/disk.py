@@ -19,7 +19,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 from weakref import finalize
 
-from cqueue.raft import file_log_store, segment, snapshots
+from cqueue.raft import file_log_store, raft_log, segment, snapshots
 from cqueue.raft import segment as background_sync
 from cqueue.raft.data_directory import SNAPSHOT, SQLITE_JOURNAL
 from cqueue.simulation.virtual_time import Child, Thread, World
@@ -29,8 +29,12 @@ MAKING_S: Final = 0.3
 """Average time to make a snapshot, in seconds."""
 SYNCING_S: Final = 0.05
 """Average time of a sync in the background, in seconds."""
-SIZES: Final = {(file_log_store, "SEGMENT_BYTES"): 16_000, (segment, "ALLOCATED_BYTES"): 2_000}
-"""Small enough for several files in a run."""
+SIZES: Final = {
+    (file_log_store, "SEGMENT_BYTES"): 16_000,
+    (segment, "ALLOCATED_BYTES"): 2_000,
+    (raft_log, "HELD_BYTES"): 2_000,
+}
+"""Small enough for several files in a run, from which entries are read again."""
 LOST_SHARE: Final = 0.3
 """The share of damage that takes a whole file instead of a byte."""
 _CALLS: Final = (

@@ -144,4 +144,5 @@ def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool
 def _held(cluster: Cluster, node_id: str) -> dict[int, bytes]:
     """The entries in the log of a running node."""
     consensus = cluster.nodes[node_id].consensus
-    return {} if consensus is None else {index: command[1:] for command, index, _ in consensus._journal[:]}
+    journal = None if consensus is None else consensus._journal
+    return {} if journal is None else {index: journal.command_at(index)[1:] for _, index, _ in journal[:]}

@@ -12,6 +12,7 @@ from itertools import chain, pairwise
 from typing import Any, Final
 
 from cqueue.core import job_history, limits
+from cqueue.core.idempotency import SESSION_BYTES, weight_max
 from cqueue.core.job_history import Usage, carried, carried_by_ready, size
 from cqueue.core.jobs import (
     BLOCKED,
@@ -29,6 +30,7 @@ from cqueue.core.jobs import (
     has_failed,
 )
 from cqueue.core.queues import DEFAULTS, Queue
+from cqueue.core.receipts import listed_bytes
 from cqueue.core.relations import name_of
 from cqueue.core.state import State
 from cqueue.core.state_machine import StateMachine
@@ -93,7 +95,7 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
     counted.bytes += len(machine.state.uniques) * job_history.UNIQUE_KEY_BYTES
     counted.bytes -= sum(job.group_keys is not None for job in ready) * job_history.GROUP_KEYS_BYTES
     expiring = [q for q in machine.state.queues.values() if q.first_waits is not None]
-    waits = {job.id for q in expiring for job in ready if job.queue == q.name and job.awaits_first_consumer}
+    waits = {job.id for q in expiring for job in ready if job.queue == q.name and q.expiry_applies_to(job)}
     counted.bytes += len(waits) * job_history.TIME_BYTES
     tags = Counter((job.queue, job.group_keys is None, tag) for job in ready for tag in job.tags.items())
     counted.bytes += len(tags) * job_history.TAG_KEY_BYTES
@@ -298,6 +300,15 @@ def _finished_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
             yield f"queue {queue.name} has finished jobs, but no check of them is scheduled"
 
 
+def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
+    """The memory counted for the finished jobs that may be deleted equals a recount."""
+    state = machine.state
+    listed = state.jobs.find([job_id for queue in state.queues.values() for line in queue.finished for job_id in line])
+    taken = job_history.memory_of([job for job in listed if job is not None])
+    if taken != state.deletable_bytes:
+        yield f"deletable jobs take {taken} bytes, their number says {state.deletable_bytes}"
+
+
 def _searches_are_current(machine: StateMachine) -> Iterator[str]:
     """What is remembered of a search is what it would find now."""
     for queue in machine.state.queues.values():
@@ -377,7 +388,7 @@ def _next_due_is_the_earliest(machine: StateMachine) -> Iterator[str]:
     """`next_due_ms` is the earliest of all deadlines."""
     state = machine.state
     times = [due_ms for each in state.timers for due_ms, _ in each]
-    times += [machine.now_ms for _ in state.dependencies.ended]
+    times += [machine.now_ms for _ in (*state.dependencies.ended, *state.switching)]
     earliest_ms = min(times, default=None)
     if machine.due_from_ms() > (earliest_ms or NEVER_MS) or machine.next_due_ms() != earliest_ms:
         yield f"the next change is due at {machine.next_due_ms()}, the earliest at {earliest_ms}"
@@ -418,16 +429,25 @@ def _sessions_are_consistent(machine: StateMachine) -> Iterator[str]:
 
 
 def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
-    """Idempotency-Keys are ordered by age, and their total weight is within the limit."""
-    remembered = machine.keys.dump()
+    """Idempotency-Keys are ordered by age, those of a session by number, and their total weight equals a recount.
+
+    Only the session and the receipt of the last key can exceed the limit: their size was not known before.
+    """
+    remembered, sessions = machine.keys.dump(), machine.keys.dump_sessions()
     for before, after in pairwise(remembered):
         if before.since_ms > after.since_ms:
             yield f"key {before.key} stands before the older key {after.key}"
-    weight = sum(each.weight for each in remembered)
-    if weight > limits.KEYS_WEIGHT_MAX:
-        yield f"keys weigh {weight}, more than {limits.KEYS_WEIGHT_MAX}"
-    elif not machine.keys.has_room(limits.KEYS_WEIGHT_MAX - weight):
-        yield f"keys weigh {weight}, but are counted as more"
+    for session in sessions:
+        numbers = [session.awaited, *(each.number for each in session.keys)]
+        if numbers != sorted(numbers):
+            yield f"session {session.name} awaits answers from {numbers[0]} on, and has the keys {numbers[1:]}"
+        remembered += session.keys
+    weight = sum(each.weight for each in remembered) + len(sessions) * SESSION_BYTES
+    if weight != machine.keys.weight:
+        yield f"keys weigh {weight}, but are counted as {machine.keys.weight}"
+    unknown = max([listed_bytes(each.receipt) for each in remembered], default=0) + SESSION_BYTES * bool(sessions)
+    if weight - unknown > weight_max(machine.state):
+        yield f"keys weigh {weight}, more than {weight_max(machine.state)}"
 
 
 # -- indexes in words ------------------------------------------------------------------------------
@@ -507,7 +527,8 @@ def _expected_limits(state: State) -> Iterator[str]:
 
 def _expected_of(state: State, job: Job) -> Iterator[str]:
     if job.status == QUEUED:
-        if state.queues[job.queue].first_waits is not None and job.awaits_first_consumer:
+        queue = state.queues[job.queue]
+        if queue.first_waits is not None and queue.expiry_applies_to(job):
             yield f"job {job.id} of queue {job.queue} has waited since {job.ready_ms}"
         found_by: list[What] = [job.type, *tags_of(job)]
         for what in found_by:
@@ -590,6 +611,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _parents_will_notify,
     _queues_are_needed,
     _finished_jobs_are_ordered,
+    _deletable_bytes_add_up,
     _searches_are_current,
     _rate_limits_hold,
     _shared_limits_hold,

@@ -9,7 +9,6 @@ The same goes for the `RULES` of jobs, each of which replaced another one. The m
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
@@ -123,13 +122,13 @@ def _commit_with_each_piece(self: Any, node: Any, message: Any) -> None:
     Raft._receive(self, node, bare)
 
 
-def _acknowledge_unreadable_snapshot(self: Any, node: Any, encoded: bytes) -> None:
+def _acknowledge_unreadable_snapshot(self: Any, node: Any) -> None:
     try:
-        snapshots.decode(encoded)
+        self._snapshots.received()
     except snapshots.UnreadableImage:
         self._answer_append_entries(node, success=True)
     else:
-        _install(self, node, encoded)
+        _install(self, node)
 
 
 def _start_over_empty(self: Any, index: int, term: int, configuration: Any = None) -> None:
@@ -148,7 +147,8 @@ def _check_timeouts_before_reading(self: Any, node: Any) -> None:
 
 def _retry_failed_entry(self: Any) -> bool:
     while self.applied_index < self.commit_index:
-        command, index, _ = self._journal.entry_at(self.applied_index + 1)
+        index = self.applied_index + 1
+        command = self._journal.command_at(index)
         if command[:1] == REGULAR:
             try:
                 self._on_apply(index, command[1:])
@@ -157,10 +157,6 @@ def _retry_failed_entry(self: Any) -> bool:
         self.applied_index = index
         self._unsent_commit = True
     return False
-
-
-def _write_without_sync(_self: Any, part: int, *pieces: bytes) -> None:
-    os.write(part, b"".join(pieces))
 
 
 # -- disks and clocks ----------------------------------------------------------------------------
@@ -295,7 +291,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "read-before-doubt": (Cluster, "_run_iteration", _check_timeouts_before_reading),
     "replaced-node-recovers": (Membership, "_forget_acknowledged", lambda _self, configuration: configuration),
     "sent-while-synced": (Journal, "syncs_only_entries", _constant(False)),
-    "snapshots-are-synced": (snapshots.FileSnapshots, "_write", _write_without_sync),
+    "snapshots-are-synced": (snapshots.PacedWriter, "sync", _always(None)),
     "stored-before-answered": (Consensus, "may_answer_first", _constant(True)),
     "synced-before-committed": (
         LogReplication,

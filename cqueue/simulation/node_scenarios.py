@@ -146,7 +146,7 @@ def power_loss_takes_committed_entry(stage: Stage, n1: str, n2: str, n3: str) ->
 
     def is_same() -> bool:
         replicas = [stage.cluster.nodes[node_id].replica for node_id in (n2, n3)]
-        return len({replica and replica.state() for replica in replicas}) == 1
+        return len({replica and replica.machine.snapshot() for replica in replicas}) == 1
 
     stage.expect("it has the new state", is_same, 3.0)
 

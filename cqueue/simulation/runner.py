@@ -182,7 +182,7 @@ def _unsettled(cluster: Cluster) -> list[str]:
         reason = node.replica.status().not_ready
         if reason is not None:
             violations.append(f"{node.id} is not ready: {reason}")
-        states.add((node.replica.index, node.replica.state()))
+        states.add((node.replica.index, node.replica.machine.snapshot()))
         if node.consensus is not None and node.consensus.members != members:
             violations.append(f"{node.id} knows the members {node.consensus.members}, the leader {members}")
         if node.consensus is not None and node.consensus.level != min(member.supports for member in nodes):

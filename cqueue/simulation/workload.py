@@ -94,6 +94,7 @@ class Workload:
             return
         number, what, wait_ms = self._choose() if again is None else (*again, 0)
         if not isinstance(what, Query):
+            what = self._generator.in_session(what, client, number, is_retry=again is not None)
             what = self._generator.with_key(what, client, number, self._seen_indexes[client])
         is_over = [False]
 
@@ -200,6 +201,8 @@ NO_JOB: Final = 9 * 10**15
 """Above all real job ids: an operation that names the job NO_JOB + n has the number n."""
 CALLERS: Final = ("", "ann", "bob")
 """The callers to whom idempotency keys belong."""
+CLIENT_LIFE: Final = 150
+"""After so many requests of all clients, each client restarts."""
 REMEMBERED: Final = 40
 """How many ids of enqueued jobs a client remembers."""
 RULES: Final = (ops.Rule(every_ms=700), ops.Rule(every_ms=2_500), ops.Rule("* * * * *", "Europe/Berlin"))
@@ -287,6 +290,17 @@ class OperationGenerator:
         if not isinstance(operation, ops.Dequeue) or self._only_original or (operation.key is None and number % 2):
             return operation
         return replace(operation, key=ops.DequeueKey(f"client {client}", number, seen_index))
+
+    def in_session(self, operation: Operation, client: int, number: int, *, is_retry: bool) -> Operation:
+        """Replace an idempotency key by one of the client's session. A third of the clients have ordinary keys.
+
+        Clients restart now and then, with a new session, and a proxy drops `awaited` from some requests.
+        """
+        if not isinstance(operation, Idempotent) or self._only_original or not client % 3:
+            return operation
+        session = f"client-{client}-life-{number // CLIENT_LIFE:04}"
+        has_awaited = (number + is_retry) % 5 > 0
+        return replace(operation, key=f"{session}.{number}", caller=CALLERS[client % 2], awaited=number * has_awaited)
 
     def _plain(self) -> Operation:
         draw = self._rng.random()
@@ -488,7 +502,8 @@ def numbered(operation: Operation, number: int) -> Operation:
 def number_of(operation: Operation) -> int:
     """The number in an operation; 0 if no client sent it, as when a replica releases the jobs of a lost client."""
     if isinstance(operation, ops.Idempotent):
-        return int(operation.key) if isinstance(operation.operation, IN_KEY) else number_of(operation.operation)
+        is_in_key = isinstance(operation.operation, IN_KEY)
+        return int(operation.key.rpartition(".")[2]) if is_in_key else number_of(operation.operation)
     return max(int(_NUMBERS[type(operation)][1](operation) or 0), 0) if type(operation) in _NUMBERS else 0
 
 

@@ -106,6 +106,32 @@ tests:
               summary: 5% of the disk of a of queue is free.
               runbook: docs/operations.md#cqueuediskfills
 
+  - name: the memory for jobs and one queue fill up
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_capacity_used{job="queue", instance="a", limit="bytes"}', values: "70x5 90x15"}
+      - {series: 'cqueue_capacity_allowed{job="queue", instance="a", limit="bytes"}', values: "100x20"}
+      - {series: 'cqueue_jobs{job="queue", instance="a", queue="mail", state="QUEUED"}', values: "1x5 6x15"}
+      - {series: 'cqueue_jobs{job="queue", instance="a", queue="mail", state="SCHEDULED"}', values: "2x20"}
+      - {series: 'cqueue_queue_depth_allowed{job="queue", instance="a", queue="mail"}', values: "10x20"}
+    alert_rule_test:
+      - {alertname: CqueueLimitNear, eval_time: 5m}
+      - {alertname: CqueueDepthNear, eval_time: 5m}
+      - alertname: CqueueLimitNear
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, limit: bytes}
+            exp_annotations:
+              summary: queue uses 90% of its limit for bytes.
+              runbook: docs/operations.md#cqueuelimitnear
+      - alertname: CqueueDepthNear
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, queue: mail}
+            exp_annotations:
+              summary: The queue mail of queue is at 80% of its max_depth.
+              runbook: docs/operations.md#cqueuedepthnear
+
   - name: two of three disks are nearly full, and a clock is an hour ahead
     interval: 1m
     input_series:

@@ -84,6 +84,26 @@ groups:
           summary: "{{ $labels.job }} refuses new jobs: too few of its nodes have free disk space."
           runbook: docs/operations.md#cqueuejobsrefused
 
+      - alert: CqueueLimitNear
+        # The disks have alerts of their own.
+        expr: max by (job, limit) (cqueue_capacity_used{limit!="disk"} / cqueue_capacity_allowed) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit for {{ $labels.limit }}."
+          runbook: docs/operations.md#cqueuelimitnear
+
+      - alert: CqueueDepthNear
+        expr: >-
+          max by (job, queue) (
+            sum without (state) (cqueue_jobs{state=~"QUEUED|SCHEDULED|BLOCKED"}) / cqueue_queue_depth_allowed
+          ) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its max_depth."
+          runbook: docs/operations.md#cqueuedepthnear
+
       - alert: CqueueClockOff
         expr: abs(cqueue_clock_offset_seconds) > 5
         for: 5m

@@ -21,6 +21,7 @@ from cqueue.raft import snapshots
 from cqueue.testing import LocalQueue
 from tests.cluster import preloaded
 from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
+from tests.raft import images
 
 INDEX, TERM = 7, 2
 NOW_MS = 1_767_323_045_678
@@ -31,15 +32,15 @@ def given_backup(path: Path, count: int = 3) -> bytes:
     machine = StateMachine()
     operations = [encode(Enqueue([NewJob("A", b'"x"')] * count)), encode(Dequeue(1, 300_000))]
     machine.apply(INDEX, log_entry.stamp(log_entry.encode(1, 1, 1, operations), NOW_MS))
-    backup = snapshots.encode(INDEX, TERM, machine.snapshot())
+    backup = images.encode(INDEX, TERM, machine.snapshot())
     path.write_bytes(backup)
     return backup
 
 
 def as_restored(backup: bytes) -> bytes:
     """The snapshot that `cqueue restore` makes from a backup."""
-    index, term, state = snapshots.decode(backup)
-    return snapshots.encode(index, term, skip_given_numbers(state))
+    index, term, state = images.decode(backup)
+    return images.encode(index, term, b"".join(skip_given_numbers(state)))
 
 
 def run(*arguments: str | Path, stdin: bytes | None = None) -> subprocess.CompletedProcess[bytes]:
@@ -113,7 +114,7 @@ def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], dam
         "flipped": backup[:middle] + bytes([backup[middle] ^ 1]) + backup[middle + 1 :],
         "flipped magic": bytes([backup[0] ^ 1]) + backup[1:],
         "flipped index": backup[:10] + b"\x01" + backup[11:],
-        "another format": snapshots.encode(INDEX, TERM, b"\x99\x02" + backup[snapshots.HEADER_BYTES + 2 :]),
+        "another format": images.encode(INDEX, TERM, b"\x99\x02" + backup[snapshots.HEADER_BYTES + 2 :]),
     }[damage]
     path = tmp_path / "damaged"
     path.write_bytes(damaged)
@@ -172,8 +173,8 @@ def test_restore_refuses_a_data_directory_that_it_cannot_create(tmp_path: Path) 
 def test_restore_removes_the_members_from_a_snapshot(tmp_path: Path) -> None:
     """A restored node belongs to the cluster in its settings, not to the one that made the snapshot."""
     backup = given_backup(tmp_path / "b")
-    _, _, state = snapshots.decode(backup)
-    (tmp_path / "snapshot").write_bytes(snapshots.encode(INDEX, TERM, state, b"\x92\x01\x80"))
+    _, _, state = images.decode(backup)
+    (tmp_path / "snapshot").write_bytes(images.encode(INDEX, TERM, state, b"\x92\x01\x80"))
 
     assert run("restore", tmp_path / "snapshot", "--data-dir", tmp_path / "data").returncode == 0
 
@@ -217,7 +218,7 @@ def test_inspect_escapes_unprintable_characters_in_queue_names(tmp_path: Path) -
     """A backup from elsewhere must not control the terminal."""
     machine = StateMachine()
     machine.apply(1, log_entry.encode(1, 1, 1, [encode(Enqueue([NewJob("A", b"1", "\x1b[31m\x9bmail\n")]))]))
-    (tmp_path / "b").write_bytes(snapshots.encode(1, 1, machine.snapshot()))
+    (tmp_path / "b").write_bytes(images.encode(1, 1, machine.snapshot()))
 
     shown = run("inspect", tmp_path / "b").stdout.decode()
 

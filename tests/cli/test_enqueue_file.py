@@ -202,7 +202,7 @@ def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
     q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes remember a limited number of keys, for ten minutes."""
-    monkeypatch.setattr(limits, "KEYS_WEIGHT_MAX", 5)
+    monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 500)
     q.enqueue_many([{"payload": "before"}] * 4, key="before")
     process = started(q, given_file(tmp_path, {"payload": 1}))
     try:

@@ -7,7 +7,19 @@ import pytest
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
-from tests.cluster.fixtures import StartCluster
+from tests.cluster.fixtures import StartCluster, StartNode
+
+
+def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) -> None:
+    """So do the metrics. A queue that refuses jobs is not said to be well."""
+    node = start_node(max_jobs=10)
+    address = f"{node.host}:{node.port}"
+    node.call("PUT", "/jobs/enqueue", [{}] * 8)
+    assert run("status", node=address).stdout == "Nearly full: jobs\n  limit jobs: 8 of 10 used\n"
+    node.call("PUT", "/jobs/enqueue", [{}] * 2)
+    assert run("status", node=address).stdout == "Full: jobs\n  limit jobs: 10 of 10 used\n"
+    lines = node.call("GET", "/metrics").data.decode().splitlines()
+    assert {'cqueue_capacity_used{limit="jobs"} 10', 'cqueue_capacity_allowed{limit="jobs"} 10'} <= set(lines)
 
 
 def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:

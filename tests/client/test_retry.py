@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from cqueue.client import cluster, jobs
+from cqueue.client import cluster, jobs, sessions
 from cqueue.client.request import Request
 from cqueue.client.retry import Answer, Lost, NotSent, Pause, Reply, RetryPolicy, Send, Steps
 from cqueue.client.streams import StreamProtocol
@@ -69,6 +71,13 @@ class Drive:
         return [sent.headers.get("Idempotency-Key") for sent in self.sent]
 
 
+@pytest.fixture
+def still_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process has no idle sessions at first, and their clock stands still."""
+    monkeypatch.setattr(sessions, "_idle", [])
+    monkeypatch.setattr(sessions, "time", SimpleNamespace(time=lambda: 0.0))
+
+
 @pytest.mark.parametrize("failure", [GONE, BROKEN, NO_LEADER, UNKNOWN, problem(500, "internal")])
 def test_the_next_node_is_tried_at_once(failure: Reply) -> None:
     """Another node may be able to serve the request."""
@@ -95,6 +104,38 @@ def test_all_attempts_of_a_request_have_the_same_key(failure: Reply) -> None:
     assert len(set(drive.keys[:3])) == 1
     assert len(set(drive.keys)) == 2
     assert None not in drive.keys
+
+
+@pytest.mark.usefixtures("still_sessions")
+def test_requests_in_a_row_share_a_session_even_with_new_clients() -> None:
+    """Each says that no earlier answer is awaited."""
+    drives = [Drive(), Drive()]
+    for drive in drives:
+        drive.run(jobs.enqueue(), [ADDED])
+    name = (drives[0].keys[0] or "").partition(".")[0]
+    assert [drive.keys for drive in drives] == [[f'{name}.1"'], [f'{name}.2"']]
+    assert [drive.sent[0].headers["Idempotency-Awaited"] for drive in drives] == ["1", "2"]
+
+
+@pytest.mark.parametrize("reason", ["in doubt", "under way", "fork", "idle"])
+@pytest.mark.usefixtures("still_sessions")
+def test_a_request_gets_a_new_session(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
+    """If the last request of the old one may still be sent, or a copy of this process may use the old one."""
+    drive = Drive("a", timeout_s=0.01)
+    if reason == "in doubt":
+        with pytest.raises(OutcomeUnknown):
+            drive.run(jobs.enqueue(), [BROKEN])
+    elif reason == "under way":
+        steps = drive.policy.attempts(jobs.enqueue())
+        drive.sent.append(next(steps))
+    else:
+        drive.run(jobs.enqueue(), [ADDED])
+    if reason == "fork":
+        monkeypatch.setattr(sessions, "os", SimpleNamespace(getpid=lambda: 0, urandom=os.urandom))
+    if reason == "idle":
+        monkeypatch.setattr(sessions.time, "time", lambda: sessions.IDLE_S_MAX + 1)
+    drive.run(jobs.enqueue(), [ADDED])
+    assert len({(key or "").partition(".")[0] for key in drive.keys}) == 2
 
 
 def test_a_key_of_the_caller_is_sent() -> None:

@@ -53,7 +53,7 @@ def test_restores_stay_in_the_range_of_their_cluster(queue: Driver) -> None:
     queue.perform(SOUTH)
     data, last_id = queue.machine.snapshot(), first_id(1)
     for _ in range(130):
-        data = skip_given_numbers(data)
+        data = b"".join(skip_given_numbers(data))
         state = StateMachine.restore(data).state
         assert state.next_id > last_id + 100
         assert number_of(state.next_id) == 1

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.feature_level import LEVEL, V0_5
+from cqueue.core.idempotency import KEY_BYTES, weight_max
 from cqueue.core.jobs import Unique
 from cqueue.core.operations import (
     Cancel,
@@ -206,7 +207,7 @@ def test_a_queue_is_dropped_once(queue: Driver) -> None:
         (DropQueue("a"), 1),
     ],
 )
-def test_the_weight_of_a_key_is_one_plus_one_for_each_job(operation: Any, weight: int) -> None:
+def test_up_to_level_5_the_weight_of_a_key_is_one_plus_one_for_each_job(operation: Any, weight: int) -> None:
     """For each job that its operation names or can return."""
     assert under("k", operation).weight == weight
 
@@ -238,9 +239,13 @@ def test_a_key_is_forgotten_after_a_fixed_time(queue: Driver) -> None:
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([2])]
 
 
-def test_new_keys_are_refused_at_the_limit_on_stored_keys(queue: Driver, limit: Callable[..., None]) -> None:
+@pytest.mark.parametrize("level", [V0_5, LEVEL])
+def test_new_keys_are_refused_at_the_limit_on_stored_keys(
+    queue: Driver, limit: Callable[..., None], level: int
+) -> None:
     """No key is forgotten early to make space for them."""
-    limit(KEYS_WEIGHT_MAX=5)
+    limit(KEYS_WEIGHT_MAX=5, KEYS_BYTES_MAX=3 * KEY_BYTES)
+    queue.level = level
     queue.perform(under("a", ONE_JOB), under("b", ONE_JOB))
     [refusal] = queue.perform(under("c", ONE_JOB))
     assert refusal.code == "keys_full"
@@ -249,23 +254,46 @@ def test_new_keys_are_refused_at_the_limit_on_stored_keys(queue: Driver, limit: 
     assert queue.perform(under("c", ONE_JOB)) == [Enqueued([3])]
 
 
+@pytest.mark.parametrize(("jobs_gib", "keys_gib"), [(1, 0.5), (4, 1), (100, 2)])
+def test_keys_may_take_a_quarter_of_the_limit_for_jobs(queue: Driver, jobs_gib: int, keys_gib: float) -> None:
+    """Within fixed bounds."""
+    queue.perform(SetBounds(1, jobs_gib << 30))
+    assert weight_max(queue.machine.state) == keys_gib * (1 << 30)
+
+
 def test_a_caller_with_many_keys_leaves_some_to_others(queue: Driver, limit: Callable[..., None]) -> None:
     """Without authentication there is only one caller, who may use all."""
-    limit(KEYS_WEIGHT_MAX=200)
-    conclude = Conclude([Conclusion(99)] * 19)
-    taken = [queue.perform(under(f"k{number}", conclude, "bob"))[0] for number in range(10)]
-    assert [isinstance(result, Settled) for result in taken] == [True] * 9 + [False]
+    limit(KEYS_BYTES_MAX=100 * (KEY_BYTES + len("bob\n00")))
+    taken = [queue.perform(under(f"{number:02}", ONE_JOB, "bob"))[0] for number in range(91)]
+    assert [isinstance(result, Enqueued) for result in taken] == [True] * 90 + [False]
     assert isinstance(queue.perform(under("k", ONE_JOB, "ann"))[0], Enqueued)
     assert queue.perform(under("l", ONE_JOB, "ann"))[0].code == "keys_full"
     assert isinstance(queue.perform(under("k", ONE_JOB))[0], Enqueued)
     queue.restart()
     queue.pass_time(limits.KEY_MS)
-    assert isinstance(queue.perform(under("l", conclude, "bob"))[0], Settled)
+    assert isinstance(queue.perform(under("l", ONE_JOB, "bob"))[0], Enqueued)
+
+
+def test_the_key_of_an_enqueue_takes_the_same_memory_for_any_number_of_jobs(queue: Driver) -> None:
+    """It stores the first id and the number of jobs."""
+    queue.perform(under("k", Enqueue(ONE_JOB.jobs * 1_000)))
+    assert queue.machine.keys.weight == KEY_BYTES + len("\nk")
+
+
+@pytest.mark.parametrize(("level", "status"), [(V0_5, "IN_PROGRESS"), (LEVEL, "QUEUED")])
+def test_a_report_on_a_held_job_needs_no_room_for_its_key(limit: Callable[..., None], level: int, status: str) -> None:
+    """It is done without being remembered. Up to level 5, it is refused."""
+    limit(KEYS_WEIGHT_MAX=0, KEYS_BYTES_MAX=0)
+    queue = Driver(level)
+    queue.enqueue("mail")
+    queue.dequeue()
+    queue.perform(under("k", Release([Held(1)])))
+    assert (queue.status(1), len(queue.machine.keys)) == (status, 0)
 
 
 def test_an_expired_key_that_is_still_stored_can_be_used_again(queue: Driver, limit: Callable[..., None]) -> None:
     """Expired keys are deleted a few at a time."""
-    limit(KEYS_FORGOTTEN_MAX=0, KEYS_WEIGHT_MAX=4)
+    limit(KEYS_FORGOTTEN_MAX=0)
     queue.perform(under("k", ONE_JOB))
     queue.pass_time(limits.KEY_MS)
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([2])]

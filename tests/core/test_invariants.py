@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.idempotency import Added, Remembered
+from cqueue.core.idempotency import ClientSession, Remembered
 from cqueue.core.jobs import Change, DependsOn, Job, Parents, Unique
 from cqueue.core.queues import Queue
+from cqueue.core.receipts import Added
 from cqueue.core.relations import Taken
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.containers import few_of
@@ -44,8 +45,8 @@ def given_a_sound_queue() -> StateMachine:
     queue.fail(2, retryable=False)
     queue.cancel(4)
     queue.cancel(8)
-    queue.machine.keys.remember(Remembered("first", b"", 1, 2, Added(1, 1)))
-    queue.machine.keys.remember(Remembered("early", b"", 2, 2, Added(1, 1)))
+    queue.machine.keys._remember(Remembered("first", b"", 1, 2, Added(1, 1)), None)
+    queue.machine.keys._remember(Remembered("early", b"", 2, 2, Added(1, 1)), None)
     assert queue.statuses(*range(1, 9)) == [
         "CONCLUDED",
         "DEAD",
@@ -222,8 +223,14 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         [f"missing entry: job 5 expires at {EXPIRES_MS}"],
     ),
     (lambda m: m.state.expiries.add(EXPIRES_MS, [3]), [f"unexpected entry: job 3 expires at {EXPIRES_MS}"]),
-    (lambda m: default(m).finished[0].discard(1), ["missing entry: job 1 finished in default"]),
-    (lambda m: default(m).finished[0].add([8]), ["unexpected entry: job 8 finished in default"]),
+    (
+        lambda m: default(m).finished[0].discard(1),
+        ["missing entry: job 1 finished in default", "deletable jobs take 1364 bytes, their number says 1673"],
+    ),
+    (
+        lambda m: default(m).finished[0].add([8]),
+        ["unexpected entry: job 8 finished in default", "deletable jobs take 2278 bytes, their number says 1673"],
+    ),
     (lambda m: default(m).finished[0].add([9]), ["unexpected entry: job 9 finished in default"]),
     (swap_finished, ["job 2 stands before job 1, but finished later"]),
     (mix_up_the_order, ["(priority, id) (500, 6) is to be handed out before (500, 5)"]),
@@ -296,10 +303,14 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         ["session 7 lists batch 1, all below 10 are settled"],
     ),
     (
-        lambda m: m.keys.remember(Remembered("late", b"", 1, 1, Added(1, 1))),
+        lambda m: m.keys._remember(Remembered("late", b"", 1, 1, Added(1, 1)), None),
         ["key early stands before the older key late"],
     ),
-    (lambda m: setattr(m.keys, "_weight", 5), ["keys weigh 4, but are counted as more"]),
+    (lambda m: setattr(m.keys, "weight", 5), ["keys weigh 4, but are counted as 5"]),
+    (
+        lambda m: m.keys._remember(Remembered("s.1", b"", 1, 1, Added(1, 1), 1), ClientSession("s", 2)),
+        ["session s awaits answers from 2 on, and has the keys [1]"],
+    ),
 ]
 
 
@@ -335,7 +346,7 @@ def test_a_unique_key_that_is_taken_beyond_its_scope_is_reported() -> None:
     [
         ({"QUEUES_MAX": 1}, "2 queues are kept, the limit is 1"),
         ({"CHANGES_KEPT_MAX": 1}, "job 2 has 2 changes, the limit is 1"),
-        ({"KEYS_WEIGHT_MAX": 1}, "keys weigh 4, more than 1"),
+        ({"KEYS_BYTES_MAX": 1}, "keys weigh 4, more than 1"),
         ({"SESSIONS_MAX": 0}, "1 sessions are remembered, the limit is 0"),
     ],
 )

@@ -32,7 +32,14 @@ from cqueue.core.operations import (
     SetQueue,
 )
 from cqueue.core.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
-from cqueue.core.snapshots import RESTORE_SKIPS, SNAPSHOT_FORMAT, Snapshot, UnreadableSnapshot, skip_given_numbers
+from cqueue.core.snapshots import (
+    BLOCK_BYTES_MAX,
+    RESTORE_SKIPS,
+    SNAPSHOT_FORMAT,
+    Snapshot,
+    UnreadableSnapshot,
+    skip_given_numbers,
+)
 from cqueue.core.state_machine import StateMachine
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, batch, encode
@@ -137,7 +144,7 @@ def test_a_cluster_restored_from_a_backup_reuses_no_id_and_no_lease_token() -> N
     lost = given_a_queue_with_a_past()
     backup = lost.machine.snapshot()
     restored = Driver()
-    restored.machine = StateMachine.restore(skip_given_numbers(backup))
+    restored.machine = StateMachine.restore(b"".join(skip_given_numbers(backup)))
     restored.now_ms, restored.number, restored.log = lost.now_ms, lost.number, list(lost.log)
     assert invariants.check(restored.machine) == []
     for queue in (lost, restored):
@@ -148,7 +155,7 @@ def test_a_cluster_restored_from_a_backup_reuses_no_id_and_no_lease_token() -> N
     assert [job.lease_token for job in after] == [job.lease_token + RESTORE_SKIPS for job in before]
     assert restored.enqueue("mail")[0] == lost.enqueue("mail")[0] + RESTORE_SKIPS
     assert restored.cancel(5) == "CANCELLED"
-    assert skip_given_numbers(backup) == skip_given_numbers(backup)
+    assert b"".join(skip_given_numbers(backup)) == b"".join(skip_given_numbers(backup))
     assert invariants.check(restored.machine) == []
 
 
@@ -244,3 +251,25 @@ def test_a_snapshot_with_a_job_of_an_unknown_queue_is_unreadable() -> None:
     assert SNAPSHOT.count(name) > 2
     with pytest.raises(UnreadableSnapshot, match="of a queue it does not hold"):
         StateMachine.restore(SNAPSHOT.replace(name, encode("defaulT"), 1))
+
+
+@pytest.mark.parametrize(("jobs", "payload_bytes"), [(3, 1), (70_000, 1), (1_000, 20_000)])
+def test_a_snapshot_is_encoded_in_small_pieces(queue: Driver, jobs: int, payload_bytes: int) -> None:
+    """Together they are one msgpack array in its shortest form, whatever the number and the size of the jobs."""
+    queue.enqueue(*["mail"] * jobs, payload=b"1" * payload_bytes)
+    queue.purge(2)
+    pieces = list(queue.machine.snapshot_pieces())
+    whole = b"".join(pieces)
+    assert max(map(len, pieces)) <= BLOCK_BYTES_MAX
+    assert encode(msgspec.msgpack.decode(whole)) == whole
+    assert list(StateMachine.restore(whole).state.jobs) == list(queue.machine.state.jobs)
+
+
+def test_restored_jobs_share_their_equal_values(queue: Driver) -> None:
+    """As they did before, so that a restart takes no more memory."""
+    queue.enqueue("mail", "mail")
+    queue.dequeue(2, consumer="mailer-1")
+    queue.restart()
+    first, second = queue.machine.state.jobs
+    for name in ("type", "queue", "priority", "created_ms", "consumer", "started_ms", "due_ms"):
+        assert getattr(first, name) is getattr(second, name), name

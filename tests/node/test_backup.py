@@ -15,12 +15,12 @@ from cqueue.core.operations import Enqueue, NewJob
 from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.state_machine import StateMachine
 from cqueue.ipc import encode
-from cqueue.raft import snapshots
 from tests.cluster import preloaded
 from tests.cluster.client import Unreachable
 from tests.cluster.fixtures import StartCluster, StartNode
 from tests.cluster.harness import CQUEUE, HOST, START_S, Cluster, Node, Ports, environment
 from tests.cluster.load import Load, told_by_all
+from tests.raft import images
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster
@@ -238,7 +238,7 @@ def test_verify_names_a_node_with_a_different_state(start_cluster: StartCluster,
     for number, payload in enumerate((b'"right"', b'"right"', b'"wrong"'), 1):
         machine = StateMachine()
         machine.apply(5, log_entry.encode(1, 1, 1, [encode(Enqueue([NewJob("A", payload)]))]))
-        (tmp_path / "b").write_bytes(snapshots.encode(5, 1, machine.snapshot()))
+        (tmp_path / "b").write_bytes(images.encode(5, 1, machine.snapshot()))
         done("restore", tmp_path / "b", "--data-dir", tmp_path / f"node{number}")
     cluster = start_cluster(durable=True)
 

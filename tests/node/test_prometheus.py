@@ -52,6 +52,7 @@ def prometheus(node: Node, start_command: StartCommand, ports: Ports, tmp_path: 
 
 def test_every_panel_of_the_dashboard_has_data(node: Node, prometheus: Client) -> None:
     """Once jobs are done, except for panels that only show problems."""
+    node.ask("PATCH", "/queues/default", {"max_depth": 1_000})
     filled_in = [
         each.replace("$job", "cqueue").replace("$queue", ".*").replace("$__rate_interval", "10s")
         for each in EXPRESSIONS

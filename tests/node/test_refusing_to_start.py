@@ -27,6 +27,7 @@ from tests.cluster import preloaded
 from tests.cluster.client import NotSent
 from tests.cluster.fixtures import StartNode
 from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
+from tests.raft import images
 from tests.raft.authority import Authority
 from tests.support import eventually
 
@@ -146,7 +147,7 @@ class Place:
         journal.set_voter()
         journal.commit()
         journal._destroy()
-        snapshots.FileSnapshots(directory).install(snapshots.encode(500, 3, StateMachine().snapshot()))
+        images.install(snapshots.FileSnapshots(directory), images.encode(500, 3, StateMachine().snapshot()))
         for path in directory.iterdir():
             if path.name == without:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()

@@ -27,6 +27,7 @@ from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.replica import backups
+from tests.raft import images
 from tests.raft.interrupted import CUT, interrupted_at
 from tests.raft.media import NODE
 
@@ -163,7 +164,7 @@ def test_system_errors_are_reported_with_advice(directory: Path, number: int, wo
 def test_only_damaged_files_suggest_restoring_a_backup(directory: Path) -> None:
     """That is, readable files with invalid contents."""
     (directory / FILE).write_bytes(b"garbage" * 1000)
-    (directory / "snapshot").write_bytes(snapshots.encode(1, 1, b"state")[:-1])
+    (directory / "snapshot").write_bytes(images.encode(1, 1, b"state")[:-1])
 
     assert RESTORE in refusal(directory)
     with pytest.raises(Unusable, match=RESTORE):
@@ -172,7 +173,7 @@ def test_only_damaged_files_suggest_restoring_a_backup(directory: Path) -> None:
 
 def test_an_unreadable_snapshot_is_not_reported_as_damaged(directory: Path) -> None:
     """The same applies to the journal."""
-    (directory / "snapshot").write_bytes(snapshots.encode(1, 1, b"state"))
+    (directory / "snapshot").write_bytes(images.encode(1, 1, b"state"))
     (directory / "snapshot").chmod(0)
 
     with another_user(), pytest.raises(Unusable, match="permission denied") as caught:
@@ -205,8 +206,8 @@ def test_files_are_created_for_their_owner_only(open_directory: Path, monkeypatc
     with closing(FileStore(open_directory, NODE, "always", SystemClock())) as store:
         store.append((b"entry", 1, 1))
         store.commit()
-        kept.install(snapshots.encode(1, 1, b"state"))
-        assert kept.keep_replaced(1, 1, b"backup") is None
+        images.install(kept, images.encode(1, 1, b"state"))
+        assert kept.keep_replaced(1, 1, lambda: [b"backup"]) is None
         modes = modes_in(open_directory)
 
     assert modes.pop("journal") == 0o700
@@ -236,15 +237,15 @@ def state_named(name: str) -> bytes:
     return machine.snapshot()
 
 
-OLD: Final = snapshots.encode(500, 3, state_named("old"))
+OLD: Final = images.encode(500, 3, state_named("old"))
 
-NEW: Final = snapshots.encode(7, 2, state_named("new"))
+NEW: Final = images.encode(7, 2, state_named("new"))
 """Of an earlier index than the old journal begins at."""
 
 
 def given_old_data(directory: Path) -> None:
     """Fill a node's directory with a snapshot, and a journal with ten entries after it."""
-    backups.restore(OLD, directory, force=False)
+    backups.restore(*images.decode(OLD), directory, force=False)
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     journal = Journal(store)
     for index in range(501, 511):
@@ -263,7 +264,7 @@ def started(directory: Path) -> tuple[str, int]:
         journal = Journal(store)
         journal.reconcile(kept.latest)
         assert found is not None
-        [queue] = StateMachine.restore(found[2]).state.queues
+        [queue] = StateMachine.restore(kept.state()).state.queues
         return queue, journal[-1][1]
     finally:
         store.close()
@@ -276,7 +277,7 @@ def test_an_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path: Path) -
         step += 1
         directory = tmp_path / str(step)
         given_old_data(directory)
-        code = interrupted_at(step, CHANGES, partial(backups.restore, NEW, directory, force=True))
+        code = interrupted_at(step, CHANGES, partial(backups.restore, *images.decode(NEW), directory, force=True))
         found.append(started(directory))
         assert not (directory / "restored.part").exists()
     old, new = ("old", 510), ("new", 7)
@@ -297,7 +298,7 @@ def test_a_restore_without_disk_space_changes_nothing(tmp_path: Path, monkeypatc
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", full)
         with pytest.raises(Unusable, match="the disk is full"):
-            backups.restore(NEW, tmp_path / "data", force=True)
+            backups.restore(*images.decode(NEW), tmp_path / "data", force=True)
     assert {path.name for path in (tmp_path / "data").iterdir()} == names
     assert started(tmp_path / "data") == ("old", 510)
 
@@ -306,10 +307,10 @@ def test_a_damaged_journal_is_replaced(tmp_path: Path) -> None:
     """A restore is the way to repair it, also that of an earlier version."""
     given_old_data(tmp_path)
     (tmp_path / "journal/000000000001").write_bytes(b"nothing that a node wrote" * 100)
-    backups.restore(NEW, tmp_path, force=True)
+    backups.restore(*images.decode(NEW), tmp_path, force=True)
     assert started(tmp_path) == ("new", 7)
 
     for name in ("journal.sqlite3", "journal.sqlite3-wal"):
         (tmp_path / name).write_bytes(b"nothing that SQLite knows" * 100)
-    backups.restore(OLD, tmp_path, force=True)
+    backups.restore(*images.decode(OLD), tmp_path, force=True)
     assert started(tmp_path) == ("old", 500)

@@ -10,7 +10,10 @@ import pytest
 
 from cqueue.core.log_entry import UnreadableEntry
 from cqueue.core.operations import Purge
+from cqueue.raft import file_log_store, raft_log
+from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
+from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import REPLAY_S, Journal, LogCompaction, Store
 from cqueue.raft.snapshots import Snapshots
 from cqueue.simulation.cluster import Setup
@@ -42,6 +45,27 @@ def given_journal(first: int, last: int, term: int = 1) -> Journal:
     for index in range(first, last + 1):
         journal.add(b"%010d" % index, index, term)
     return journal
+
+
+def test_old_commands_are_read_from_the_files_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the newest ones stay in memory. Replaced entries are never read, and neither after a restart."""
+    monkeypatch.setattr(raft_log, "HELD_BYTES", 25)
+    monkeypatch.setattr(file_log_store, "SEGMENT_BYTES", 300)
+    journal = Journal(FileStore(tmp_path, "a:1", "never", SystemClock()))
+    expected = {}
+    for term, first in ((1, 1), (2, 25), (3, 4)):
+        journal.deleteEntriesFrom(first - 1)
+        for index in range(first, 31):
+            expected[index] = (b"%05d%05d" % (term, index), index, term)
+            journal.add(*expected[index])
+            journal.commit()
+        assert journal.slice(1, 1_000) == list(expected.values())
+        assert [index for command, index, _ in journal[:] if command] == [28, 29, 30]
+    journal._destroy()
+
+    journal = Journal(FileStore(tmp_path, "a:1", "never", SystemClock()))
+    assert (journal[0][0], journal.slice(1, 1_000)) == (b"", list(expected.values()))
+    journal._destroy()
 
 
 def test_positions_start_at_the_first_entry_and_indexes_at_one() -> None:

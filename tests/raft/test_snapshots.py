@@ -9,18 +9,26 @@ from pathlib import Path
 import pytest
 
 from cqueue.errors import Unusable
-from cqueue.raft import snapshots
 from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.raft.snapshots import FileSnapshots, Image
+from tests.raft import images
 from tests.support import eventually
 
 
 def made(store: FileSnapshots, index: int, state: Callable[[], bytes]) -> Image:
     """Let `store` create a snapshot, and wait until it is finished."""
-    assert store.begin(index, 7, state)
+    assert store.begin(index, 7, lambda: [state()])
     image = eventually(store.finished)
     assert image is not None
     return image
+
+
+def loaded(directory: Path) -> tuple[int, int, bytes]:
+    """The index, the term and the state that a start finds."""
+    store = FileSnapshots(directory)
+    image = store.load()
+    assert image is not None
+    return image.index, image.term, bytes(store.state())
 
 
 def test_a_snapshot_holds_the_state_at_its_beginning(tmp_path: Path) -> None:
@@ -29,14 +37,14 @@ def test_a_snapshot_holds_the_state_at_its_beginning(tmp_path: Path) -> None:
     store = FileSnapshots(tmp_path)
     assert store.load() is None
 
-    assert store.begin(100, 7, lambda: bytes(state))
+    assert store.begin(100, 7, lambda: [bytes(state)])
     state[:] = b"after!"
     image = eventually(store.finished)
 
     assert image == store.latest == Image(100, 7, 70)
     assert [path.name for path in tmp_path.iterdir()] == [SNAPSHOT]
-    assert FileSnapshots(tmp_path).load() == (100, 7, b"before")
-    assert store.read(0, 1000) == snapshots.encode(100, 7, b"before")
+    assert loaded(tmp_path) == (100, 7, b"before")
+    assert store.read(0, 1000) == images.encode(100, 7, b"before")
     assert store.read(64, 3) == b"bef"
 
 
@@ -88,7 +96,7 @@ def test_a_deleted_snapshot_is_written_again(tmp_path: Path) -> None:
 
     store.maintain()
 
-    assert FileSnapshots(tmp_path).load() == (100, 7, b"state")
+    assert loaded(tmp_path) == (100, 7, b"state")
     assert store.read(64, 100) == b"state"
 
 
@@ -96,8 +104,8 @@ def test_only_one_snapshot_is_created_at_a_time(tmp_path: Path) -> None:
     """A second one is refused until the first is finished."""
     store = FileSnapshots(tmp_path)
     gate = tmp_path / "gate"
-    assert store.begin(100, 7, lambda: _after(gate))
-    assert not store.begin(200, 7, lambda: b"")
+    assert store.begin(100, 7, lambda: [_after(gate)])
+    assert not store.begin(200, 7, list)
     assert store.finished() is None
     gate.touch()
     assert eventually(store.finished) == Image(100, 7, 64)
@@ -110,7 +118,7 @@ def test_without_a_data_directory_the_file_is_unnamed(tmp_path: Path, monkeypatc
     assert store.load() is None
     made(store, 100, lambda: b"state")
     assert store.read(64, 100) == b"state"
-    store.install(snapshots.encode(200, 7, b"from another node"))
+    images.install(store, images.encode(200, 7, b"from another node"))
     assert store.latest == Image(200, 7, 81)
     assert store.read(64, 100) == b"from another node"
     assert list(tmp_path.iterdir()) == []
@@ -125,19 +133,31 @@ def test_a_failed_snapshot_leaves_the_last_one_in_place(tmp_path: Path, caplog: 
     eventually(lambda: store.finished() is None and "snapshot_failed index=200" in caplog.text)
 
     assert store.latest == Image(100, 7, 68)
-    assert FileSnapshots(tmp_path).load() == (100, 7, b"good")
-    assert not store.begin(300, 7, lambda: b"too soon")
+    assert loaded(tmp_path) == (100, 7, b"good")
+    assert not store.begin(300, 7, list)
 
 
 def test_a_received_snapshot_cancels_the_one_being_created(tmp_path: Path) -> None:
     """The latter is older."""
     store = FileSnapshots(tmp_path)
-    assert store.begin(100, 7, lambda: _after(tmp_path / "never"))
-    store.install(snapshots.encode(200, 8, b"newer"))
+    assert store.begin(100, 7, lambda: [_after(tmp_path / "never")])
+    images.install(store, images.encode(200, 8, b"newer"))
     assert store.finished() is None
-    assert FileSnapshots(tmp_path).load() == (200, 8, b"newer")
+    assert loaded(tmp_path) == (200, 8, b"newer")
     made(store, 300, lambda: b"newest")
-    assert FileSnapshots(tmp_path).load() == (300, 7, b"newest")
+    assert loaded(tmp_path) == (300, 7, b"newest")
+
+
+def test_a_transfer_that_is_given_up_leaves_no_file(tmp_path: Path) -> None:
+    """Neither when another snapshot is sent, nor after a restart."""
+    store = FileSnapshots(tmp_path)
+    store.receive(b"the first piece")
+    store.drop_received()
+    assert list(tmp_path.iterdir()) == []
+    images.install(store, images.encode(200, 8, b"another one"))
+    store.receive(b"the first piece")
+    assert loaded(tmp_path) == (200, 8, b"another one")
+    assert [path.name for path in tmp_path.iterdir()] == [SNAPSHOT]
 
 
 @pytest.mark.parametrize(
@@ -154,7 +174,7 @@ def test_a_received_snapshot_cancels_the_one_being_created(tmp_path: Path) -> No
 def test_a_damaged_snapshot_is_refused(tmp_path: Path, damage: Callable[[bytes], bytes]) -> None:
     """The error names the file and says that nothing was changed."""
     path = tmp_path / SNAPSHOT
-    path.write_bytes(damage(snapshots.encode(100, 7, b"some state")))
+    path.write_bytes(damage(images.encode(100, 7, b"some state")))
     with pytest.raises(Unusable, match=f"{path}: cannot be used: .*Nothing was changed"):
         FileSnapshots(tmp_path).load()
 

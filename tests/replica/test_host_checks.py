@@ -214,10 +214,10 @@ def test_a_snapshot_that_would_fill_the_disk_is_not_written(disks: Disks) -> Non
     """The log needs the space; the reason is logged."""
     leader, *_ = leader_and_others(disks.cluster)
     reserve = replica_of(disks.cluster, leader)._host_checks.disk_reserve
-    assert reserve.encode_if_it_fits(lambda: b"state") == b"state"
+    assert reserve.encode_if_it_fits(lambda: [b"state"]) == [b"state"]
     disks.free_bytes[leader] = limits.JOB_BYTES
     with pytest.raises(OSError, match="nearly full"):
-        reserve.encode_if_it_fits(lambda: b"state")
+        reserve.encode_if_it_fits(lambda: [b"state"])
 
 
 def test_the_ballast_is_released_at_start_if_the_disk_is_full(disks: Disks, tmp_path: Path) -> None:

@@ -238,17 +238,27 @@ class QueueAgainstModel(RuleBasedStateMachine):
 
     @rule(
         operation=keyable,
-        key=st.sampled_from(["a", "b", "c"]),
+        key=st.sampled_from(["a", "b", *(f"{session * 16}.{number}" for session in "st" for number in (1, 2, 3))]),
+        awaited=st.integers(0, 3),
         caller=st.sampled_from(["", "ann"]),
         reach=REACHES,
         step_ms=STEPS_MS,
     )
-    def perform_with_a_key(self, operation: Any, key: str, caller: str, reach: Reach, step_ms: int | None) -> None:
+    def perform_with_a_key(
+        self,
+        *,
+        operation: Any,
+        key: str,
+        awaited: int,
+        caller: str,
+        reach: Reach,
+        step_ms: int | None,
+    ) -> None:
         """A request with an idempotency key that is new, or was used for another operation."""
         operation = self.resolve(operation)
         if reach and isinstance(operation, get_args(PerJob)):
             operation = Scoped(reach, operation)
-        keyed = Idempotent(key, hashlib.sha256(encode(operation)).digest(), operation, caller)
+        keyed = Idempotent(key, hashlib.sha256(encode(operation)).digest(), operation, caller, awaited)
         self.keyed.append(keyed)
         self.propose([keyed], step_ms)
 
@@ -431,6 +441,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
     small = {
         "CHANGES_KEPT_MAX": 5,
         "DEQUEUE_PAYLOAD_BYTES_MAX": 24,
+        "KEYS_BYTES_MAX": 2_500,
         "KEYS_WEIGHT_MAX": 12,
         "KEY_MS": 2_500,
         "INDEX_JOBS_MAX": 1,
@@ -442,6 +453,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
         "QUEUES_MAX": 3,
         "ROOM_JOBS_MAX": 2,
         "SCHEDULES_MAX": 2,
+        "SESSION_KEYS_MAX": 2,
         "SESSIONS_MAX": 2,
         "SHARED_LIMITS_MAX": 2,
         "SWEEP_JOBS_MAX": slice_jobs,

@@ -13,7 +13,6 @@ import pytest
 from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.queries import GetHistory, GetJob, GetQueue
 from cqueue.core.state_machine import StateMachine
-from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import REGULAR
@@ -21,6 +20,7 @@ from cqueue.replica import backups
 from cqueue.simulation import invariants
 from cqueue.web.schemas import job, queues
 from tests.cluster.fixtures import StartNode
+from tests.raft import images
 from tests.versions.write import KEPT
 
 each_level = pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL))
@@ -39,7 +39,7 @@ def from_journal(directory: Path) -> StateMachine:
 
 def from_backup(directory: Path) -> StateMachine:
     """The state in the backup."""
-    _, _, state = snapshots.decode((directory / "backup").read_bytes())
+    _, _, state = images.decode((directory / "backup").read_bytes())
     return StateMachine.restore(state)
 
 
@@ -80,7 +80,7 @@ def test_journals_and_backups_of_an_older_version_are_read(
 @each_level
 def test_a_node_starts_with_a_backup_of_an_older_version(level: int, start_node: StartNode, tmp_path: Path) -> None:
     """It hands out the jobs that were waiting."""
-    backups.restore((KEPT / str(level) / "backup").read_bytes(), tmp_path / "data", force=False)
+    backups.restore(*images.decode((KEPT / str(level) / "backup").read_bytes()), tmp_path / "data", force=False)
 
     node = start_node(data_dir=str(tmp_path / "data"))
 

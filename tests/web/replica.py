@@ -23,12 +23,12 @@ from cqueue.core.operations import Dequeue, Idempotent, Operation
 from cqueue.core.queries import Query
 from cqueue.core.results import Dequeued, Found, Refusal, Settled
 from cqueue.core.state_machine import StateMachine
-from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.replica import is_over
 from cqueue.replica.requests import Reply
 from cqueue.replica.wait_queue import with_default_wait
+from tests.raft import images
 
 _decode_query = msgspec.msgpack.Decoder(Query).decode
 _decode_operation = msgspec.msgpack.Decoder(Operation).decode
@@ -266,7 +266,7 @@ class StandInReplica:
             self.orders.append(ipc.decode_order(body))
             self._send(connection, request_id, ipc.encode(ipc.Ordered(["127.0.0.1:4001"], None)))
         elif kind == ipc.BACKUP:
-            Path(body.decode()).write_bytes(snapshots.encode(index, 1, self.machine.snapshot()))
+            Path(body.decode()).write_bytes(images.encode(index, 1, self.machine.snapshot()))
             self._send(connection, request_id, b"")
         elif ipc.decode_index(body) <= index:
             self._send(connection, request_id, b"")

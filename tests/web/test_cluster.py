@@ -15,6 +15,7 @@ from cqueue.ipc import REFUSED, UNKNOWN, Failure, Order
 from cqueue.raft import snapshots
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
+from tests.raft import images
 from tests.web.replica import EQUAL, READY, StandInReplica
 from tests.web.web import Web
 
@@ -169,7 +170,7 @@ def test_a_backup_is_a_snapshot_of_the_state(web: Web) -> None:
     assert reply.headers["Content-Type"] == "application/octet-stream"
     assert reply.headers["Content-Length"] == str(len(reply.body))
     assert reply.headers["Content-Disposition"] == f'attachment; filename="cqueue-{reply.index}.backup"'
-    index, _, state = snapshots.decode(reply.body)
+    index, _, state = images.decode(reply.body)
     assert index == reply.index == 3
     assert StateMachine.restore(state).state.queues["default"].counts["QUEUED"] == 3
 

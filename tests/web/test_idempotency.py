@@ -90,3 +90,16 @@ def test_an_invalid_key_is_refused(web: Web, value: str) -> None:
 def test_the_longest_key_is_accepted(web: Web) -> None:
     """It has KEY_CHARS_MAX characters."""
     assert web.send("PUT", "/jobs/enqueue", {}, idempotency_key="k" * limits.KEY_CHARS_MAX).status == 201
+
+
+def test_a_request_that_its_session_no_longer_awaits_is_refused(web: Web) -> None:
+    """The header counts only beside the key of a session, and then has to be a number."""
+
+    def enqueue(key: str, awaited: str) -> Reply:
+        return web.send("PUT", "/jobs/enqueue", {}, idempotency_key=key, idempotency_awaited=awaited)
+
+    session = "5f0c9a17e2b84d36"
+    assert [enqueue(f"{session}.{number}", number).json for number in "122"] == [{"id": 1}, {"id": 2}, {"id": 2}]
+    assert enqueue(f"{session}.1", "1").json["code"] == "key_reused"
+    assert "Idempotency-Awaited" in enqueue(f"{session}.3", "three").json["detail"]
+    assert enqueue("order.1", "2").json == {"id": 3}

@@ -178,7 +178,7 @@ def explain(state: State, job: Job) -> Explanation:
     elif job.status == BLOCKED:
         reasons, until_ms, waits_for = _why_blocked(state, job)
     else:
-        ahead = queue.ready.ahead_of(job)
+        ahead = queue.ahead_of(job)
         reasons.append("behind" if ahead else "next")
         attended_ms = _attended_ms(state, queue)
         for reason, passes_ms in _limits_reached(state, queue, job):

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.expiry import follow_settings
+from cqueue.core import expiry, limits, switches
 from cqueue.core.feature_level import V0_3, V0_4, V0_5
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.id_ranges import TIMED_TOKENS
-from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import labels_bytes, tags_chars
 from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.queue_limits import change_limit, plan_refill, refresh_key
@@ -39,9 +37,13 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     queue.change(operation, state.now_ms, is_explicit=state.rules >= V0_3)
     plan_check(state, queue)
     plan_refill(state, queue)
+    if queue.settings.ageing_ms:
+        queue.as_fair()
     if state.rules >= V0_5:
-        follow_settings(state, queue)
-    _order_ready_jobs(state, queue, before)
+        expiry.follow_pauses(state, queue)
+        switches.begin(state, queue, before)
+        expiry.plan(state, queue)
+    _apply_key_limits(state, queue, before)
     state.settings_changed(queue)
     if not queue.settings.paused:
         # Jobs may have been held back by the previous settings.
@@ -52,15 +54,8 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     return shown
 
 
-def _order_ready_jobs(state: State, queue: Queue, before: QueueSettings) -> None:
-    """Apply ageing and the limits of limit keys to the ready jobs."""
-    if queue.settings.ageing_ms:
-        queue.as_fair()
-    if bool(queue.settings.ageing_ms) != bool(before.ageing_ms) and state.rules >= V0_5:
-        for job in state.jobs.some(list(queue.ready.ids())):
-            if job.ready_ms != job.created_ms:
-                with unindexed(state, job, is_ready=True):
-                    """Its age counts from when it became ready."""
+def _apply_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
+    """Apply the limits of limit keys to the ready jobs."""
     if isinstance(queue.ready, FairQueue) and (
         state.rules < V0_3 or _key_limits(before) != _key_limits(queue.settings)
     ):
@@ -110,12 +105,11 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
         return Refusal("queue_not_found", f"there is no queue {operation.queue}")
     if not queue.is_idle:
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that are not finished")
-    finished = [job_id for line in queue.finished for job_id in line]
-    if len(finished) < sum(queue.counts.values()):
+    if queue.kept < sum(queue.counts.values()):
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that others, not finished yet, depend on")
-    if len(finished) > limits.SETTLE_JOBS_MAX:
+    if queue.kept > limits.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
-    for job_id in finished:
+    for job_id in [job_id for line in queue.finished for job_id in line]:
         job = state.jobs[job_id]
         state.uniques.release(job, in_window=state.rules >= V0_3)
         delete_job(state, job)

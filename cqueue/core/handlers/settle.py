@@ -25,7 +25,7 @@ from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, s
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import Done, Outcome, Refusal, Settled
-from cqueue.core.retention import make_room
+from cqueue.core.retention import make_room, resized
 from cqueue.core.state import State
 from cqueue.core.structures.containers import follow_each_other
 
@@ -372,7 +372,8 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
     elif job.status != CANCELLED:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
     elif job.was_cancelled_by_parent and state.rules >= V0_5:
-        state.record(job, "cancel")  # It does not return with its parent.
+        with resized(state, job):
+            state.record(job, "cancel")  # It does not return with its parent.
     return None
 
 
@@ -390,7 +391,8 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if refusal := check_step(job, operation.from_step):
         return refusal
     if operation.from_step:
-        forget_steps(state, job, operation.from_step)
+        with resized(state, job):
+            forget_steps(state, job, operation.from_step)
     if state.rules < V0_5:
         redrive(state, job, "redrive")
     else:

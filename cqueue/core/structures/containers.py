@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Hashable, Iterable, Iterator
 from heapq import heappop, heappush
-from itertools import chain
+from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, Generic, TypeVar
 
@@ -50,6 +50,10 @@ class Jobs:
     def __iter__(self) -> Iterator[Job]:
         """Every job, by ascending id."""
         return (job for block in self._blocks.values() for job in block if job is not None)
+
+    def blocks(self) -> Iterable[list[Job | None]]:
+        """The lists that hold all jobs, by ascending id, with None for each id without a job. Do not change them."""
+        return self._blocks.values()
 
     def __getitem__(self, job_id: int) -> Job:
         """The job, which must be present."""
@@ -366,6 +370,12 @@ class SortedList(Generic[T]):
                 return part[place]  # type: ignore[no-any-return]
         return parts[at][0] if at < len(parts) else None
 
+    def since(self, item: T) -> Iterator[T]:
+        """The items that are not lower than `item`, ascending."""
+        at = max(bisect_right(self._parts, item, key=_FIRST) - 1, 0)
+        for part in islice(self._parts, at, None):
+            yield from islice(part, bisect_left(part, item), None)
+
     def below(self, item: T) -> int:
         """Number of items lower than `item`."""
         parts = self._parts
@@ -595,6 +605,11 @@ class TimerWheel(Generic[Timed]):
     def next_ms(self) -> int | None:
         """The earliest due time, or None. This may sort a slot: call it only once `from_ms` has passed."""
         return None if self._first() is None else self.from_ms
+
+    def count_due(self, now_ms: int) -> int:
+        """The number of keys that are due, without those of the current slot of 64 ms."""
+        spans = [span for number, span in self.spans.items() if number <= now_ms >> _SPAN_BITS]
+        return sum([len(slot) for span in spans for number, slot in span.items() if number < now_ms >> _SLOT_BITS])
 
     def take_due(self, now_ms: int, count_max: int) -> list[Timed]:
         """Remove and return up to `count_max` keys due at or before `now_ms`: earliest first, then by key."""

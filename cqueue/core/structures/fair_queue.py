@@ -277,8 +277,8 @@ class FairQueue:
             return passing + alike.free
         return passing + sum([not self._jobs[job_id].limiter_key for job_id in ids_of(self._few.get(kind))])
 
-    def ahead_of(self, job: Job) -> int:
-        """Number of jobs of its type and with the same keys that are handed out before `job`."""
+    def ahead_of(self, job: Job, *, has_late_jobs: bool = False) -> int:
+        """See `Queue.ahead_of`. has_late_jobs: the keys of some jobs may differ only in `late_ms`."""
         keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.type)
         plain = self.plain.ahead_of(job) if keys == _NO_KEYS else 0
         if alike is None:
@@ -286,12 +286,12 @@ class FairQueue:
             return plain + sum(
                 [(other.priority, other.id) < rank for other in others if _own(other.group_keys) == keys]
             )
-        rows = alike.rows.items() if self.order.ageing_ms else [(keys, alike.rows.get(job.group_keys))]
+        rows = alike.rows.items() if has_late_jobs else [(keys, alike.rows.get(job.group_keys))]
         return plain + sum([row.ahead_of(*rank) for other, row in rows if row is not None and _own(other) == keys])
 
-    def ids(self) -> Iterator[int]:
-        """The ids of all jobs, ascending."""
-        return merge(self.plain.ids(), self._ids)
+    def ids(self, start: int = 0) -> Iterator[int]:
+        """The ids of all jobs from `start` on, ascending."""
+        return merge(self.plain.ids(start), self._ids.since(start))
 
     def oldest(self) -> int:
         """The lowest id. There must be a job."""

@@ -245,9 +245,9 @@ class ReadyJobs:
             return lines.ahead_of(rank)
         return sum([each < rank for each in self._ranks(self._few.get(job.type))])
 
-    def ids(self) -> Iterator[int]:
-        """The ids of all jobs, ascending."""
-        return merge(*[lines.ids() for lines in self.lines() if len(lines)])
+    def ids(self, start: int = 0) -> Iterator[int]:
+        """The ids of all jobs from `start` on, ascending."""
+        return merge(*[lines.ids(start) for lines in self.lines() if len(lines)])
 
     def oldest(self) -> int:
         """The lowest id. There must be a job."""
@@ -387,9 +387,9 @@ class Lines:
         line = self._by_priority.get(priority)
         return better if line is None else better + line.below(job_id)
 
-    def ids(self) -> Iterator[int]:
-        """The ids over all priorities, ascending."""
-        return merge(*self._by_priority.values())
+    def ids(self, start: int = 0) -> Iterator[int]:
+        """The ids over all priorities from `start` on, ascending."""
+        return merge(*[line.since(start) for line in self._by_priority.values()])
 
     def _line(self, priority: int) -> SortedList[int]:
         line = self._by_priority.get(priority)

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from copy import copy, deepcopy
 from typing import Any, Final
 
-from cqueue.core import limits, log_entry
+from cqueue.core import limits, log_entry, receipts
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.operations import (
     Dequeue,
     DropLimit,
@@ -17,6 +18,7 @@ from cqueue.core.operations import (
     Held,
     Idempotent,
     NotePush,
+    OnHeldJob,
     Operation,
     PerJob,
     Reach,
@@ -40,13 +42,17 @@ from cqueue.simulation.model.timers import process_due, show_schedule
 
 
 class Model(State):
-    """The complete model. sessions, keys: what was applied already, to detect repetitions."""
+    """The complete model. sessions, keys, clients: what was applied already, to detect repetitions.
+
+    sessions: of replicas. clients: the sessions of clients; each of their keys names its session.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self.sessions: list[Record] = []
         self.batches = 0
         self.keys: list[Record] = []
+        self.clients: list[Record] = []
 
     def copy(self) -> Model:
         """A copy of the model that can be changed independently."""
@@ -57,6 +63,7 @@ class Model(State):
         other.schedules = [dict(schedule) for schedule in self.schedules]
         other.shared_limits = [dict(limit) for limit in self.shared_limits]
         other.unique_keys, other.keys = list(self.unique_keys), list(self.keys)
+        other.clients = [dict(client) for client in self.clients]
         other.notifications = [{**each, "children": list(each["children"])} for each in self.notifications]
         return other
 
@@ -107,7 +114,11 @@ class Model(State):
         """Apply an operation, or repeat the response to an earlier one with the same key."""
         if not isinstance(operation, Idempotent):
             return perform(self, operation)
-        self.keys = [known for known in self.keys if known["since_ms"] + limits.KEY_MS > self.now_ms]
+        self.clients = [client for client in self.clients if client["used_ms"] + limits.KEY_MS > self.now_ms]
+        client, number = self.client_of(operation)
+        self.keys = [known for known in self.keys if self.is_kept(known)]
+        if client is not None and number < client["awaited"]:
+            return {"code": "key_reused"}
         same = [
             each for each in self.keys if each["key"] == operation.key and each["caller"] in {operation.caller, None}
         ]
@@ -116,27 +127,57 @@ class Model(State):
             known = min(same, key=lambda each: each["caller"] is None)
             is_same = known["operation"] == operation.operation
             return self.repeat(known["response"], operation.operation) if is_same else {"code": "key_reused"}
-        weight = 1 + jobs_named(operation.operation)
-        if not self.may_take_key_weight(weight, operation.caller):
-            return {"code": "keys_full"}
+        counts_bytes = self.rules >= V0_6
+        key_bytes = KEY_BYTES + len(operation.caller) + 1 + len(operation.key)
+        weight = key_bytes if counts_bytes else 1 + jobs_named(operation.operation)
+        session = client and client["session"]
+        of_session = [known for known in self.keys if session and known["session"] == session]
+        if not self.may_take_key_weight(weight, operation.caller) or len(of_session) >= limits.SESSION_KEYS_MAX:
+            is_report = counts_bytes and isinstance(log_entry.inner_of(operation), OnHeldJob)
+            return perform(self, operation.operation) if is_report else {"code": "keys_full"}
         response = perform(self, operation.operation)
         if "code" not in response and response != {"jobs": []}:
+            if client is not None and client not in self.clients:
+                self.clients.append(client)
             self.keys.append(
                 {
                     "caller": operation.caller if self.rules >= V0_3 else None,
                     "key": operation.key,
+                    "session": session,
+                    "number": number,
                     "operation": operation.operation,
                     "since_ms": self.now_ms,
-                    "weight": weight,
+                    "weight": weight + (listed_bytes(response) if counts_bytes else 0),
                     "response": deepcopy(response),
                 }
             )
         return response
 
+    def client_of(self, operation: Idempotent) -> tuple[Record | None, int]:
+        """The session that a key belongs to, which may be a new one, and the number in the key."""
+        parts = SESSION_KEY.match(operation.key)
+        if parts is None or self.rules < V0_6:
+            return None, 0
+        session = (operation.caller, parts[1])
+        known = [client for client in self.clients if client["session"] == session]
+        if not known and not operation.awaited:
+            return None, 0
+        client: Record = known[0] if known else {"session": session, "caller": operation.caller, "awaited": 0}
+        client.update(used_ms=self.now_ms, awaited=max(client["awaited"], operation.awaited), weight=SESSION_BYTES)
+        return client, int(parts[2])
+
+    def is_kept(self, key: Record) -> bool:
+        """Whether a key is still known: for a fixed time, or as long as its session awaits the answer."""
+        if key["session"] is None:
+            return bool(key["since_ms"] + limits.KEY_MS > self.now_ms)
+        return any(each["session"] == key["session"] and each["awaited"] <= key["number"] for each in self.clients)
+
     def may_take_key_weight(self, weight: int, caller: str) -> bool:
         """Whether there is room. Callers that use more than their share leave a part of it to the others."""
-        most, taken = limits.KEYS_WEIGHT_MAX, sum(known["weight"] for known in self.keys)
-        own = sum(known["weight"] for known in self.keys if known["caller"] == caller)
+        most = min(max(self.bytes_max // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
+        most = most if self.rules >= V0_6 else limits.KEYS_WEIGHT_MAX
+        taken = sum(known["weight"] for known in self.keys + self.clients)
+        own = sum(known["weight"] for known in self.keys + self.clients if known["caller"] == caller)
         if caller and self.rules >= V0_4 and own + weight > most // limits.SHARE:
             most -= most // limits.RESERVE
         return bool(taken + weight <= most)
@@ -163,6 +204,15 @@ class Model(State):
             job = self.find(response["job"]["id"])
             return {**response, "job": show_now(self, job) if job and is_within(job["queue"], reach) else None}
         return response
+
+
+def listed_bytes(response: Record) -> int:
+    """The memory for what has to be remembered of each job in a response."""
+    if response.get("duplicates"):
+        return receipts.ID_BYTES * sum(len(response[name]) for name in ("ids", "duplicates", "replaced"))
+    outcomes = response.get("results", ())
+    outcomes_bytes = sum(receipts.REFUSAL_BYTES if "code" in each else receipts.OUTCOME_BYTES for each in outcomes)
+    return outcomes_bytes + receipts.LEASE_BYTES * len(response.get("jobs", ()))
 
 
 def jobs_named(operation: Operation) -> int:

@@ -12,7 +12,7 @@ from cqueue.core import limits
 from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.jobs import NEVER
 from cqueue.core.operations import Changes
-from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, awaits_first_consumer, show_job
+from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, show_job
 
 if TYPE_CHECKING:
     from cqueue.simulation.model.state import State
@@ -56,7 +56,7 @@ def waits_until_ms(state: State, job: Record, since_ms: int) -> int:
     The time in which the queue is paused does not count. 0: it has no such limit, or not before the queue goes on.
     """
     left_ms = state.settings(job["queue"])["expires_in_ms"]
-    if not left_ms or not awaits_first_consumer(job):
+    if not left_ms or not state.expiry_applies_to(job):
         return 0
     for begin_ms, end_ms in state.queue(job["queue"])["pauses"]:
         if begin_ms < since_ms + left_ms and end_ms is None:

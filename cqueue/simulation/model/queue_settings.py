@@ -28,7 +28,7 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     if grown_bytes > 0 and state.rules >= V0_4 and not make_room(state, [], grown_bytes):
         return {"code": "queue_full"}
     queue = state.queue(operation.queue)
-    had_ageing = queue["ageing_ms"] > 0
+    before = dict(queue)
     given = {name: value for name in SETTINGS if (value := getattr(operation, name, None)) is not None}
     given["labels"] = labels
     given["is_explicit"] = state.rules >= V0_3
@@ -44,11 +44,19 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     state.plan_cleanup(queue)
     if state.rules >= V0_5:
         own_values.note_pause(state, queue)
-        for job in state.jobs_of(operation.queue, "QUEUED") if had_ageing != (queue["ageing_ms"] > 0) else ():
-            state.set_late(job)
+        begin_switches(state, queue, before)
     shown = show_queue(state, operation.queue)
     state.delete_unused_queues()
     return shown
+
+
+def begin_switches(state: State, queue: Record, before: Record) -> None:
+    """Begin to apply an expiry or ageing that was switched on or off. An expiry ends for all jobs at once."""
+    stored_ids = range(state.last_job_id + 1)
+    if bool(before["expires_in_ms"]) != bool(queue["expires_in_ms"]):
+        state.reach(queue, "expiry", stored_ids if queue["expires_in_ms"] else range(0))
+    if bool(before["ageing_ms"]) != bool(queue["ageing_ms"]):
+        state.reach(queue, "ageing", stored_ids)
 
 
 def closes_circle(state: State, operation: SetQueue) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import asdict
 
 from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import CHANGE_BYTES, ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.jobs import Step
 from cqueue.core.settings import QueueSettings
@@ -120,7 +120,7 @@ class State:
             shared_bytes += sum(jobs.wide_bytes(line.text) for job in self.jobs for line in jobs.log_lines(job))
         if self.rules >= V0_5:
             shared_bytes += CHANGE_BYTES * len([job for job in self.jobs if job["kept"]])
-            waiting = [job for job in self.jobs_of(None, "QUEUED") if awaits_first_consumer(job)]
+            waiting = [job for job in self.jobs_of(None, "QUEUED") if self.expiry_applies_to(job)]
             shared_bytes += TIME_BYTES * len([job for job in waiting if self.settings(job["queue"])["expires_in_ms"]])
         return sum(map(jobs.job_bytes, self.jobs)) + len(self.unique_keys) * UNIQUE_KEY_BYTES + shared_bytes
 
@@ -154,6 +154,20 @@ class State:
                 least = errors[1] if len(errors) > len(others) else others[0]
                 least = least if self.rules >= V0_5 else kept[0]
                 job.update(kept=[each for each in kept if each is not least], forgotten=job["forgotten"] + 1)
+
+    def expiry_applies_to(self, job: Record) -> bool:
+        """Whether its queue decides how long a job may wait. An expiry that is new has to reach the job first."""
+        return awaits_first_consumer(job) and job["id"] not in self.queue(job["queue"])["unreached"].get("expiry", ())
+
+    def reach(self, queue: Record, switch: str, ids: range) -> None:
+        """Let a switch of ageing or expiry reach the next ready jobs among these ids, the lowest ids first."""
+        ready = [job for job in self.jobs_of(queue["name"], "QUEUED") if job["id"] in ids]
+        count = limits.SWEEP_JOBS_MAX if self.rules >= V0_6 else len(ready)
+        queue["unreached"] = {other: left for other, left in queue["unreached"].items() if other != switch}
+        if ready[count:]:
+            queue["unreached"][switch] = range(ready[count]["id"], ids.stop)
+        for job in ready[:count] if switch == "ageing" else ():
+            self.set_late(job)
 
     def set_late(self, job: Record) -> None:
         """In a queue with ageing, remember how long after its creation a job became ready for its first consumer."""
@@ -420,7 +434,8 @@ class State:
         for queue in self.queues:
             if queue["name"] == name:
                 return queue
-        new: Record = {"name": name, "events": [], "cleanup_ms": None, "push": None, "pauses": [], **default_settings()}
+        new: Record = {"name": name, "events": [], "cleanup_ms": None, "push": None, "pauses": [], "unreached": {}}
+        new |= default_settings()
         new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0)
         self.queues.append(new)
         return new

@@ -19,6 +19,9 @@ NO_SLOTS: Final[Record] = {"slots": (), "due_ms": 0}
 
 def process_due(state: State) -> None:
     """Process what is due, up to the limit of each kind: earliest first, then by id or name."""
+    for queue in sorted([queue for queue in state.queues if queue["unreached"]], key=lambda each: each["name"])[:1]:
+        switch = min(queue["unreached"])
+        state.reach(queue, switch, queue["unreached"][switch])
     for job in due(state, state.jobs, "due_ms", "id"):
         if job["status"] == "IN_PROGRESS":
             state.end_lease(job)
@@ -96,6 +99,7 @@ def next_due_ms(state: State) -> int | None:
     times += [refill[0] for refill in key_refills(state)] + rate_limits.shared_refills(state)
     times += [key["until_ms"] for key in state.unique_keys if key["until_ms"] is not None]
     times += [state.now_ms for _ in state.notifications]
+    times += [state.now_ms for queue in state.queues if queue["unreached"]]
     return min(times, default=None)
 
 

@@ -126,6 +126,8 @@ def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
         yield name, [((each.queue,), sum([each.totals.get(event, 0) for event in events])) for each in states]
     ages_s = (((each.queue,), (each.now_ms - each.ready_ms) / 1000 if each.ready_ms else 0) for each in states)
     yield "cqueue_queue_oldest_job_age_seconds", ages_s
+    limited = [each for each in states if each.settings.max_depth and each.queue != OTHER]
+    yield "cqueue_queue_depth_allowed", [((each.queue,), each.settings.max_depth) for each in limited]
     yield "cqueue_queue_paused", (((each.queue,), int(each.settings.paused)) for each in states)
     yield "cqueue_queue_push_failing", (((each.queue,), int(_is_failing(each))) for each in states)
 
@@ -146,6 +148,9 @@ def _of_node(status: NodeStatus) -> Iterator[Simple]:
     yield "cqueue_disk_required_bytes", [((), status.disk_required_bytes)] if status.disk_required_bytes else []
     yield "cqueue_disk_low", [((), int(status.disk_low))]
     yield "cqueue_accepts_jobs", [] if status.leader is None else [((), int(status.accepts_jobs))]
+    capacity = {} if status.leader is None else status.capacity
+    yield "cqueue_capacity_used", [((name,), used) for name, (used, _) in capacity.items()]
+    yield "cqueue_capacity_allowed", [((name,), allowed) for name, (_, allowed) in capacity.items()]
     offset_ms = status.clock_offset_ms
     yield "cqueue_clock_offset_seconds", [] if offset_ms is None else [((), offset_ms / 1000)]
     yield "cqueue_build_info", [((cqueue.__version__,), 1)]

@@ -11,6 +11,7 @@ import gevent
 from gevent.lock import RLock
 from msgspec import UNSET, UnsetType
 
+from cqueue.client.models import NearLimit
 from cqueue.core import limits
 from cqueue.core.figures import Report
 from cqueue.core.jobs import CONCLUDED, DEAD, FINISHED, STATUSES, Job
@@ -39,6 +40,8 @@ CALLERS_MAX: Final = 100
 QUEUES_COMPARED_MAX: Final = 10
 """Queues of which some concluded jobs are read, too, to find out what is special about those that failed."""
 COMPARED_JOBS: Final = 100
+NEAR: Final = 0.8
+"""The share of a limit from which on it is reported."""
 
 
 def add_routes(app: Application, replica: ReplicaClient) -> None:
@@ -49,7 +52,8 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
     def get_status(environ: Environ) -> Answer:
         """Shows what fails now, and which queues are paused, full or late."""
         given = parameters.read(environ, QueryParameters)
-        if given.consistency == "stale" and decode_status(replica.ask(STATUS)[0]).leader is None:
+        node = decode_status(replica.ask(STATUS)[0])
+        if given.consistency == "stale" and node.leader is None:
             raise Problem("no_leader", "this node knows no leader, so it cannot know what fails now", retry_after_s=1)
         pages = list(replica.queue_pages(environ, given))
         states, index = [state for page, _ in pages for state in page], pages[-1][1]
@@ -60,6 +64,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
             tuple([_failing_answer(each, found) for each in failing]),
             tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
             len(states),
+            _near_limits(node.capacity),
         )
         return Answer(200, statistics.encode(answer), index)
 
@@ -106,6 +111,12 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         reach = principal_of(environ).queues
         waits = [wait for wait in decode_waits(replica.ask(WAITS)[0]) if reaches(reach, wait[1])]
         return Answer(200, statistics.consumers_json(found.consumers, waits, now_ms() // 1000 * 1000), index)
+
+
+def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:
+    """The limits that are reached or near, the fullest first. capacity: see `NodeStatus`."""
+    near = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items() if used >= NEAR * allowed]
+    return tuple(sorted(near, key=lambda each: each.allowed / (each.used or 1)))
 
 
 def _type(name: str | UnsetType) -> str | None:

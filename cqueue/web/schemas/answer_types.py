@@ -104,6 +104,7 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.waiting_for": fields.StepName,
     "LimitAnswer.name": fields.LimitName,
     "LineAnswer.text": _like(str, None, "page 1 of 3"),
+    "NearLimitAnswer.limit": _like(str, "which limit; docs/operations.md lists them", "jobs"),
     "PushAnswer.state": _like(PushState, None, "taking"),
     "QueueAnswer.jobs": _BY_STATUS,
     "QueueAnswer.rates": _like(dict[str, float], None, dict.fromkeys(EVENTS, 0.35)),

@@ -19,6 +19,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from cqueue.core import limits
 from cqueue.core.feature_level import fingerprint
+from cqueue.core.idempotency import SESSION_KEY
 from cqueue.core.jobs import STATUSES, Status
 from cqueue.core.operations import Dequeue, DequeueKey, Idempotent, Operation, Scoped
 from cqueue.errors import Refused
@@ -307,6 +308,7 @@ _QUOTED: Final = re.compile(rf'"((?:[ !#-\[\]-~]|\\["\\]){{1,{limits.KEY_CHARS_M
 _BARE: Final = re.compile(rf"[!#-+\--~]{{1,{limits.KEY_CHARS_MAX}}}")
 """Printable ASCII without spaces, quotes and commas."""
 _DEQUEUE_KEY: Final = re.compile(r"([A-Za-z0-9_-]{1,64})\.([0-9]{1,15})\.([0-9]{1,15})")
+_AWAITED: Final = re.compile("[1-9][0-9]{0,14}")
 _WAIT: Final = re.compile(r'(?:^|[,;])\s*wait\s*=\s*"?([0-9]{1,9})"?\s*(?=[,;]|$)', re.IGNORECASE)
 _ESCAPED: Final = re.compile(r'\\(["\\])')
 
@@ -341,12 +343,17 @@ DequeueKeyHeader = Annotated[
 Preference = Annotated[str, about("`wait=` and seconds, unless the body has them (RFC 7240)", "wait=20")]
 _WITH_NEXT: Final = "with `next`: as for a dequeue"
 _ANY: Final = "^[^\r\n]*$"
+Awaited = Annotated[
+    str,
+    about("with the key of a session: the lowest number whose answer the client still awaits", "42", pattern=_ANY),
+]
 
 
 class KeyHeaders(Struct):
     """Headers of calls that change something."""
 
     key: Key | UnsetType = field(default=UNSET, name="Idempotency-Key")
+    awaited: Awaited | UnsetType = field(default=UNSET, name="Idempotency-Awaited")
 
 
 class StreamHeaders(Struct):
@@ -452,13 +459,19 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
             f"the header Idempotency-Key takes 1 to {limits.KEY_CHARS_MAX} printable ASCII characters, "
             "in double quotes or without spaces, quotes and commas"
         )
-    has_own = isinstance(operation, Dequeue) and operation.key
-    return operation if has_own else once(key + suffix, operation, caller)
+    if isinstance(operation, Dequeue) and operation.key:
+        return operation
+    awaited = environ.get("HTTP_IDEMPOTENCY_AWAITED")
+    if awaited is None or not SESSION_KEY.match(key):
+        return once(key + suffix, operation, caller)
+    if not _AWAITED.fullmatch(awaited):
+        raise Refused("the header Idempotency-Awaited takes a number from 1 on, of up to 15 digits")
+    return once(key + suffix, operation, caller, int(awaited))
 
 
-def once(key: str, operation: CallerOperation | Scoped, caller: str) -> Idempotent:
+def once(key: str, operation: CallerOperation | Scoped, caller: str, awaited: int = 0) -> Idempotent:
     """Wrap the operation so that it is applied at most once per `key`.
 
-    caller: identity of the principal that owns the key.
+    caller: identity of the principal that owns the key. awaited: see `Idempotent`.
     """
-    return Idempotent(key, fingerprint(operation), operation, caller)
+    return Idempotent(key, fingerprint(operation), operation, caller, awaited)

@@ -367,4 +367,5 @@ class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
     """
 
 
+NearLimitAnswer = answer_of(models.NearLimit, "NearLimitAnswer")
 StatusAnswer = answer_of(models.StatusReport, "StatusAnswer")

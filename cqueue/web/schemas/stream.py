@@ -26,12 +26,16 @@ MessageId = int | Annotated[str, Meta(max_length=MESSAGE_ID_CHARS_MAX)]
 
 
 class Message(Struct, forbid_unknown_fields=True):
-    """A request. do: "subscribe", or an action. id: repeated in the reply as `re`. key: as in `Idempotency-Key`."""
+    """A request. do: "subscribe", or an action. id: repeated in the reply as `re`.
+
+    key, awaited: as the headers `Idempotency-Key` and `Idempotency-Awaited`.
+    """
 
     do: str
     id: MessageId
     body: Raw | UnsetType = UNSET
     key: Annotated[str, Meta(max_length=limits.KEY_CHARS_MAX)] | UnsetType = UNSET
+    awaited: Annotated[int, Meta(ge=1, lt=10**15)] | UnsetType = UNSET
 
 
 class SubscribeBody(WishBody, kw_only=True):

@@ -83,9 +83,6 @@ spec:
             # Without a CPU limit, the default is one less than the cores of the machine, which other pods share.
             - name: CQUEUE_WORKERS
               value: "2"
-            # 1 GiB of jobs: a full queue refuses more, where a node without memory would be killed. Raise both.
-            - name: CQUEUE_MAX_BYTES
-              value: "1073741824"
           ports:
             - name: http
               containerPort: 3000
@@ -120,10 +117,11 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 512Mi
+              # As much as the limit: pods that use more than they request are the first to be evicted.
+              memory: 2Gi
             limits:
-              # The jobs, what a fork for a snapshot copies of them while they change, and the web processes.
-              memory: 3Gi
+              # The nodes derive the limit for jobs from this, here 1.3 GiB: see docs/deployment.md#memory-and-disk.
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

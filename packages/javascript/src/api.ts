@@ -787,6 +787,16 @@ export interface MemberDigest {
   digest: string;
 }
 
+/** A limit of the cluster or node of which at least 80 % are used. When all is used, requests are refused. */
+export interface NearLimitAnswer {
+  /** which limit; docs/operations.md lists them */
+  limit: string;
+  /** how many */
+  used: number;
+  /** how many */
+  allowed: number;
+}
+
 /** One job of a graph. depends_on: its parents, also those that are no longer kept. */
 export interface NodeAnswer {
   /** a job's id */
@@ -1247,12 +1257,17 @@ export interface StatsAnswer {
   oldest_ready_at?: string;
 }
 
-/** Queues that fail, the worst first, and others that need attention. total: number of all queues. */
+/**
+ * Queues that fail, the worst first, and others that need attention.
+ *
+ * total: number of all queues. limits: those that are reached or near, the fullest first.
+ */
 export interface StatusAnswer {
   failing: FailingAnswer[];
   attention: AttentionAnswer[];
   /** how many */
   total: number;
+  limits?: NearLimitAnswer[];
 }
 
 /** A named value that a job keeps, so that its next consumer goes on from there. */

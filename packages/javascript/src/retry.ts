@@ -14,6 +14,7 @@ import { Connections, type Reply, type Tls } from "./connections.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
 import { encode } from "./jobs.js";
 import { checkRange } from "./ranges.js";
+import { Session } from "./sessions.js";
 
 /** Reports an event of the client or worker, such as `job_failed`. */
 export type Log = (event: string, fields: Record<string, unknown>) => void;
@@ -126,11 +127,11 @@ export class RetryPolicy {
 
   /** Run a call, and throw an error of `errors.ts` if no node does it in time. */
   async run(call: Call): Promise<Answer> {
-    if (!call.takes || call.key !== undefined) return this.#tries(call);
+    if (!call.takes || call.key !== undefined) return this.#triesInSession(call);
     // The keys that have waited longest may have jobs to release.
     const keys = this.#dequeueKeys.shift() ?? new DequeueKeys();
     try {
-      return await this.#tries(call, keys);
+      return await this.#triesInSession(call, keys);
     } catch (error) {
       if (call.signal?.aborted) await this.#release(call, keys);
       throw error;
@@ -146,14 +147,34 @@ export class RetryPolicy {
     await this.#tries({ ...call, timeoutSeconds: RELEASE_SECONDS_MAX }, keys).catch(() => undefined);
   }
 
-  async #tries(call: Call, keys?: DequeueKeys): Promise<Answer> {
+  /**
+   * Send a call with the key of a session, if it needs a key and has none of its own.
+   *
+   * A call that was neither done nor refused keeps its session for good: a node may still be working on its parts.
+   */
+  async #triesInSession(call: Call, keys?: DequeueKeys): Promise<Answer> {
+    const needsKey = call.key === undefined && call.again === "with key" && (this.#settings.keys ?? true);
+    if (!needsKey) return this.#tries(call, keys);
+    const session = Session.take();
+    try {
+      const answer = await this.#tries(call, keys, session);
+      session.giveBack();
+      return answer;
+    } catch (error) {
+      if (error instanceof Refused) session.giveBack();
+      throw error;
+    }
+  }
+
+  async #tries(call: Call, keys?: DequeueKeys, session?: Session): Promise<Answer> {
     const { method, target, signal, waitSeconds = 0 } = call;
     const waitMs = waitSeconds * 1000;
     const dueMs = performance.now() + waitMs;
     const untilMs = dueMs + (call.timeoutSeconds ?? this.#timeoutSeconds) * 1000;
     const silenceMs = (this.#settings.answerSeconds ?? 15) * 1000 + waitMs;
     const body = call.body === undefined ? undefined : Buffer.from(call.body);
-    const { headers, mayRepeat } = this.#headersOf(call, body);
+    const headers = { ...this.#headersOf(call, body), ...session?.nextHeaders() };
+    const mayRepeat = call.again === "always" || "Idempotency-Key" in headers;
     let doubt: OutcomeUnknown | undefined;
     let pauseMs = Infinity;
     for (let number = 1; ; number++) {
@@ -187,17 +208,16 @@ export class RetryPolicy {
     }
   }
 
-  #headersOf(call: Call, body?: Buffer): { headers: Record<string, string>; mayRepeat: boolean } {
-    const { token, keys = true } = this.#settings;
+  #headersOf(call: Call, body?: Buffer): Record<string, string> {
+    const { token } = this.#settings;
     const consumer = call.consumer ?? this.#settings.consumer;
-    const key = call.key ?? (keys && call.again === "with key" ? randomBytes(16).toString("hex") : undefined);
     const headers: Record<string, string> = {};
     if (body) Object.assign(headers, { "Content-Type": "application/json", "Content-Length": String(body.length) });
     if (token !== undefined) headers["Authorization"] = `Bearer ${token}`;
     // Headers are sent as Latin-1; names of consumers are UTF-8.
     if (consumer !== undefined) headers["Consumer-Id"] = Buffer.from(consumer).toString("latin1");
-    if (key !== undefined) headers["Idempotency-Key"] = `"${key.replaceAll(/["\\]/g, "\\$&")}"`;
-    return { headers, mayRepeat: call.again === "always" || key !== undefined };
+    if (call.key !== undefined) headers["Idempotency-Key"] = `"${call.key.replaceAll(/["\\]/g, "\\$&")}"`;
+    return headers;
   }
 
   #read({ status, headers, text }: Reply, keys?: DequeueKeys): Answer {

@@ -93,17 +93,20 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  const { failing, attention, total } = seen;
-  const title = failing.length ? `Failing now: ${named(failing)}` : !total ? "No queues yet" : attention.length ? "No queue fails now" : total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
+  const { failing, attention, total, limits: [fullest] = [] } = seen;
+  const full = fullest && `${fullest.used >= fullest.allowed ? "Full" : "Nearly full"}: ${fullest.limit.replace("_", " ")}`;
+  const title = failing.length ? `Failing now: ${named(failing)}` : full ? full : !total ? "No queues yet" : attention.length ? "No queue fails now" : total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
   return [head(title, { actions }), troubles(seen, refresh)];
 }
 
 function troubles(seen, refresh) {
-  if (!seen || !(seen.failing.length || seen.attention.length)) return null;
-  const rest = seen.failing.length + seen.attention.length - TROUBLES_SHOWN;
+  const limits = seen?.limits ?? [];
+  if (!seen || !(limits.length || seen.failing.length || seen.attention.length)) return null;
+  const rest = limits.length + seen.failing.length + seen.attention.length - TROUBLES_SHOWN;
   const link = (name) => h("a", { class: "name", href: to(["queues", name]) }, name);
   const pause = (one, paused) => may("POST /queues/{name}/pause") && pauseInRow({ name: one.queue, paused }, `/queues/${encodeURIComponent(one.queue)}`, refresh);
   const rows = [
+    ...limits.map((one) => h("li", { class: "trouble", "data-key": `$${one.limit}` }, h("p", {}, `limit ${one.limit}: ${count(one.used)} of ${count(one.allowed)} used`))),
     ...seen.failing.map((one) => failingQueue(one, link(one.queue), pause(one, isPaused(seen, one.queue)))),
     ...seen.attention
       .filter((one) => !seen.failing.some(({ queue }) => queue === one.queue))

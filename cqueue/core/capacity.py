@@ -1,0 +1,21 @@
+"""How much is used of each limit of the cluster at which requests are refused, for metrics and `GET /status`."""
+
+from __future__ import annotations
+
+from cqueue.core import limits
+from cqueue.core.idempotency import weight_max
+from cqueue.core.state_machine import StateMachine
+
+
+def capacity_of(machine: StateMachine, now_ms: int) -> dict[str, tuple[int, int]]:
+    """{limit: (used, allowed)}. What is deleted to make room does not count: finished jobs, and expired keys."""
+    state = machine.state
+    return {
+        "jobs": (state.live, state.max_jobs),
+        "bytes": (max(state.taken_bytes - state.deletable_bytes, 0), state.max_bytes),
+        "queues": (len(state.queues), limits.QUEUES_MAX),
+        "schedules": (len(state.schedules), limits.SCHEDULES_MAX),
+        "shared_limits": (len(state.shared_limits.defined), limits.SHARED_LIMITS_MAX),
+        "unique_keys": (len(state.uniques), limits.UNIQUE_KEYS_MAX),
+        "idempotency_keys": (machine.keys.weight_at(now_ms), weight_max(state)),
+    }

@@ -1,0 +1,60 @@
+"""Switching the ageing or the expiry of a queue on or off, which changes every job that is ready.
+
+One log entry must not take long, however many jobs wait. So a switch reaches the ready jobs in the order of their ids,
+`limits.SWEEP_JOBS_MAX` with each entry. Up to feature level 5, it reaches all of them at once.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, takewhile
+
+from cqueue.core import expiry, limits
+from cqueue.core.feature_level import V0_6
+from cqueue.core.job_changes import unindexed
+from cqueue.core.queues import Queue, Switch
+from cqueue.core.settings import QueueSettings
+from cqueue.core.state import State
+
+
+def begin(state: State, queue: Queue, before: QueueSettings) -> None:
+    """Begin the switches that the settings of a queue have made. before: its former settings."""
+    if bool(queue.settings.expires_in_ms) != bool(before.expires_in_ms):
+        expiry.start_over(state, queue)
+        queue.unreached.pop("expiry", None)
+        if queue.settings.expires_in_ms:
+            _reach(state, queue, "expiry", range(state.next_id))
+    if bool(queue.settings.ageing_ms) != bool(before.ageing_ms):
+        _reach(state, queue, "ageing", range(state.next_id))
+    _remember(state, queue)
+
+
+def go_on(state: State) -> None:
+    """Let one switch reach the next jobs, in the queue with the first name."""
+    queue = state.queues[min(state.switching)]
+    switch = min(queue.unreached)
+    _reach(state, queue, switch, queue.unreached[switch])
+    _remember(state, queue)
+
+
+def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
+    """Apply a switch to the first ready jobs with these ids, and leave the others for later entries."""
+    count = limits.SWEEP_JOBS_MAX if state.rules >= V0_6 else len(queue.ready)
+    found = list(islice(takewhile(ids.__contains__, queue.ready.ids(ids.start)), count + 1))
+    queue.unreached.pop(switch, None)
+    if len(found) > count:
+        queue.unreached[switch] = range(found.pop(), ids.stop)
+    jobs = state.jobs.some(found)
+    if switch == "expiry":
+        expiry.enter_all(state, queue, jobs)
+        return
+    for job in jobs:
+        if job.ready_ms != job.created_ms:
+            with unindexed(state, job, is_ready=True):
+                """Its age counts from when it became ready."""
+
+
+def _remember(state: State, queue: Queue) -> None:
+    if queue.unreached:
+        state.switching.add(queue.name)
+    else:
+        state.switching.discard(queue.name)

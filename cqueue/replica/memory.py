@@ -1,0 +1,181 @@
+"""Keeps the jobs within the memory of the members, which all hold the same state and would all die together.
+
+Each member measures its memory and reports to all others. Three rules follow from the reports:
+
+- Without `--max-bytes`, the limit for jobs is what fits into the smallest member, but never less than what is stored.
+- While a running member has less than its reserve free, the limit stays at what is stored: new jobs can only take the
+  place of finished ones.
+- While one has less than half of its reserve free, every node refuses new jobs, before they reach the log.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from cqueue import cgroups, logs
+from cqueue.core import limits
+from cqueue.core.state import State
+from cqueue.ipc import Failure
+from cqueue.processes import return_freed_memory
+from cqueue.raft.node import Consensus
+
+log = logs.of(__name__)
+
+MIB: Final = 1024 * 1024
+MEMORY: Final = "memory"
+"""Message type with the fields of a `Memory`. Versions before 0.6 neither send nor read it."""
+MEASURE_S: Final = 0.25
+REPORT_S: Final = 1.0
+"""Time between two reports. A member whose reserve is touched sends each measurement."""
+
+NODE_BYTES: Final = 300 * MIB
+JOBS_PERCENT: Final = 130
+"""A node takes at most `NODE_BYTES` and so many percent of what its jobs count."""
+SMALL_NODE_SHARE: Final = 8
+"""Jobs may take at least one part in so many of the memory: a node with few jobs needs less than `NODE_BYTES`."""
+RESERVE_SHARE: Final = 10
+RESERVE_BYTES_MAX: Final = 256 * MIB
+"""The reserve is one part in `RESERVE_SHARE` of the memory, and at most this."""
+STEP_BYTES: Final = 16 * MIB
+"""While the jobs get fewer, a limit above what fits follows them in such steps, and freed memory is returned."""
+
+
+class Memory(NamedTuple):
+    """The memory of a member in bytes: what it may have at most, what its replica takes, and what is still free."""
+
+    limit_bytes: int
+    used_bytes: int
+    free_bytes: int
+
+    @property
+    def fitting_bytes(self) -> int:
+        """The highest `--max-bytes` that fits."""
+        fitting = max((self.limit_bytes - NODE_BYTES) * 100 // JOBS_PERCENT, self.limit_bytes // SMALL_NODE_SHARE)
+        return fitting // MIB * MIB
+
+    @property
+    def reserve_bytes(self) -> int:
+        """What should stay free, for large requests and for the pages that a snapshot's process copies."""
+        return min(self.limit_bytes // RESERVE_SHARE, RESERVE_BYTES_MAX)
+
+    @property
+    def allowed_bytes(self) -> int:
+        """What its replica can take until new jobs are refused."""
+        return max(self.used_bytes + self.free_bytes - self.reserve_bytes // 2, 0)
+
+
+def measure() -> Memory:
+    """The memory of this process, by the lowest of its limits."""
+    own = _sizes_in(Path("/proc/self/status"))
+    limits_bytes, free_bytes = zip(*_limits(own), strict=True)
+    return Memory(min(limits_bytes), own.get("RssAnon", 0), min(free_bytes))
+
+
+def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
+    """Each limit of this process with what is free under it, in bytes. own: the sizes of the process."""
+    machine = _sizes_in(Path("/proc/meminfo"))
+    total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    yield total_bytes, machine.get("MemAvailable", total_bytes) + machine.get("SwapFree", 0)
+    yield from cgroups.memory_limits()
+    # A start maps the snapshot, which takes about as much address space as the jobs do.
+    for kind, size, copies in ((resource.RLIMIT_DATA, "VmData", 1), (resource.RLIMIT_AS, "VmSize", 2)):
+        limit_bytes = resource.getrlimit(kind)[0]
+        if limit_bytes != resource.RLIM_INFINITY:
+            yield limit_bytes // copies, limit_bytes - own.get(size, 0)
+
+
+def _sizes_in(path: Path) -> dict[str, int]:
+    """The lines such as `MemTotal: 16384 kB` of a file in /proc, in bytes; none on systems without it."""
+    with suppress(OSError):
+        lines = [line.split() for line in path.read_text(errors="replace").splitlines() if line.endswith(" kB")]
+        return {name.removesuffix(":"): int(kib) * 1024 for name, kib, _ in lines}
+    return {}
+
+
+class MemoryWatch:
+    """Measures this node's memory, and knows that of the other members.
+
+    Attributes:
+        failure: the answer to new jobs while a member has too little memory; None: they are accepted.
+        _reports: {member: its last report}, also of this node and of members that are down.
+        _running: the same for the members that run.
+        _peak_bytes: the most that the jobs took since freed memory was last returned.
+
+    Args:
+        given_bytes: `--max-bytes`; 0: derive the limit.
+    """
+
+    def __init__(self, given_bytes: int, measure: Callable[[], Memory] = measure) -> None:
+        self._given_bytes, self._measure = given_bytes, measure
+        self.failure: Failure | None = None
+        self._reports: dict[str, Memory] = {}
+        self._running: dict[str, Memory] = {}
+        self._measure_at_s = self._report_at_s = 0.0
+        self._peak_bytes = self._logged_bytes = 0
+        self._consensus: Consensus
+
+    def attach(self, consensus: Consensus) -> None:
+        """Set the consensus whose members exchange their reports, and warn if the given limit cannot fit."""
+        self._consensus = consensus
+        consensus.on_message(MEMORY, self._on_report)
+        own = self._reports[consensus.node_id] = self._measure()
+        if self._given_bytes > own.fitting_bytes:
+            log.warning("max_bytes_too_high", max_bytes=self._given_bytes, fitting_bytes=own.fitting_bytes)
+
+    def _on_report(self, node_id: str, message: dict[str, Any]) -> None:
+        self._reports[node_id] = Memory(*(message[name] for name in Memory._fields))
+
+    def advance(self, state: State, now_s: float) -> None:
+        """Measure and report, if that is due."""
+        if now_s < self._measure_at_s:
+            return
+        self._measure_at_s = now_s + MEASURE_S
+        self._peak_bytes = max(self._peak_bytes, state.taken_bytes)
+        if state.taken_bytes + STEP_BYTES <= self._peak_bytes:
+            self._peak_bytes = state.taken_bytes
+            return_freed_memory()
+        me, own = self._consensus.node_id, self._measure()
+        self._reports[me] = own
+        linked = [member for member, is_linked in self._consensus.peer_states if is_linked]
+        if now_s >= self._report_at_s or own.free_bytes < own.reserve_bytes:
+            self._report_at_s = now_s + REPORT_S
+            for member in linked:
+                self._consensus.send_message(member, MEMORY, **own._asdict())
+        self._running = {member: self._reports[member] for member in (me, *linked) if member in self._reports}
+        self._update_failure()
+
+    def _update_failure(self) -> None:
+        low = [member for member, memory in self._running.items() if memory.used_bytes >= memory.allowed_bytes]
+        if low and self.failure is None:
+            log.warning("memory_low", nodes=low)
+        elif self.failure is not None and not low:
+            log.info("memory_recovered")
+        why = f"the memory of {' and '.join(low)} is nearly used up: purge jobs, or give the nodes more memory"
+        self.failure = Failure("queue_full", why, 5) if low else None
+
+    @property
+    def fullest(self) -> Memory | None:
+        """The running member that is nearest to its limit."""
+        return max(self._running.values(), key=lambda each: each.used_bytes / (each.allowed_bytes or 1), default=None)
+
+    def max_bytes(self, state: State) -> int:
+        """On the leader: the limit for the jobs that the log should have."""
+        if not self._consensus.is_current:  # what is stored is not known yet
+            return self._given_bytes or state.max_bytes
+        known = [self._reports[member] for member in self._consensus.members if member in self._reports]
+        fitting_bytes = min([limits.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in known)])
+        stored_bytes = min(-(-state.taken_bytes // STEP_BYTES) * STEP_BYTES, state.max_bytes)
+        wanted_bytes = self._given_bytes or max(fitting_bytes, stored_bytes)
+        if any(memory.free_bytes < memory.reserve_bytes for memory in self._running.values()):
+            # The limit falls only once, because jobs that end leave memory which new ones can use.
+            wanted_bytes = state.max_bytes if state.max_bytes < wanted_bytes else min(wanted_bytes, state.taken_bytes)
+        if wanted_bytes != self._logged_bytes:
+            self._logged_bytes = wanted_bytes
+            smallest_bytes = min([memory.limit_bytes for memory in known], default=0)
+            log.info("max_bytes_chosen", max_bytes=wanted_bytes, memory_bytes=smallest_bytes)
+        return wanted_bytes
