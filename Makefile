@@ -28,6 +28,7 @@ NODES ?= 3
 CHURN_SECONDS ?= 600
 FENCING_SECONDS ?= 300
 ENDURANCE_SECONDS ?= 300
+SOAK_SECONDS ?= 3600
 VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' cqueue/__init__.py)
 TAG ?= v$(VERSION)
 # Where to push the image: IMAGE=registry/name. SOURCE: the URL of the repository, for its label.
@@ -124,8 +125,11 @@ sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.re
 javascript: $(DEV) javascript-build ## build packages/javascript, and test it beside the Python client
 	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
 
-javascript-build: $(SDKS)/javascript/.ready
-	$(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types
+javascript-build: packages/javascript/dist/index.js
+
+packages/javascript/dist/index.js: $(SDKS)/javascript/.ready $(wildcard packages/javascript/src/* packages/javascript/*.json)
+	$(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types \
+		|| { rm -f $@; exit 1; }
 
 frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
 	$(PYTEST) -m frameworks tests/frameworks
@@ -176,8 +180,8 @@ scale: $(DEV) ## a million jobs, waiting consumers, failover, overload, limits a
 	$(BIN)/python -m benchmarks.limits
 	$(BIN)/python -m benchmarks.clusters
 
-soak: $(DEV) ## three nodes under full load for ten minutes; writes scale-results.json
-	$(BIN)/python -m benchmarks.soak
+soak: $(DEV) ## three nodes under full load, whose leader is killed every ten minutes: SOAK_SECONDS=3600; writes scale-results.json
+	$(BIN)/python -m benchmarks.soak --seconds $(SOAK_SECONDS)
 
 audit: $(DEV) ## ask PyPI for known holes in pinned packages; STRICT=1 fails where it does not answer
 	$(BIN)/python requirements/audit.py $(if $(STRICT),--strict)

@@ -12,7 +12,7 @@
     waiting    thousands of consumers that wait, beside consumers that poll
     overload   three times what nodes can do: what is done of it?
     limits     what a job costs each part of a cluster, and what several clusters would do
-    soak       full load for a long time: is the leader left alone?
+    soak       full load for an hour, with killed leaders: which rate and memory last?
 
 Each is a command, `python -m benchmarks.million` and so on, and keeps what it found in one file
 beside what the others found. `python -m benchmarks.scale scale-results.json` writes that file's
