@@ -39,8 +39,9 @@ log = logs.of(__name__)
 
 EXIT_CHILD_DIED: Final = 1
 WEB_STOP_S_MAX: Final = 8.2
-"""The grace period of web (8 s) plus a margin. With the replica's share, a node stops in less than 10 s."""
-REPLICA_STOP_S_MAX: Final = 1.7
+"""The grace period of web (8 s) plus a margin."""
+STOP_S_MAX: Final = 9.9
+"""For the whole node. The replica has the time that web leaves, to hand over the leadership and sync its files."""
 
 _SIGNALS: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGCHLD, signal.SIGHUP}
 _STOP_SIGNALS: Final = {"replica": signal.SIGUSR1, "web": signal.SIGTERM}
@@ -129,8 +130,10 @@ def _watch(children: dict[int, str], replica: int, web: int, renew: Callable[[],
                     return _fail(children, name, code)
         else:
             log.info("node_stopping", signal=signal.Signals(signalled.si_signo).name)
-            clean = _stop(children, web, WEB_STOP_S_MAX) and _stop(children, replica, REPLICA_STOP_S_MAX)
-            return 0 if clean else EXIT_CHILD_DIED
+            until_s = time.monotonic() + STOP_S_MAX
+            is_web_clean = _stop(children, web, WEB_STOP_S_MAX)
+            is_replica_clean = _stop(children, replica, until_s - time.monotonic())
+            return 0 if is_web_clean and is_replica_clean else EXIT_CHILD_DIED
 
 
 def _renew(settings: Settings, access: Access, web: int) -> bool:

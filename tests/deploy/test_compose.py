@@ -104,7 +104,7 @@ def test_the_grace_period_is_longer_than_a_node_takes_to_stop() -> None:
     """After it, the engine kills the container."""
     for name, service in given_nodes().items():
         grace_s = int(service["stop_grace_period"].removesuffix("s"))
-        assert grace_s > supervisor.WEB_STOP_S_MAX + supervisor.REPLICA_STOP_S_MAX, name
+        assert grace_s > supervisor.STOP_S_MAX, name
 
 
 def test_prometheus_and_the_proxy_know_every_node() -> None:

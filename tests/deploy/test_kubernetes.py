@@ -177,7 +177,7 @@ def test_the_grace_period_is_longer_than_a_node_takes_to_stop() -> None:
     pod = given_pod()
     (container,) = pod["containers"]
     _, wait_s = container["lifecycle"]["preStop"]["exec"]["command"]
-    longest_s = int(wait_s) + supervisor.WEB_STOP_S_MAX + supervisor.REPLICA_STOP_S_MAX
+    longest_s = int(wait_s) + supervisor.STOP_S_MAX
     assert pod["terminationGracePeriodSeconds"] > longest_s
 
 

@@ -85,7 +85,7 @@ def test_the_unit_starts_an_existing_command() -> None:
 
 def test_the_stop_timeout_is_longer_than_a_node_takes_to_stop() -> None:
     """After it, systemd kills the node."""
-    assert int(given_directives()["TimeoutStopSec"][0]) > supervisor.WEB_STOP_S_MAX + supervisor.REPLICA_STOP_S_MAX
+    assert int(given_directives()["TimeoutStopSec"][0]) > supervisor.STOP_S_MAX
 
 
 def test_a_node_is_restarted_unless_its_settings_are_invalid() -> None:

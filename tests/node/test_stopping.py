@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
@@ -54,6 +56,21 @@ def test_a_signal_to_the_process_group_stops_the_node_gracefully(start_node: Sta
     assert node.wait() == 0
     node.wait_gone()
     assert "Traceback" not in node.log
+
+
+def test_a_slow_replica_has_the_time_that_web_did_not_need(start_node: StartNode) -> None:
+    """On a busy machine, handing over the leadership and syncing the files can take seconds."""
+    node = start_node(workers=1)
+    replica = node.replica_pid
+    os.kill(replica, signal.SIGSTOP)
+
+    node.send_signal(signal.SIGTERM)
+    eventually(lambda: node.children(node.pid) == [replica])
+    time.sleep(2)  # longer than its share if web takes all of its own
+    os.kill(replica, signal.SIGCONT)
+
+    assert node.wait() == 0
+    assert "replica_stopped" in node.log
 
 
 def test_acknowledged_jobs_survive_a_stop_under_load(start_node: StartNode, tmp_path: Path) -> None:
