@@ -2,6 +2,9 @@
 x-node: &node
   environment:
     CQUEUE_REQUEST_TIMEOUT_S: "2"
+  # The tests ask the nodes themselves. A health check would start processes in a container that is being paused.
+  healthcheck: &unchecked
+    disable: true
 
 services:
   node1: *node
@@ -13,6 +16,7 @@ services:
     image: ${CQUEUE_IMAGE}
     entrypoint: [sleep, infinity]
     stop_signal: SIGKILL
+    healthcheck: *unchecked
     networks: [clients]
     volumes:
       - node3:/var/lib/cqueue
