@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -90,6 +91,8 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
     from cqueue.raft.snapshots import PacedWriter  # noqa: PLC0415
 
     path = Path(file)
+    # The default action of SIGTERM would leave the temporary file behind.
+    before = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".part", dir=path.parent)
         part = Path(name)
@@ -104,6 +107,8 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
             part.unlink(missing_ok=True)
     except OSError as error:
         raise Unusable(f"{file}: cannot be written: {error.strerror}") from error
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 @click.command(

@@ -129,13 +129,18 @@ class DirectoryLock:
 def finish_replacement(directory: Path) -> None:
     """Replace the present data with prepared data, or continue an interrupted replacement.
 
-    What an interrupted preparation left is deleted.
+    What an interrupted preparation left is deleted, if the node has earlier data to go on with.
 
     The caller holds the directory's lock.
 
     Raises:
         OSError: it is not possible now; the prepared data stays.
+        Unusable: the node would start empty, although it was meant to start from a backup.
     """
+    has_data = any((directory / name).exists() for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL, PREPARED))
+    if (directory / PREPARED_PART).exists() and not has_data:
+        advice = f"run `cqueue restore` again, or delete {PREPARED_PART} in it to start without jobs"
+        raise Unusable(f"--data-dir: {directory}: a restore was interrupted: {advice}", exit_code=EXIT_DATA)
     shutil.rmtree(directory / PREPARED_PART, ignore_errors=True)
     prepared = directory / PREPARED
     if not prepared.is_dir():

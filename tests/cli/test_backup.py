@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import socket
 import subprocess
 from collections.abc import Sequence
@@ -16,8 +17,11 @@ from cqueue.core.jobs import STATUSES
 from cqueue.core.operations import Dequeue, Enqueue, NewJob
 from cqueue.core.snapshots import skip_given_numbers
 from cqueue.core.state_machine import StateMachine
+from cqueue.errors import Unusable
 from cqueue.ipc import encode
 from cqueue.raft import snapshots
+from cqueue.raft.clock import SystemClock
+from cqueue.raft.file_log_store import FileStore
 from cqueue.testing import LocalQueue
 from tests.cluster import preloaded
 from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
@@ -212,6 +216,27 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path) -> None:
         server.join()
     is_refused(done, 69, "the backup was interrupted")
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_backup_that_gets_sigterm_leaves_no_file(tmp_path: Path) -> None:
+    """As from `timeout` or a service manager."""
+    with socket.create_server((HOST, 0)) as listener:
+        listener.settimeout(START_S)
+        command = [*CQUEUE, "backup", str(tmp_path / "b"), "--node", f"http://{HOST}:{listener.getsockname()[1]}"]
+        with subprocess.Popen(command, env=environment()) as backup, listener.accept()[0]:
+            assert list(tmp_path.iterdir()) != []
+            backup.terminate()
+            assert backup.wait(START_S) == 128 + signal.SIGTERM
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_node_does_not_start_empty_after_an_interrupted_restore(tmp_path: Path) -> None:
+    """The restore can be repeated without --force."""
+    given_backup(tmp_path / "b")
+    (tmp_path / "data" / "restored.part").mkdir(parents=True)
+    with pytest.raises(Unusable, match="a restore was interrupted"):
+        FileStore(tmp_path / "data", "single", "never", SystemClock())
+    assert run("restore", tmp_path / "b", "--data-dir", tmp_path / "data").returncode == 0
 
 
 def test_inspect_escapes_unprintable_characters_in_queue_names(tmp_path: Path) -> None:
