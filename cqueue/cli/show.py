@@ -43,8 +43,17 @@ def value_of(job: Job, name: str) -> Any:
         return msgspec.Raw(error.raw)
 
 
+STEP_BYTES_MAX: Final = 200
+"""What is shown of the value of a step."""
 _IN_LINES: Final = frozenset(("errors", "progress", "steps"))
 """Fields of a job that `record_of` shows in lines of their own."""
+
+
+def _shortened(value: bytes) -> msgspec.Raw | str:
+    """The JSON of a step, or its start if it is long. `--json` has all of it."""
+    if len(value) <= STEP_BYTES_MAX:
+        return msgspec.Raw(value)
+    return f"{value[:STEP_BYTES_MAX].decode(errors='ignore')}… ({len(value):,} bytes; --json shows all)"
 
 
 def record_of(job: Job) -> Pairs:
@@ -55,7 +64,7 @@ def record_of(job: Job) -> Pairs:
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
-    pairs += [(f"step {step.name}", msgspec.Raw(step.value_json)) for step in job.steps]
+    pairs += [(f"step {step.name}", _shortened(step.value_json)) for step in job.steps]
     for error in job.errors:
         pairs.append((f"attempt {error.attempt}", f"{error.event}: {error.error or 'no error text'}"))
     return pairs

@@ -15,8 +15,16 @@ WhichJob = Job | Enqueued | int
 
 
 def id_of(job: WhichJob) -> int:
-    """The id of a job."""
-    return job if isinstance(job, int) else job.id
+    """The id of a job.
+
+    Raises:
+        TypeError: it is a text, as the ids of Django's tasks are.
+    """
+    if isinstance(job, int):
+        return job
+    if isinstance(job, str):
+        raise TypeError(f"job: expected a number or a job, not the text {job!r}; convert it with int()")
+    return job.id
 
 
 class _ConsumerOptions(TypedDict, total=False):

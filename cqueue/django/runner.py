@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from copy import copy
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, reset_queries
@@ -72,6 +73,21 @@ def _done(result: T) -> Future[T]:
     return future
 
 
+def _atomic_blocks() -> int:
+    """How many `transaction.atomic` blocks are open in this thread."""
+    return sum(len(connection.atomic_blocks) for connection in connections.all(initialized_only=True))
+
+
+def _why_no_wait(blocks_before: int) -> str | None:
+    """Why a task must not sleep or wait now. blocks_before: those that were open when it began, as in a `TestCase`."""
+    if _atomic_blocks() <= blocks_before:
+        return None
+    return (
+        "a wait leaves the task by an exception, so transaction.atomic would roll back what stored steps have written. "
+        "Open the transaction within each step, and redrive the job from the first step of this transaction"
+    )
+
+
 class TaskRunner:
     """Runs the tasks of a backend, as a handler of `Worker`."""
 
@@ -123,8 +139,12 @@ class TaskRunner:
         args = [base.TaskContext(task_result=result), *result.args] if result.task.takes_context else result.args
         signals.task_started.send_robust(type(self._backend), task_result=result)
         self._running[job.id] = result
+        context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
         try:
-            value = base.normalize_json(result.task.call(*args, **result.kwargs))
+            try:
+                value = base.normalize_json(result.task.call(*args, **result.kwargs))
+            finally:
+                context.end_steps()
         except BaseException as error:
             if isinstance(error, Suspended) or (isinstance(error, Cancelled) and context.reason is not None):
                 raise

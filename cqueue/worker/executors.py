@@ -264,12 +264,15 @@ def run_function(attempt: Attempt, middleware: Sequence[Around], wait_for: WaitF
         with ExitStack() if middleware else _NOTHING as stack:
             for around in middleware:
                 stack.enter_context(around(job, context))
-            result = attempt.entry.handler(job, context)
-            if processes.is_fork:
-                sys.exit()
-            if type(result) is CoroutineType:
-                result = wait_for(attempt, result)
-            context.check_left()
+            try:
+                result = attempt.entry.handler(job, context)
+                if processes.is_fork:
+                    sys.exit()
+                if type(result) is CoroutineType:
+                    result = wait_for(attempt, result)
+            finally:
+                if not processes.is_fork:
+                    context.end_steps()
         return outcomes.concluded(result)
     except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
         return _ending_of(error, attempt)
@@ -286,10 +289,13 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around]) -> Attem
         with ExitStack() as stack:
             for around in middleware:
                 stack.enter_context(around(job, context))
-            result = await attempt.entry.handler(job, context)
-            if processes.is_fork:
-                sys.exit()
-            context.check_left()
+            try:
+                result = await attempt.entry.handler(job, context)
+                if processes.is_fork:
+                    sys.exit()
+            finally:
+                if not processes.is_fork:
+                    await context.end_steps_async()
         return outcomes.concluded(result)
     except BaseException as error:  # noqa: BLE001 - as above
         return _ending_of(error, attempt)
@@ -305,8 +311,6 @@ def timed_out(attempt: Attempt) -> AttemptOutcome:
 def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
     if processes.is_fork:
         _leave(error)
-    if isinstance(error, BaseExceptionGroup):  # of tasks that ran side by side
-        error = outcomes.suspension_of(error) or error
     reason = attempt.context.reason
     if reason is None or not isinstance(error, Cancelled | asyncio.CancelledError):
         ending = outcomes.raised(error)

@@ -71,7 +71,7 @@ class GivenBack(Exception):
 
 
 class Suspended(BaseException):
-    """Ends a handler whose job goes on later; raised by `Context.sleep` and `Context.wait_for`.
+    """Ends a handler whose job goes on later; raised by sleeps, waits, and steps that were answered meanwhile.
 
     No `Exception`, so that handlers which catch those end, too. name: the step that the job waits for. seconds: for how
     long at most.
@@ -188,15 +188,6 @@ def _failed_by(error: BaseException) -> AttemptOutcome:
             return failed(str(error), retryable=False)
         case _:
             return failed(traceback_of(error))
-
-
-def suspension_of(errors: BaseExceptionGroup[BaseException]) -> Suspended | None:
-    """One of the suspensions that these exceptions are; None if there are others among them."""
-    waits, others = errors.split(Suspended)
-    first: BaseException | None = waits
-    while isinstance(first, BaseExceptionGroup):
-        first = first.exceptions[0]
-    return first if others is None and isinstance(first, Suspended) else None
 
 
 def summary_of(error: BaseException) -> str:

@@ -35,7 +35,7 @@ from cqueue.worker import executors
 from cqueue.worker import outcomes as endings
 from cqueue.worker.context import Attempt, Owner
 from cqueue.worker.lease_keeper import IDS_EACH, JOBS_MAX
-from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, GivenBack, Verb
+from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, Suspended, Verb
 
 log = logs.of(__name__)
 
@@ -134,7 +134,7 @@ class Reporter:
         Raises:
             Cancelled: the attempt is over.
             Dead: the queue has refused the step.
-            GivenBack: a client has answered it in the meantime. The next attempt goes on with that value.
+            Suspended: a client has answered it in the meantime. The next attempt goes on with that value.
         """
         step = _NewStep(attempt, name, value, asyncio.get_running_loop().create_future())
         self._steps.append(step)
@@ -257,7 +257,7 @@ class Reporter:
         for step, outcome in zip(steps, outcomes, strict=True):
             match outcome.code:
                 case "step_exists":
-                    step.stored.set_exception(GivenBack(0))
+                    step.stored.set_exception(Suspended(step.name, 0))
                 case "steps_full":
                     step.stored.set_exception(Dead(f"the job has no room for the step {step.name}"))
                 case None:

@@ -6,16 +6,18 @@ pauses, which their callers sleep or await.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Final
+from datetime import UTC, datetime, timedelta
+from pathlib import PurePath
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
-from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Suspended, encode, summary_of
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Suspended, encode, summary_of
 
 STEPS_MAX: Final = 1_000
 NAME_CHARS_MAX: Final = 128
@@ -25,6 +27,8 @@ ASKED_S: Final = 1.0
 """How long steps that run side by side have to ask for what earlier attempts have stored."""
 NAMED_MAX: Final = 10
 """How many steps an error names."""
+
+T = TypeVar("T")
 
 ABSENT: Final = object()
 """Instead of the value of a step that the job does not have yet."""
@@ -45,6 +49,26 @@ def encoded(name: str, result: Any) -> bytes:
         raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}") from error
 
 
+def _decodable(kind: Any, value: Any) -> Any:
+    """Convert to types that msgspec cannot decode: pydantic models and paths."""
+    if hasattr(kind, "model_validate_json"):
+        return kind.model_validate_json(encode(value))
+    if issubclass(kind, PurePath):
+        return kind(value)
+    raise TypeError(f"{kind.__name__} cannot be made from JSON")
+
+
+def time_until(time: datetime) -> timedelta:
+    """How long it is until a time; negative if the time has passed.
+
+    Raises:
+        ValueError: the time has no time zone.
+    """
+    if time.utcoffset() is None:
+        raise ValueError("time: expected a datetime with a time zone")
+    return time - datetime.now(UTC)
+
+
 class Steps:
     """Those that the job had when it was handed out, and those that it got since. job: None outside of a worker."""
 
@@ -60,8 +84,12 @@ class Steps:
         """The results that this attempt has stored."""
         self._running: set[str] = set()
         self._is_outside = job is None
-        self.left: Suspended | None = None
-        """Once the handler was left."""
+        self._is_over = False
+        """Whether the handler has ended, so that no step may begin."""
+        self.left: Suspended | Cancelled | Dead | None = None
+        """The exception that ends the attempt, even if the handler catches it."""
+        self.why_no_wait: Callable[[], str | None] = lambda: None
+        """Says why the handler must not be left at this point; None: it may be."""
 
     def find(self, name: str) -> Any:
         """The value of a step, or `ABSENT`.
@@ -111,6 +139,8 @@ class Steps:
         self._running.add(name)
         token = _inside.set(self)
         try:
+            # `end` sets the flag first, and then looks at the running steps. So no step begins unnoticed.
+            self._check_not_over()
             yield
         except BaseException:
             self._asked.discard(name)
@@ -124,21 +154,59 @@ class Steps:
         self._added[name] = result
         return msgspec.json.decode(result)
 
+    def convert(self, name: str, value: Any, kind: type[T]) -> T:
+        """The JSON value of a step as an instance of `kind`.
+
+        Raises:
+            Dead: the value does not fit. It stays stored, so the step does not run again.
+        """
+        try:
+            return msgspec.json.decode(encode(value), type=kind, dec_hook=_decodable)
+        except (msgspec.ValidationError, TypeError) as error:
+            self.left = self.left or Dead(f"the value of the step {name} does not fit its type: {error}")
+            raise self.left from error
+
     def leave(self, name: str, timeout: Seconds | None) -> Iterator[float]:
         """The pauses before the handler is left until the job has a step. Outside of a worker it goes on.
 
+        timeout: a negative one is over at once.
+
         Raises:
-            Dead: as `before_new`.
+            Dead: as `before_new`, or the handler must not be left here.
             Suspended: it is left now.
-            ValueError: `timeout` is out of range.
+            ValueError: `timeout` is too long.
         """
-        seconds = RETRY_S_MAX if timeout is None else float(seconds_of(timeout))
-        if not 0 <= seconds <= RETRY_S_MAX:
-            raise ValueError(f"expected 0 to {RETRY_S_MAX:,} seconds")
+        seconds = RETRY_S_MAX if timeout is None else max(float(seconds_of(timeout)), 0.0)
+        if not seconds <= RETRY_S_MAX:
+            raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
         yield from self.before_new(name)
         yield 0.0  # tasks that were started with this one begin now
         while self._running:
             yield POLL_S
+        self._check_not_over()
         if not self._is_outside:
-            self.left = self.left or Suspended(name, seconds)  # another one may wait beside this
+            why_not = self.why_no_wait()
+            ending = Dead(f"the job cannot wait for {name}: {why_not}") if why_not else Suspended(name, seconds)
+            self.left = self.left or ending  # another one may wait beside this
             raise self.left
+
+    def end(self) -> Iterator[float]:
+        """After the handler has ended: the pauses until the steps that still run are stored."""
+        self._is_over = True
+        while self._running:
+            yield POLL_S
+
+    def check_left(self, error: BaseException | None) -> None:
+        """Raise again what the handler has caught, but must not catch. error: with which the handler has ended.
+
+        Only a wait gives way to another error, such as that of a step beside it.
+        """
+        if self.left is None or self.left is error:
+            return
+        others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
+        if others is None or not isinstance(self.left, Suspended):
+            raise self.left
+
+    def _check_not_over(self) -> None:
+        if self._is_over:
+            raise Cancelled("the handler has ended")

@@ -538,3 +538,9 @@ def test_cluster_commands_use_the_next_node_if_one_is_unreachable(q: LocalQueue,
     assert run("cluster", "status", node=nodes).exit_code == Exit.DONE
     said = run("cluster", "bootstrap", "--force", "--yes", node=nodes)
     assert (said.exit_code, "no node can be reached" in said.stderr) == (Exit.UNAVAILABLE, True)
+
+
+def test_show_shortens_the_values_of_steps(q: LocalQueue) -> None:
+    """Those of one job can have a megabyte."""
+    q.answer(q.enqueue(), "page", "x" * 1_000)
+    assert good(at(q, "show", 1)).rows[-1] == ["step page", f'"{"x" * 199}… (1,002 bytes; --json shows all)']

@@ -108,3 +108,9 @@ def test_a_step_that_python_cannot_represent_raises_when_it_is_read(cqueue_queue
     assert caught.value.raw == b"1e400"
     for same in (copy.deepcopy(job), pickle.loads(pickle.dumps(job))):  # noqa: S301
         assert same.steps[0].value_json == b"1e400"
+
+
+def test_an_id_that_is_a_text_is_refused_with_the_reason(cqueue_queue: LocalQueue) -> None:
+    """Django gives the ids of its tasks as texts."""
+    with pytest.raises(TypeError, match="expected a number or a job, not the text '17'"):
+        cqueue_queue.answer("17", "paid", value=True)

@@ -31,7 +31,7 @@ def q() -> Iterator[LocalQueue]:
 
 @pytest.mark.cluster
 def test_the_programs_do_what_the_guide_describes(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
-    """An order, an import that fails in the middle, an agent, a redrive from a step, and the test of the order."""
+    """An order, an import that fails in the middle, an agent, types, a redrive from a step, and a test."""
     examples = iter(steps_of(PAGE))
 
     def next_one() -> str:
@@ -67,6 +67,8 @@ def test_the_programs_do_what_the_guide_describes(q: LocalQueue, start_command: 
     eventually(lambda: q.get(3).waiting_for == "answer 0")
     assert "Which files may I delete?" in next_one()
     eventually(lambda: q.get(3).result == "deleted old logs")
+
+    next_one()
 
     *_, last = q.enqueue_many([{"queue": "old"} for _ in range(4, 18)])
     job = next(job for job in q.dequeue_many(14, queue="old") if job.id == last.id == 17)

@@ -87,11 +87,48 @@ def test_steps_run_side_by_side(q: LocalQueue, run: Run) -> None:
 
 
 def test_an_answer_during_a_step_is_what_the_next_attempt_gets(run: Run) -> None:
-    """The first value stays, and no attempt is lost."""
+    """The first value stays, no attempt is lost, and the handler sees no error."""
+    job, printed = run("""
+        const charge = async () => { await client.answer(job, "charge", 3); return 4; };
+        return context.step("charge", charge).catch(() => console.log("declined"));
+    """)
+    assert (job.result, printed) == (3, "")
+
+
+def test_an_attempt_ends_when_the_step_beside_a_failed_one_is_stored(run: Run) -> None:
+    """The step after that one does not begin."""
+    job, printed = run("""
+        const mails = context.step("mail", () => pause(100)).then(() => context.step("later", console.log));
+        await Promise.all([mails, context.step("crm", () => Promise.reject(new Error("refused")))]);
+    """)
+    assert (job.status, [step.name for step in job.steps], printed) == ("DEAD", ["mail"], "")
+
+
+def test_a_handler_that_catches_a_stop_does_not_conclude_its_job(
+    q: LocalQueue, project: Path, cleanup: ExitStack
+) -> None:
+    """The next worker runs the steps that are missing."""
     handler = """
-        return context.step("charge", async () => { await client.answer(job, "charge", 3); return 4; });
+        worker.stop();
+        while (!context.reason) await pause(5);
+        await context.step("mail", () => "sent").catch(() => "bounced");
     """
-    assert run(handler)[0].result == 3
+    program = PROGRAM.replace("new Worker()", "new Worker(undefined, { graceSeconds: 0, cleanupSeconds: 60 })")
+    q.enqueue(max_attempts=1)
+    start(program.replace("HANDLER", handler), q.address, project, cleanup).communicate(timeout=START_S)
+    assert (q.get(1).status, q.get(1).steps) == ("QUEUED", ())
+
+
+def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run: Run) -> None:
+    """A value that cannot be parsed ends the job, whatever the handler catches."""
+    q.answer(1, "amount", "much")
+    job, printed = run("""
+        console.log((await context.step("at", () => new Date(7), { parse: (text) => new Date(text) })).getTime());
+        await context.sleepUntil("past", new Date(0));
+        await context.waitFor("amount", { parse: BigInt }).catch(() => null);
+    """)
+    assert (job.status, printed) == ("DEAD", "7\n7\n")
+    assert job.errors[0].error.startswith("the value of the step amount does not fit its type: SyntaxError")
 
 
 def test_another_handler_can_undo_the_steps_of_a_dead_letter(q: LocalQueue, run: Run) -> None:

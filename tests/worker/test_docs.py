@@ -28,7 +28,9 @@ def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
     names = set(inspect.signature(Worker).parameters) - {"nodes"}
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
-        "context.check_left",
+        "context.end_steps",
+        "context.end_steps_async",
+        "context.guard_waits",
         "context.stop",
         "context.take_reports",
     }

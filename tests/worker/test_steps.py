@@ -9,7 +9,10 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import timedelta
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -149,11 +152,141 @@ def test_an_answer_may_come_before_the_job_waits_for_it(q: LocalQueue) -> None:
 
 
 def test_an_answer_during_a_step_is_what_the_next_attempt_gets(q: LocalQueue) -> None:
-    """The first value stays, and no attempt is lost."""
+    """The first value stays, no attempt is lost, and the handler sees no error."""
+    errors: list[Exception] = []
+
+    def handler(job: Job, context: Context) -> Any:
+        try:
+            return context.step("charge", lambda: q.answer(job.id, "charge", 3) and 4)
+        except Exception as error:  # noqa: BLE001 - as many programs do
+            errors.append(error)
+
     added = q.enqueue(max_attempts=1)
-    worker = worker_of(q, lambda job, context: context.step("charge", lambda: q.answer(job.id, "charge", 3) and 4))
-    worker.run(until_empty=True)
-    assert q.get(added.id).result == 3
+    worker_of(q, handler).run(until_empty=True)
+    assert (q.get(added.id).result, errors) == (3, [])
+
+
+@pytest.mark.parametrize("then", ["returns", "raises"])
+def test_a_handler_that_catches_a_stop_does_not_end_its_job(q: LocalQueue, then: str) -> None:
+    """The next worker runs the steps that are missing."""
+    effects = Effects()
+
+    def handler(_job: Job, context: Context) -> None:
+        for name in "123":
+            with suppress(Exception):
+                context.step(name, effects.add, name)
+            if effects == ["1"]:
+                context.cancelled.wait(PATIENCE_S)
+        if then == "raises" and context.reason:
+            raise Dead("some have failed")
+
+    added = q.enqueue(max_attempts=1)
+    with running(worker_of(q, handler, grace_s=0, cleanup_s=PATIENCE_S)):
+        eventually(lambda: effects)
+    assert q.get(added).status == "QUEUED"
+    worker_of(q, handler).run(until_empty=True)
+    assert (q.get(added).status, effects) == ("CONCLUDED", ["1", "2", "3"])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_attempt_ends_when_the_step_beside_a_failed_one_is_stored(q: LocalQueue, *, is_async: bool) -> None:
+    """The step after that one does not begin."""
+    effects, begun, failed = Effects(), threading.Event(), threading.Event()
+
+    def send() -> None:
+        begun.set()
+        failed.wait(PATIENCE_S)
+        eventually(lambda: contexts[0]._steps._is_over)
+
+    def update() -> None:
+        begun.wait(PATIENCE_S)
+        failed.set()
+        raise ConnectionError
+
+    def handler(_job: Job, context: Context) -> None:
+        contexts.append(context)
+        pool.submit(lambda: (context.step("mail", send), context.step("later", effects.add, "later")))
+        context.step("crm", update)
+
+    async def async_handler(_job: Job, context: Context) -> None:
+        async def mails() -> None:
+            await context.step_async("mail", asyncio.to_thread, send)
+            await context.step_async("later", effects.add, "later")
+
+        contexts.append(context)
+        await asyncio.gather(mails(), context.step_async("crm", asyncio.to_thread, update))
+
+    contexts: list[Context] = []
+    with ThreadPoolExecutor(1) as pool:
+        job = run(q, async_handler if is_async else handler)
+    assert ([step.name for step in job.steps], len(job.errors), effects) == (["mail"], 1, [])
+
+
+def test_a_plain_function_in_an_async_step_runs_once(q: LocalQueue) -> None:
+    """Its result need not be awaitable."""
+    effects = Effects()
+    job = run(q, lambda _, context: context.step_async("charge", effects.add, "pay", 3))
+    assert (job.result, effects) == (3, ["pay"])
+
+
+@dataclass
+class Receipt:
+    """A result with fields that JSON has no types for."""
+
+    amount: Decimal
+    at: datetime
+    file: Path
+    counts: dict[int, bytes]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_step_returns_the_type_that_it_is_given(q: LocalQueue, *, is_async: bool) -> None:
+    """At the first call of the handler, and at later ones. So does a wait."""
+    receipt = Receipt(Decimal("19.90"), datetime(2026, 1, 2, tzinfo=UTC), Path("r.pdf"), {17: b"%PDF"})
+    seen: list[Any] = []
+
+    def handler(_job: Job, context: Context) -> None:
+        seen.append(context.step_as("charge", Receipt, lambda: receipt))
+        seen.extend([context.wait_for_as("late", Decimal, 0), context.wait_for_as("tip", Decimal)])
+
+    async def async_handler(_job: Job, context: Context) -> None:
+        seen.append(await context.step_as_async("charge", Receipt, lambda: receipt))
+        seen.extend([await context.wait_for_as_async(name, Decimal, 0) for name in ("late", "tip")])
+
+    q.answer(q.enqueue(), "tip", "0.10")
+    worker_of(q, async_handler if is_async else handler).run(until_empty=True)
+    assert seen == [receipt, receipt, None, Decimal("0.10")]
+
+
+def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue) -> None:
+    """Also if the handler catches the error, which would look like a failure of the step."""
+
+    def handler(_job: Job, context: Context) -> None:
+        with suppress(Exception):
+            context.step_as("charge", int, str, "R-1")
+
+    job = run(q, handler)
+    assert (job.status, job.steps[0].value) == ("DEAD", "R-1")
+    assert job.errors[0].error == "the value of the step charge does not fit its type: Expected `int`, got `str`"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_sleeps_until_a_time_unless_that_has_passed(q: LocalQueue, *, is_async: bool) -> None:
+    """A time without a time zone is refused."""
+    now = datetime.now(UTC)
+
+    def handler(_job: Job, context: Context) -> None:
+        with pytest.raises(ValueError, match="with a time zone"):
+            context.sleep_until("local", now.replace(tzinfo=None))
+        context.sleep_until("yesterday", now - timedelta(days=1))
+        context.sleep_until("tomorrow", now + timedelta(days=1))
+
+    async def async_handler(_job: Job, context: Context) -> None:
+        await context.sleep_until_async("yesterday", now - timedelta(days=1))
+        await context.sleep_until_async("tomorrow", now + timedelta(days=1))
+
+    job = run(q, async_handler if is_async else handler)
+    assert (job.waiting_for, round((job.run_at - now) / timedelta(hours=1))) == ("tomorrow", 24)
 
 
 def test_leaving_a_handler_cleans_up_and_passes_middleware(q: LocalQueue) -> None:

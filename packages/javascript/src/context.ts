@@ -1,6 +1,6 @@
 /** `Context`, which a handler receives with its job. */
 import type { Json } from "./api.js";
-import { Cancelled } from "./errors.js";
+import { Cancelled, Dead } from "./errors.js";
 import type { Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
 import { type StepHost, Steps } from "./steps.js";
@@ -11,6 +11,9 @@ export type Reason = "cancelled" | "lease_lost" | "timed_out" | "stopping";
 export type Progress = { percent?: number | undefined; note?: string | undefined; log?: string[] };
 /** The sum of these. */
 export type Duration = { days?: number; hours?: number; minutes?: number; seconds?: number };
+
+/** Turns the JSON of a step into a type, and throws if it does not fit, as the `parse` of a Zod schema does. */
+export type Parse<Value> = (value: Json) => Value;
 
 /** What a context needs of its worker. */
 export interface Host extends StepHost {
@@ -32,6 +35,8 @@ export class Context {
   #progress: Progress | undefined;
   #lines: string[] = [];
   #steps: Steps | undefined;
+  /** The error of a step or wait that ends the attempt, even if the handler catches it. */
+  #left: Error | undefined;
 
   constructor(job: Job, host: Host) {
     this.#job = job;
@@ -57,12 +62,13 @@ export class Context {
   }
 
   /**
-   * Call a function once in the life of the job: later attempts get its stored result, as JSON gives it back.
+   * Call a function once in the life of the job: later attempts get its stored result. The result is JSON, so a `Date`
+   * comes back as a string; `parse` converts it, at the first call and at later ones.
    *
-   * Throws `Dead` if the result cannot be stored, or the program does not fit the steps that the job has.
+   * Throws `Dead` if the result cannot be stored or parsed, or the program does not fit the steps that the job has.
    */
-  async step<Result>(name: string, run: () => Result): Promise<Awaited<Result>> {
-    return this.#stepsNow().run(name, run);
+  async step<Value = Json>(name: string, run: () => unknown, options: { parse?: Parse<Value> } = {}): Promise<Value> {
+    return this.#parsed(name, await this.#use((steps) => steps.run(name, run)), options.parse);
   }
 
   /** Let the job wait without a worker: the handler goes no further, and is called again after this time. */
@@ -70,7 +76,12 @@ export class Context {
     const parts = Object.entries(duration).map(([unit, count]) => count * UNITS[unit as keyof Duration]);
     const seconds = parts.reduce((sum, part) => sum + part, parts.length > 0 ? 0 : NaN);
     if (Number.isNaN(seconds)) throw new TypeError("duration: expected such as { days: 3 }");
-    await this.#stepsNow().waitFor(name, seconds);
+    await this.#use((steps) => steps.waitFor(name, seconds));
+  }
+
+  /** Like `sleep`, until a time. If the time has passed, the job goes on at once. */
+  async sleepUntil(name: string, time: Date): Promise<void> {
+    await this.#use((steps) => steps.waitFor(name, (time.getTime() - Date.now()) / 1000));
   }
 
   /**
@@ -78,8 +89,12 @@ export class Context {
    *
    * Until then the job waits without a worker: the handler goes no further, and is called again.
    */
-  async waitFor<Answer = Json>(name: string, options: { timeoutSeconds?: number } = {}): Promise<Answer | null> {
-    return this.#stepsNow().waitFor(name, options.timeoutSeconds);
+  async waitFor<Answer = Json>(
+    name: string,
+    options: { timeoutSeconds?: number; parse?: Parse<Answer> } = {},
+  ): Promise<Answer | null> {
+    const value = await this.#use((steps) => steps.waitFor(name, options.timeoutSeconds));
+    return value === null ? null : this.#parsed(name, value, options.parse);
   }
 
   /** Report progress, within 0.1 s. percent: 0 to 100. Throws if the handler has to stop. */
@@ -101,9 +116,36 @@ export class Context {
     return this.#host.parents(this.#job);
   }
 
-  #stepsNow(): Steps {
-    this.check();
-    return (this.#steps ??= new Steps(this.#job, this.#host));
+  /** Surrounds a step or a wait. If a stop interrupts it, the handler cannot conclude the job. */
+  async #use(act: (steps: Steps) => Promise<Json>): Promise<Json> {
+    const steps = (this.#steps ??= new Steps(this.#job, this.#host));
+    try {
+      if (this.#left) throw this.#left;
+      this.check();
+      return await act(steps);
+    } catch (error) {
+      if (this.#reason && (error as Error | undefined)?.name === "AbortError") this.#left ??= error as Error;
+      throw error;
+    }
+  }
+
+  #parsed<Value>(name: string, value: Json, parse: Parse<Value> | undefined): Value {
+    try {
+      return parse ? parse(value) : value;
+    } catch (error) {
+      throw (this.#left ??= new Dead(`the value of the step ${name} does not fit its type: ${String(error)}`));
+    }
+  }
+
+  /** For the worker: whether the handler has used a step or a wait. */
+  get hasSteps(): boolean {
+    return this.#steps !== undefined;
+  }
+
+  /** For the worker: wait until the running steps are stored, and throw what the handler must not catch. */
+  async endSteps(): Promise<void> {
+    await this.#steps?.end(() => this.#reason === undefined || this.#reason === "stopping");
+    if (this.#left) throw this.#left;
   }
 
   /** For the worker: ask the handler to stop. */

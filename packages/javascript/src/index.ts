@@ -1,7 +1,7 @@
 /** The client and worker of cqueue for Node.js. docs/javascript.md is the guide. */
 export type * from "./api.js";
 export { Client, type JobOptions, type Report, type Take, type WhichJob } from "./client.js";
-export type { Context, Duration, Reason } from "./context.js";
+export type { Context, Duration, Parse, Reason } from "./context.js";
 export * from "./errors.js";
 export type { Job } from "./jobs.js";
 export type { CallOptions, Log, Settings } from "./retry.js";

@@ -8,8 +8,8 @@ import { checkRange, SECONDS_MAX } from "./ranges.js";
 
 /** What steps need of their worker. */
 export interface StepHost {
-  /** Resolves when the queue has the step. */
-  store(job: Job, name: string, value: unknown): Promise<void>;
+  /** Resolves when the queue has the step: with false if a client has answered it meanwhile. */
+  store(job: Job, name: string, value: unknown): Promise<boolean>;
   /** Ends the attempt: the job goes on later. */
   release(job: Job, fields: object): void;
 }
@@ -32,7 +32,8 @@ export class Steps {
   readonly #unasked: Set<string>;
   readonly #asked = new Set<string>();
   #running = 0;
-  #hasLeft = false;
+  /** Whether the handler has ended or was left, so that no step may begin. */
+  #isOver = false;
 
   constructor(job: Job, host: StepHost) {
     const steps = job.steps ?? [];
@@ -43,36 +44,51 @@ export class Steps {
     this.#unasked = new Set(ofProgram.map(({ name }) => name));
   }
 
-  /** The stored value of a step, or what the function returns. */
+  /** The stored value of a step, or what the function returns. If an answer replaces the step, the handler is left. */
   run(name: string, act: () => unknown): Promise<Json> {
     return this.#get(name, async () => {
       this.#running++;
       try {
+        await this.#checkNew(name, this.#running);
         const result = (await inside.run(this, act)) ?? null;
         const value = JSON.parse(jsonOf(name, result)) as Json;
-        await this.#host.store(this.#job, name, result);
-        this.#values.set(name, value);
-        return value;
+        if (await this.#host.store(this.#job, name, result)) {
+          this.#values.set(name, value);
+          return value;
+        }
       } finally {
         this.#running--;
       }
+      return this.#leave(name, 0);
     });
   }
 
-  /** The answer that the job has. Without one, the handler is left: this never settles. */
+  /** The answer that the job has. Without one, the handler is left. seconds: negative ones are over at once. */
   waitFor(name: string, seconds = SECONDS_MAX): Promise<Json> {
-    checkRange("seconds", seconds, 0, SECONDS_MAX);
+    checkRange("seconds", Math.max(seconds, 0), 0, SECONDS_MAX);
     return this.#get(name, async () => {
-      do await sleep(POLL_MS);
-      while (this.#running > 0); // beside this
-      this.#hasLeft = true;
-      this.#host.release(this.#job, { wait_for: name, delay_seconds: seconds });
-      return new Promise(() => {});
+      await this.#checkNew(name, this.#running + 1);
+      return this.#leave(name, Math.max(seconds, 0));
     });
+  }
+
+  /** After the handler has ended: resolves when the steps that still run are stored, or `mayStore` says false. */
+  async end(mayStore: () => boolean): Promise<void> {
+    this.#isOver = true;
+    while (this.#running > 0 && mayStore()) await sleep(POLL_MS, undefined, { ref: false });
+  }
+
+  /** When no step runs beside it, let the job wait for a step. This never settles. */
+  async #leave(name: string, seconds: number): Promise<never> {
+    do await sleep(POLL_MS);
+    while (this.#running > 0);
+    if (!this.#isOver) this.#host.release(this.#job, { wait_for: name, delay_seconds: seconds });
+    this.#isOver = true;
+    return new Promise(() => {});
   }
 
   async #get(name: string, make: () => Promise<Json>): Promise<Json> {
-    if (this.#hasLeft) return new Promise(() => {});
+    if (this.#isOver) return new Promise(() => {});
     if (!NAMES.test(name)) throw new RangeError("name: expected 1 to 128 printable characters");
     if (inside.getStore() === this) throw new Dead(`the step ${name} is within another step`);
     if (this.#asked.has(name)) throw new Dead(`the handler has two steps with the name ${name}`);
@@ -80,7 +96,6 @@ export class Steps {
     this.#unasked.delete(name);
     if (this.#values.has(name)) return this.#values.get(name);
     try {
-      await this.#checkNew(name);
       return await make();
     } catch (error) {
       this.#asked.delete(name); // the handler may try again
@@ -88,9 +103,9 @@ export class Steps {
     }
   }
 
-  /** Throw if a new step would not fit the program that has stored the others. */
-  async #checkNew(name: string): Promise<void> {
-    if (this.#values.size + this.#running >= STEPS_MAX) {
+  /** Throw if a new step would not fit the program that has stored the others. added: with those that run. */
+  async #checkNew(name: string, added: number): Promise<void> {
+    if (this.#values.size + added > STEPS_MAX) {
       throw new Dead(`the step ${name} is one too many: a job has up to ${STEPS_MAX}`);
     }
     for (let ms = 0; this.#unasked.size > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);

@@ -293,7 +293,12 @@ export class Worker {
       }, timeoutSeconds * 1000);
     }
     try {
-      const result = await handler(job, context);
+      let result: unknown;
+      try {
+        result = await handler(job, context);
+      } finally {
+        if (context.hasSteps) await context.endSteps();
+      }
       void this.#end(attempt, "conclude", { result });
     } catch (error) {
       // The queue makes a cancelled job CANCELLED, whatever is reported.
@@ -367,17 +372,15 @@ export class Worker {
     return (attempt.reported = tell(attempt.reported));
   }
 
-  /** Store a step. Resolves when the queue has it. */
-  async #store(attempt: Attempt | undefined, name: string, value: unknown): Promise<void> {
+  /** See `StepHost.store`. */
+  async #store(attempt: Attempt | undefined, name: string, value: unknown): Promise<boolean> {
     while (attempt && !attempt.hasEnded) {
       try {
         const { code, cancel_requested } = await this.#send(attempt, "progress", { steps: [{ name, value }] });
         if (cancel_requested) attempt.context.stop("cancelled");
-        if (!code) return;
+        if (!code || code === "step_exists") return !code;
         if (code === "steps_full") throw new Dead(`the job has no room for the step ${name}`);
-        // If a client has answered it meanwhile, the next attempt goes on with that value.
-        if (code === "step_exists") void this.#end(attempt, "release");
-        else this.#lose(attempt, code);
+        this.#lose(attempt, code);
         attempt.context.stop("lease_lost");
       } catch (error) {
         if (error instanceof Dead) throw error;

@@ -1,5 +1,6 @@
 """The tasks of the project."""
 
+import asyncio
 import threading
 import time
 from datetime import UTC, datetime
@@ -107,6 +108,22 @@ def sell(number):
     """Wait for an approval after the first step."""
     charged = job_context().step("charge", charge, number)
     return [charged, job_context().wait_for("approval")]
+
+
+@task
+async def sell_in_a_group():
+    """Wait beside a step."""
+    async with asyncio.TaskGroup() as group:
+        group.create_task(job_context().step_async("charge", charge, 1))
+        group.create_task(job_context().wait_for_async("approval"))
+
+
+@task
+@transaction.atomic
+def sell_in_a_transaction():
+    """Sleep where that would undo a step."""
+    job_context().step("charge", charge, 1)
+    job_context().sleep("night", 3600)
 
 
 def charge(number):

@@ -497,6 +497,15 @@ class OptionTests(CqueueTestCase):
         assert added.return_value == [job.steps[0].value, True]
         assert tasks.sell.call(8)[1] is None
 
+    def test_a_task_can_wait_in_a_task_group_but_not_in_a_transaction(self):
+        """Only the one that has failed sends the signal for its end."""
+        waiting, failed = tasks.sell_in_a_group.enqueue(), tasks.sell_in_a_transaction.enqueue()
+        with received(signals.task_finished) as finished:
+            work()
+        assert finished == [(failed.id, "FAILED")]
+        assert self.client.get(int(waiting.id)).waiting_for == "approval"
+        assert "transaction.atomic would roll back" in self.client.get(int(failed.id)).errors[0].error
+
     def test_a_task_reports_progress_and_notices_that_it_is_cancelled(self):
         """Its other end is no end of a task."""
         added = tasks.report.enqueue()
