@@ -93,7 +93,12 @@ CLAIMS: dict[str, Callable[[], bool]] = {
     ),
     "3,100 to 7,600 jobs a second": lambda: _lifecycle_rates(CQUEUE) == (3_100, 7_600),
     "4,700 to 11,600 jobs a second": lambda: _lifecycle_rates(STREAMED) == (4_700, 11_600),
-    "tens of thousands when they come in batches": lambda: min(_rates("batch-1000")) >= 10_000,
+    "14,000 jobs a second in batches and 500 single ones": lambda: (
+        (round(_long_run("soak", "batches")[0], -3), round(_long_run("soak", "singly")[0], -2)) == (14_000, 500)
+    ),
+    "14,300 jobs a second in batches of 1,000, and 530 single ones": lambda: (
+        (round(_long_run("soak", "batches")[0], -2), round(_long_run("soak", "singly")[0], -1)) == (14_300, 530)
+    ),
     "96,000 to 185,000 jobs a second on one node, 64,000 to 97,000 on three": lambda: (
         (_batch_rates("one"), _batch_rates("three")) == ((96_000, 185_000), (64_000, 97_000))
     ),
@@ -124,7 +129,6 @@ CLAIMS: dict[str, Callable[[], bool]] = {
     ),
     "| 2 | 10,500 to 12,000 | 222,000 to 253,000 |": lambda: _capacity(2) == [10_500, 12_000, 222_000, 253_000],
     "| 4 | 17,000 to 24,000 | 360,000 to 507,000 |": lambda: _capacity(4) == [17_000, 24_000, 360_000, 507_000],
-    "up to 0.66 GB": lambda: round(_long_run("million", "largest replica")[0], -1) == 660,
     "99 MB, and 15 kB for each waiting consumer": lambda: _node_mb() == (99, 15),
     "a third of the throughput": lambda: all(0.57 <= part <= 0.77 for part in _logged()),
 }
