@@ -180,7 +180,7 @@ class NodeStatus(Struct, frozen=True):
     space for new jobs. disk_low: this node has too little; disk_required_bytes: how much it needs, 0 without a data
     directory. clock_offset_ms: how far its clock is ahead of the other members' clocks; None: no other member has
     responded. last_index, last_term: of the last entry in its log, whether committed or not. capacity: {limit:
-    (used, allowed)} for each limit at which requests are refused.
+    (used, allowed)} for each limit at which requests are refused. refused: the code of a recent such refusal.
     """
 
     node: NodeId
@@ -203,6 +203,7 @@ class NodeStatus(Struct, frozen=True):
     last_index: Index = 0
     last_term: int = 0
     capacity: dict[str, tuple[int, int]] = {}
+    refused: str | None = None
 
 
 class MemberDigest(Struct, frozen=True):

@@ -62,6 +62,8 @@ def _title(found: StatusReport) -> str:
     if found.limits:
         fullest = found.limits[0]
         return f"{'Full' if fullest.used >= fullest.allowed else 'Nearly full'}: {fullest.limit.replace('_', ' ')}"
+    if found.refused:
+        return f"Requests were just refused: {found.refused}"
     if not found.total:
         return "No queues yet"
     if found.attention:
@@ -104,6 +106,7 @@ def _died(one: Attention) -> str:
 _REASONS: Final[Mapping[str, Callable[[Attention], str]]] = {
     "dead": _died,
     "full": lambda one: f"full: {_jobs(one.depth)} waiting",
+    "nearly_full": lambda one: f"nearly full: {_jobs(one.depth)} waiting",
     "paused": lambda one: f"paused, {_jobs(one.depth)} waiting",
     "late": lambda one: f"the oldest job waits for {output.age(one.oldest_age_seconds or 0)}",
 }

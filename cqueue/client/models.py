@@ -377,13 +377,15 @@ class NearLimit(Struct, frozen=True):
 class StatusReport(Struct, frozen=True):
     """Queues that fail, the worst first, and others that need attention.
 
-    total: number of all queues. limits: those that are reached or near, the fullest first.
+    total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
+    with which a limit has refused a request in the last ten seconds.
     """
 
     failing: tuple[Failing, ...]
     attention: tuple[Attention, ...]
     total: int
     limits: tuple[NearLimit, ...] = ()
+    refused: str | None = None
 
 
 class Failure(Struct, frozen=True):

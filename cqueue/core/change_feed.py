@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from cqueue.core import limits
 from cqueue.core.jobs import ChangeEvent, Job, Status
@@ -26,10 +27,28 @@ Place = tuple[int, int]
 """(log index, position in the entry, from 1). (index, 0) is before the first change of an entry."""
 
 FeedEvent = ChangeEvent | Literal["answer", "extend", "progress", "purge"]
-_Row = tuple[int, str, str, Status, int, int, str | None]
-"""(id, queue, type, status, attempt, lease token, consumer) of a job."""
-_Run = tuple[int, int, FeedEvent, int, str | None, list[_Row]]
-"""(index, position of the first, event, at_ms, error, jobs)."""
+
+
+class _Row(Struct, array_like=True, gc=False):
+    """A job right after a change. No tuple, because Python keeps thousands of freed tuples: see `_Run`."""
+
+    id: int
+    queue: str
+    type: str
+    status: Status
+    attempt: int
+    lease_token: int
+    consumer: str | None
+
+
+_Run = tuple[int, int, int, FeedEvent, int, str | None, bytes]
+"""(index, position of the first, count, event, at_ms, error, encoded rows).
+
+Rows are encoded because Python returns memory only in blocks of a megabyte. An object for each change would end up
+among the jobs of a growing backlog, and keep their blocks in use after the jobs are gone.
+"""
+_encode_rows: Final = msgspec.msgpack.Encoder().encode
+_decode_rows: Final = msgspec.msgpack.Decoder(list[_Row]).decode
 
 
 class Changed(Struct, array_like=True, frozen=True, gc=False):
@@ -116,16 +135,18 @@ class Feed:
         """Record the same change for several jobs, made by the entry at `index`."""
         first = self._position + 1 if index == self._index else 1
         self._index, self._position = index, first + len(jobs) - 1
-        rows = [(job.id, job.queue, job.type, job.status, job.attempt, job.lease_token, job.consumer) for job in jobs]
+        rows = [
+            _Row(job.id, job.queue, job.type, job.status, job.attempt, job.lease_token, job.consumer) for job in jobs
+        ]
         runs = self._runs
-        runs.append((index, first, event, at_ms, error, rows))
+        runs.append((index, first, len(rows), event, at_ms, error, _encode_rows(rows)))
         self._size += len(rows)
         self._error_bytes += len(error or "")
-        while self._size - len(runs[0][-1]) >= self._changes_max or self._error_bytes > ERROR_BYTES_MAX:
-            index, first, _, _, error, rows = runs.popleft()
-            self._size -= len(rows)
+        while self._size - runs[0][2] >= self._changes_max or self._error_bytes > ERROR_BYTES_MAX:
+            index, first, count, _, _, error, _ = runs.popleft()
+            self._size -= count
             self._error_bytes -= len(error or "")
-            self.since = index, first + len(rows) - 1
+            self.since = index, first + count - 1
 
     def look(self, wanted: ChangeFilter, after: Place) -> tuple[list[Changed], Place]:
         """The matching changes after a position, which must not be before `since`, and where to continue.
@@ -149,13 +170,13 @@ class Feed:
         later: list[_Run] = []
         # Search backwards, since most clients follow the newest changes.
         for run in reversed(self._runs):
-            if (run[0], run[1] + len(run[-1]) - 1) <= place:
+            if (run[0], run[1] + run[2] - 1) <= place:
                 break
             later.append(run)
-        for index, first, event, at_ms, error, rows in reversed(later):
+        for index, first, _, event, at_ms, error, rows in reversed(later):
             skipped = max(place[1] - first + 1, 0) if index == place[0] else 0
-            for position, row in enumerate(rows[skipped:], first + skipped):
-                job_id, queue, kind, status, attempt, token, consumer = row
+            for position, row in enumerate(_decode_rows(rows)[skipped:], first + skipped):
+                job_id, queue, kind, status, attempt, token, consumer = astuple(row)
                 yield Changed(
                     index, position, event, job_id, queue, kind, status, at_ms, attempt, token, consumer, error
                 )

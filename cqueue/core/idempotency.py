@@ -253,7 +253,8 @@ class IdempotencyStore:
 
 
 def weight_max(state: State) -> int:
-    """The limit of `IdempotencyStore.weight`: a quarter of the limit for jobs, within fixed bounds."""
+    """The limit of `IdempotencyStore.weight`: a quarter of the limit for jobs, as far as the members have memory."""
     if state.rules < V0_6:
         return limits.KEYS_WEIGHT_MAX
-    return min(max(state.max_bytes // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
+    most = min(max(state.max_bytes // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
+    return min(most, state.memory_bytes // limits.KEYS_MEMORY_SHARE) if state.memory_bytes else most

@@ -15,6 +15,8 @@ ERROR_CHARS_MAX = 65_536
 """Error text of the last failed attempt. Of longer texts the end is kept."""
 OLD_ERROR_CHARS_MAX = 4_096
 """Error text of earlier failed attempts, of which the end is kept."""
+SHORT_ERROR_CHARS_MAX = 256
+"""Error text while there is no memory for more, of which the end is kept."""
 NOTE_CHARS_MAX = 1_024
 """Note of a progress report."""
 LOG_REPORT_LINES_MAX = 100
@@ -183,6 +185,8 @@ KEYS_BYTES_MIN = 512 * 1024 * 1024
 KEYS_BYTES_MAX = 2 * 1024 * 1024 * 1024
 """The remembered keys and the sessions of clients may take a quarter of the limit for jobs, within these two bounds.
 Then new keys get 503 `keys_full`."""
+KEYS_MEMORY_SHARE = 8
+"""Keys never take more than one part in so many of the memory of the smallest member."""
 KEYS_WEIGHT_MAX = 2_000_000
 """The limit up to feature level 5: each key counts one, plus one for every job of its operation."""
 SESSION_KEYS_MAX = 10_000

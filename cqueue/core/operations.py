@@ -137,11 +137,13 @@ class SetBounds(Struct, array_like=True, frozen=True, tag=14):
 
     max_jobs: unfinished jobs. max_bytes: memory taken by all jobs; see `cqueue.core.job_history`. first_id: the first
     job id of a cluster that answers together with others (`cqueue.core.id_ranges`); 0: it is alone.
+    memory_bytes: the memory of the smallest member, which limits the keys; 0: no limit. Levels below 6 ignore it.
     """
 
     max_jobs: Amount
     max_bytes: Amount
     first_id: Amount = 0
+    memory_bytes: Amount = 0
 
 
 # -- enqueue and dequeue ---------------------------------------------------------------------------

@@ -99,19 +99,26 @@ def keep_newest(state: State, queue: Queue, added: int) -> None:
         plan_check(state, queue)
 
 
-def make_room(state: State, added_bytes: int) -> bool:
+def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
     """Delete finished jobs until `added_bytes` fit: the least important first, of the queue that has most of them.
 
     Returns whether they fit. Gives up after about `limits.ROOM_JOBS_MAX` jobs.
+
+    only_concluded: for results and errors, which are worth less than a job that can be redriven.
     """
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return True
     if len(state.jobs) == state.live:
         return False
     deleted = 0
-    queues = state.queues.values()
+    queues, lines = state.queues.values(), 1 if only_concluded else None
     fullest = sorted(
-        [(-at, len(line), queue.name) for queue in queues for at, line in enumerate(queue.finished) if line]
+        [
+            (-at, len(line), queue.name)
+            for queue in queues
+            for at, line in enumerate(list(queue.finished)[:lines])
+            if line
+        ]
     )
     while state.taken_bytes + added_bytes > state.max_bytes and deleted < limits.ROOM_JOBS_MAX and fullest:
         at, _, name = fullest.pop()

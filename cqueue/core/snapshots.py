@@ -80,6 +80,7 @@ class Snapshot(Struct, array_like=True):
     deliveries: list[Delivered] = []
     rules: int = V0_4
     clients: list[ClientSession] = []
+    memory_bytes: int = 0
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -112,6 +113,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.deliveries.dump(),
         state.rules,
         keys.dump_sessions(),
+        state.memory_bytes,
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -171,7 +173,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state = State()
     state.index, state.now_ms = snapshot.applied_index, snapshot.now_ms
     state.next_id, state.next_token = snapshot.next_id, snapshot.next_token
-    state.max_jobs, state.max_bytes = snapshot.max_jobs, snapshot.max_bytes
+    state.max_jobs, state.max_bytes, state.memory_bytes = snapshot.max_jobs, snapshot.max_bytes, snapshot.memory_bytes
     state.rules = snapshot.rules
     state.statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
     state.uniques.load(snapshot.uniques)

@@ -48,7 +48,7 @@ class State:
         bytes: sum of `size` over all jobs.
         usage: memory taken beyond `bytes`.
         deletable_bytes: memory of the jobs in `Queue.finished`; it decides nothing.
-        max_jobs, max_bytes: limits of the cluster.
+        max_jobs, max_bytes: limits of the cluster. memory_bytes: see `operations.SetBounds`.
         due: when leases end and SCHEDULED jobs become ready.
         expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
             queue.
@@ -81,6 +81,7 @@ class State:
     deletable_bytes: int = 0
     max_jobs: int = limits.JOBS_MAX_DEFAULT
     max_bytes: int = limits.BYTES_MAX_DEFAULT
+    memory_bytes: int = 0
     jobs: Jobs = field(default_factory=Jobs)
     queues: dict[str, Queue] = field(default_factory=dict)
     schedules: Schedules = field(default_factory=Schedules)

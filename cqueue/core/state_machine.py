@@ -19,6 +19,7 @@ from cqueue.core import expiry, limits, log_entry, retention, snapshots, switche
 from cqueue.core import operations as ops
 from cqueue.core.change_feed import Feed
 from cqueue.core.deduplication import Sessions
+from cqueue.core.feature_level import V0_6
 from cqueue.core.handlers import queries
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
@@ -189,6 +190,8 @@ class StateMachine:
         if rules != state.rules:
             change_rules(state, rules)
         state.begin(index, stamp_ms)
+        if state.rules >= V0_6:
+            retention.make_room(state, 0, only_concluded=True)  # Results may have exceeded the limit.
         if self.due_from_ms() <= state.now_ms:
             run_due(state)
             _follow_up(state)

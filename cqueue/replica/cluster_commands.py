@@ -84,6 +84,7 @@ def node_status(
         last_index=consensus.last_index,
         last_term=consensus.last_term,
         capacity=checks.capacity(machine) | {"waiting_requests": waiting},
+        refused=checks.refused_lately,
     )
 
 

@@ -10,9 +10,12 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cqueue import ipc, logs
 from cqueue.core import limits, log_entry
 from cqueue.core.capacity import capacity_of
+from cqueue.core.feature_level import V0_6
 from cqueue.core.id_ranges import TIMED_TOKENS, first_id, number_of
 from cqueue.core.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule
 from cqueue.core.results import Refusal, Result
@@ -75,6 +78,10 @@ WHY_DISK_FULL: Final = (
     "too few nodes have free disk space for new jobs: purge jobs that are not needed, or give the nodes larger disks"
 )
 
+LATELY_MS: Final = 10_000
+"""How long the status of a node names a refusal. A large request is refused before the limit is near."""
+_AT_A_LIMIT: Final = frozenset(("queue_full", "keys_full"))
+
 CHECK_S: Final = 0.05
 """Time between two checks; under load the event loop runs far more often."""
 
@@ -105,6 +112,7 @@ class HostChecks:
         self.bounds = Bounds(bounds, cluster_number)
         self._next_s = 0.0
         self._leads = False
+        self._refused: tuple[str | None, int] = None, 0
         self._consensus: Consensus
 
     def attach(self, consensus: Consensus) -> None:
@@ -131,17 +139,35 @@ class HostChecks:
         if self.clock_offset is not None:
             self.clock_offset.advance(now_s)
         has_space = not leads or self.disk_reserve.has_majority(now_s)
-        max_bytes = self.bounds.settings[1]
+        max_bytes, memory_bytes = self.bounds.settings[1], 0
         if self.memory is not None:
             self.memory.advance(machine.state, now_s)
-            max_bytes = self.memory.max_bytes(machine.state) if leads else max_bytes
-        self.bounds.keep(self._consensus, machine, now_s, max_bytes=max_bytes, has_space=has_space)
+            if leads:
+                max_bytes = self.memory.max_bytes(machine.state)
+                memory_bytes = self.memory.limiting_bytes if self._consensus.level >= V0_6 else 0
+        wanted = SetBounds(self.bounds.settings[0] if has_space else 0, max_bytes, memory_bytes=memory_bytes)
+        self.bounds.keep(self._consensus, machine, now_s, wanted)
 
-    def why_no_new_jobs(self, machine: StateMachine) -> Failure | None:
-        """Why the disks or the memory of the members allow no new jobs; None: they do."""
-        if not accepts_jobs(machine):
+    def why_no_room(self, operation: Operation, machine: StateMachine) -> Failure | None:
+        """Why the disks or the memory of the members have no room for an operation; None: they have."""
+        if not accepts_jobs(machine) and adds_jobs(operation):
             return Failure(DISK_FULL, WHY_DISK_FULL, RETRY_AFTER_S)
-        return None if self.memory is None else self.memory.failure
+        if self.memory is None or self.memory.failure is None:
+            return None
+        is_too_much = adds_jobs(operation) or self.memory.refuses_report(operation, machine.state)
+        return self.memory.failure if is_too_much else None
+
+    def note_refusals(self, results: list[Result], now_ms: int) -> None:
+        """Remember it if an entry has refused a request at a limit."""
+        for result in results:
+            if isinstance(result, Refusal) and result.code in _AT_A_LIMIT:
+                self._refused = result.code, now_ms
+
+    @property
+    def refused_lately(self) -> str | None:
+        """The code of the last refusal at a limit, if that was within `LATELY_MS`."""
+        code, at_ms = self._refused
+        return code if self._consensus.now_ms() < at_ms + LATELY_MS else None
 
     def capacity(self, machine: StateMachine) -> dict[str, tuple[int, int]]:
         """What is used and what is allowed, for the limits of `cqueue.core.capacity`, the disk and the memory."""
@@ -201,14 +227,8 @@ class Bounds:
         is_soon = state.next_id < self.first_id and not consensus.why_not_yet(SetBounds(*self.settings, self.first_id))
         return "the cluster gets its first job id now" if is_soon else None
 
-    def keep(
-        self, consensus: Consensus, machine: StateMachine, now_s: float, *, max_bytes: int, has_space: bool
-    ) -> None:
-        """On the leader: propose the limits if those in the log differ.
-
-        max_bytes: the limit for the memory of jobs.
-        has_space: whether a majority of the members has disk space for new jobs.
-        """
+    def keep(self, consensus: Consensus, machine: StateMachine, now_s: float, wanted: SetBounds) -> None:
+        """On the leader: propose the `wanted` limits if those in the log differ."""
         if self._accepts_jobs and not accepts_jobs(machine):
             self._accepts_jobs = False
             log.warning("new_jobs_refused", index=machine.applied_index)
@@ -217,16 +237,14 @@ class Bounds:
             log.info("new_jobs_accepted", index=machine.applied_index)
         if not consensus.is_leader:
             return
-        wanted = self.settings[0] if has_space else 0, max_bytes
-        operation = SetBounds(*wanted, self.first_id)
+        state, operation = machine.state, replace(wanted, first_id=self.first_id)
         # Lease tokens of such a cluster follow the time.
-        has_ids = machine.state.next_id >= self.first_id and machine.state.next_token >= TIMED_TOKENS
-        has_bounds = (machine.state.max_jobs, machine.state.max_bytes) == wanted
+        has_ids = state.next_id >= self.first_id and state.next_token >= TIMED_TOKENS
+        has_bounds = SetBounds(state.max_jobs, state.max_bytes, memory_bytes=state.memory_bytes) == wanted
         is_in_log = has_bounds and (has_ids or not self.first_id)
         # A leader that has not applied its whole log yet may have jobs of another range, which `check` has not seen.
         if not is_in_log and (not consensus.is_current or consensus.why_not_yet(operation)):
-            operation = SetBounds(*wanted)
-            is_in_log = has_bounds
+            operation, is_in_log = wanted, has_bounds
         if not is_in_log and (now_s >= self._again_s or operation != self._proposed):
             self._proposed = operation
             self._again_s = now_s + PROPOSE_AGAIN_S

@@ -1,15 +1,17 @@
 """Keeps the jobs within the memory of the members, which all hold the same state and would all die together.
 
-Each member measures its memory and reports to all others. Three rules follow from the reports:
+Each member measures its memory and reports to all others. Four rules follow from the reports:
 
 - Without `--max-bytes`, the limit for jobs is what fits into the smallest member, but never less than what is stored.
 - While a running member has less than its reserve free, the limit stays at what is stored: new jobs can only take the
   place of finished ones.
 - While one has less than half of its reserve free, every node refuses new jobs, before they reach the log.
+- If the jobs are then far above their limit, reports that would enlarge them for long are refused, too.
 """
 
 from __future__ import annotations
 
+import gc
 import os
 import resource
 from collections.abc import Callable, Iterator
@@ -19,6 +21,8 @@ from typing import Any, Final, NamedTuple
 
 from cqueue import cgroups, logs
 from cqueue.core import limits
+from cqueue.core.log_entry import inner_of
+from cqueue.core.operations import Conclude, Fail, Operation, Progress
 from cqueue.core.state import State
 from cqueue.ipc import Failure
 from cqueue.processes import return_freed_memory
@@ -30,6 +34,8 @@ MIB: Final = 1024 * 1024
 MEMORY: Final = "memory"
 """Message type with the fields of a `Memory`. Versions before 0.6 neither send nor read it."""
 MEASURE_S: Final = 0.25
+MEASURE_BYTES: Final = MIB
+"""A member measures again after that time, or when the jobs have grown by this much."""
 REPORT_S: Final = 1.0
 """Time between two reports. A member whose reserve is touched sends each measurement."""
 
@@ -43,6 +49,9 @@ RESERVE_BYTES_MAX: Final = 256 * MIB
 """The reserve is one part in `RESERVE_SHARE` of the memory, and at most this."""
 STEP_BYTES: Final = 16 * MIB
 """While the jobs get fewer, a limit above what fits follows them in such steps, and freed memory is returned."""
+COLLECT_JOBS: Final = 50_000
+"""After so many new jobs, garbage is collected. Python does not count jobs when it plans a collection, but visits all
+that were added since the last one: for five million, that delays a heartbeat."""
 
 
 class Memory(NamedTuple):
@@ -116,7 +125,8 @@ class MemoryWatch:
         self._reports: dict[str, Memory] = {}
         self._running: dict[str, Memory] = {}
         self._measure_at_s = self._report_at_s = 0.0
-        self._peak_bytes = self._logged_bytes = 0
+        self._peak_bytes = self._logged_bytes = self._measure_at_bytes = 0
+        self._collect_at_id = COLLECT_JOBS
         self._consensus: Consensus
 
     def attach(self, consensus: Consensus) -> None:
@@ -131,10 +141,13 @@ class MemoryWatch:
         self._reports[node_id] = Memory(*(message[name] for name in Memory._fields))
 
     def advance(self, state: State, now_s: float) -> None:
-        """Measure and report, if that is due."""
-        if now_s < self._measure_at_s:
+        """Collect garbage, measure and report, if that is due."""
+        if state.next_id >= self._collect_at_id:
+            self._collect_at_id = state.next_id + COLLECT_JOBS
+            gc.collect()
+        if now_s < self._measure_at_s and state.taken_bytes < self._measure_at_bytes:
             return
-        self._measure_at_s = now_s + MEASURE_S
+        self._measure_at_s, self._measure_at_bytes = now_s + MEASURE_S, state.taken_bytes + MEASURE_BYTES
         self._peak_bytes = max(self._peak_bytes, state.taken_bytes)
         if state.taken_bytes + STEP_BYTES <= self._peak_bytes:
             self._peak_bytes = state.taken_bytes
@@ -163,12 +176,31 @@ class MemoryWatch:
         """The running member that is nearest to its limit."""
         return max(self._running.values(), key=lambda each: each.used_bytes / (each.allowed_bytes or 1), default=None)
 
+    def refuses_report(self, operation: Operation, state: State) -> bool:
+        """While memory is low: whether the jobs have grown too much to take this report of a consumer."""
+        margin_bytes = min([memory.reserve_bytes for memory in self._running.values()]) // 4
+        is_far_above = state.taken_bytes > state.max_bytes + margin_bytes
+        return is_far_above and _enlarges_kept_jobs(inner_of(operation), state)
+
+    @property
+    def _of_members(self) -> list[Memory]:
+        return [self._reports[member] for member in self._consensus.members if member in self._reports]
+
+    @property
+    def _smallest_bytes(self) -> int:
+        return min([memory.limit_bytes for memory in self._of_members], default=0)
+
+    @property
+    def limiting_bytes(self) -> int:
+        """The memory of the smallest member, if it is so little that it limits the keys; otherwise 0."""
+        is_little = self._smallest_bytes // limits.KEYS_MEMORY_SHARE < limits.KEYS_BYTES_MAX
+        return self._smallest_bytes if is_little else 0
+
     def max_bytes(self, state: State) -> int:
         """On the leader: the limit for the jobs that the log should have."""
         if not self._consensus.is_current:  # what is stored is not known yet
             return self._given_bytes or state.max_bytes
-        known = [self._reports[member] for member in self._consensus.members if member in self._reports]
-        fitting_bytes = min([limits.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in known)])
+        fitting_bytes = min([limits.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in self._of_members)])
         stored_bytes = min(-(-state.taken_bytes // STEP_BYTES) * STEP_BYTES, state.max_bytes)
         wanted_bytes = self._given_bytes or max(fitting_bytes, stored_bytes)
         if any(memory.free_bytes < memory.reserve_bytes for memory in self._running.values()):
@@ -176,6 +208,14 @@ class MemoryWatch:
             wanted_bytes = state.max_bytes if state.max_bytes < wanted_bytes else min(wanted_bytes, state.taken_bytes)
         if wanted_bytes != self._logged_bytes:
             self._logged_bytes = wanted_bytes
-            smallest_bytes = min([memory.limit_bytes for memory in known], default=0)
-            log.info("max_bytes_chosen", max_bytes=wanted_bytes, memory_bytes=smallest_bytes)
+            log.info("max_bytes_chosen", max_bytes=wanted_bytes, memory_bytes=self._smallest_bytes)
         return wanted_bytes
+
+
+def _enlarges_kept_jobs(operation: Operation, state: State) -> bool:
+    """Whether a report adds an error to a job that is retried, a step, or a result that other jobs wait for."""
+    if isinstance(operation, Conclude):
+        return any(item.result is not None and state.dependencies.is_needed(item.id) for item in operation.jobs)
+    if isinstance(operation, Progress):
+        return any(item.steps for item in operation.jobs)
+    return isinstance(operation, Fail) and any(item.retryable for item in operation.jobs)

@@ -197,8 +197,7 @@ class Replica:
             return Failure("not_upgraded", too_new, 5)
         if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
             return Failure("not_ready", "the cluster has no job ids yet: its members must have started this version", 1)
-        failure = self._host_checks.why_no_new_jobs(self.machine)
-        return failure if failure is not None and adds_jobs(operation) else None
+        return self._host_checks.why_no_room(operation, self.machine)
 
     def cancel(self, request: Request) -> None:
         """Drop a request whose client is gone. If it is not proposed yet, it will not be."""
@@ -294,6 +293,8 @@ class Replica:
         if self.machine.slot_outcomes and self._consensus.is_leader and self._consensus.is_current:
             # Only one node leads in the entry's term, so each slot is counted once in the cluster.
             self.metrics.slots_came_up(self.machine.slot_outcomes)
+        if applied.results and Refusal in map(type, applied.results):
+            self._host_checks.note_refusals(applied.results, self.machine.now_ms)
         if self._index_waiters.open:
             self._index_waiters.reached(index)
         if applied.number and not applied.session:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import urllib3
 
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
@@ -20,6 +21,15 @@ def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) ->
     assert run("status", node=address).stdout == "Full: jobs\n  limit jobs: 10 of 10 used\n"
     lines = node.call("GET", "/metrics").data.decode().splitlines()
     assert {'cqueue_capacity_used{limit="jobs"} 10', 'cqueue_capacity_allowed{limit="jobs"} 10'} <= set(lines)
+
+
+def test_the_status_names_a_queue_that_refuses_a_batch_or_is_nearly_full(q: LocalQueue) -> None:
+    """Neither is said to be well."""
+    q.configure_queue("default", max_depth=10)
+    q.enqueue_many([{}] * 8)
+    assert run("status", node=q.address).stdout == "No queue fails now\n  default nearly full: 8 jobs waiting\n"
+    assert urllib3.request("PUT", f"http://{q.address}/jobs/enqueue", json=[{}] * 3, retries=False).status == 503
+    assert run("status", node=q.address).stdout.startswith("Requests were just refused: queue_full\n")
 
 
 def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:

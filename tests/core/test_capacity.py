@@ -6,6 +6,7 @@ from cqueue.core import limits
 from cqueue.core.capacity import capacity_of
 from cqueue.core.job_history import BASE_BYTES
 from cqueue.core.jobs import DependsOn
+from cqueue.core.operations import SetBounds
 from tests.core.driver import Driver
 from tests.core.test_client_sessions import request
 from tests.core.test_idempotency import ONE_JOB, under
@@ -44,3 +45,32 @@ def test_the_steps_that_a_redrive_forgets_no_longer_count_as_deletable(queue: Dr
     queue.fail(1, retryable=False)
     queue.redrive(1, from_step="paid")
     assert queue.machine.state.deletable_bytes == 0
+
+
+def test_results_make_room_for_themselves(queue: Driver) -> None:
+    """Without any enqueue. A result is kept until the next entry at least, for the clients that wait for it."""
+    queue.perform(SetBounds(100, 25_000))
+    queue.enqueue(*["mail"] * 5)
+    for job in queue.dequeue(5):
+        assert queue.conclude(job.id, result=b"1" * 10_000) == "CONCLUDED"
+    queue.pass_time(1)
+    assert [job.id for job in queue.machine.state.jobs] == [4, 5]
+
+
+def test_without_room_only_the_end_of_an_error_is_kept(queue: Driver) -> None:
+    """An outage that fails a whole backlog does not multiply its memory, and no dead job is deleted for it."""
+    queue.perform(SetBounds(100, 5_000))
+    queue.enqueue("mail", "mail")
+    error = "x" * 3_000 + "ConnectionError"
+    for job in queue.dequeue(2):
+        queue.fail(job.id, error=error, retryable=False)
+    first, second = (queue.changes(job_id)[-1].error for job_id in (1, 2))
+    assert (first, second) == (error, "…" + error[1 - limits.SHORT_ERROR_CHARS_MAX :])
+
+
+def test_keys_take_only_a_share_of_the_memory_of_the_smallest_member(queue: Driver) -> None:
+    """Their usual limit is more than a small node has."""
+    queue.perform(SetBounds(100, 5_000, memory_bytes=4_000))
+    queue.restart()
+    first, second = queue.perform(under("a", ONE_JOB), under("b", ONE_JOB))
+    assert (first.ids, second.code) == ([1], "keys_full")

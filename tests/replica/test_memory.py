@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import resource
 from collections.abc import Iterator
@@ -11,8 +12,10 @@ import pytest
 
 from cqueue import ipc
 from cqueue.core import limits
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob
-from cqueue.replica.memory import MIB, Memory, MemoryWatch, measure
+from cqueue.core.jobs import DependsOn, Options
+from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, Fail, FailedAttempt, NewJob, Progress, Report
+from cqueue.core.state import State
+from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
@@ -63,6 +66,7 @@ def test_the_smallest_member_decides_the_limit(machines: Machines) -> None:
     """Up to 8 GiB, and also after it went down."""
     assert machines.limit_with(LARGE) == limits.BYTES_MAX_DEFAULT
     assert machines.limit_with(ONE_GIB) == 556 * MIB
+    assert {each.machine.state.memory_bytes for each in replicas(machines.cluster)} == {ONE_GIB.limit_bytes}
     machines.cluster.crash(machines.follower, wipe=False)
     machines.cluster.world.run_until(machines.cluster.world.now_s + 3)
     assert replica_of(machines.cluster, machines.leader).machine.state.max_bytes == 556 * MIB
@@ -99,6 +103,43 @@ def test_all_nodes_refuse_new_jobs_while_a_running_member_is_out_of_memory(machi
     machines.cluster.crash(machines.follower, wipe=False)
     machines.cluster.world.run_until(machines.cluster.world.now_s + 3)
     assert machines.does(ENQUEUE)
+
+
+def test_reports_cannot_enlarge_the_jobs_until_a_member_dies(machines: Machines) -> None:
+    """Only those are refused whose data would have to be kept, and only once the jobs are far above their limit."""
+    machines.limit_with(LARGE)
+    child = NewJob("A", b"1", options=Options(depends_on=DependsOn((0, -1))))
+    assert machines.does(Enqueue([*[NewJob("A", b"1")] * 4, child]))
+    assert machines.does(Dequeue(4, 600_000))
+    machines.limit_with(Memory(8 * MIB, 8 * MIB, 0))
+    assert machines.does(Conclude([Conclusion(1, result=b"1" * MIB)]))
+
+    assert not machines.does(Conclude([Conclusion(2, result=b"1")]))
+    assert not machines.does(Progress([Report(3, steps=(("charge", b"1"),))]))
+    assert not machines.does(Fail([FailedAttempt(3)]))
+    assert machines.does(Fail([FailedAttempt(3, retryable=False)]))
+    assert machines.does(Conclude([Conclusion(4, result=b"1")]))
+    machines.limit_with(LARGE)
+    assert machines.does(Conclude([Conclusion(2, result=b"1")]))
+
+
+def test_every_node_names_a_refusal_for_a_while(machines: Machines) -> None:
+    """A request can be too large for a limit that is not near."""
+    machines.limit_with(Memory(8 * MIB, MIB, 7 * MIB))
+    assert not machines.does(Enqueue([NewJob("A", b"1" * 2 * MIB)]))
+    for seconds, expected in ((1, "queue_full"), (10, None)):
+        machines.cluster.world.run_until(machines.cluster.world.now_s + seconds)
+        assert {each.status().refused for each in replicas(machines.cluster)} == {expected}
+
+
+def test_garbage_is_collected_as_jobs_are_added(machines: Machines, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So that no collection has to visit a whole backlog."""
+    collections: list[int] = []
+    monkeypatch.setattr(gc, "collect", lambda: collections.append(1))
+    watch = replica_of(machines.cluster, machines.leader)._host_checks.memory
+    for next_id in (1, COLLECT_JOBS, 2 * COLLECT_JOBS - 1, 2 * COLLECT_JOBS):
+        watch.advance(State(next_id=next_id), 0.0)
+    assert len(collections) == 2
 
 
 def test_a_node_warns_of_a_given_limit_that_cannot_fit(machines: Machines, caplog: pytest.LogCaptureFixture) -> None:

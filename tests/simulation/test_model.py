@@ -449,6 +449,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
         "LOG_LINES_MAX": 4,
         "LOOK_JOBS_MAX": 3,
         "OLD_ERROR_CHARS_MAX": 8,
+        "SHORT_ERROR_CHARS_MAX": 4,
         "PAUSES_MAX": 2,
         "QUEUES_MAX": 3,
         "ROOM_JOBS_MAX": 2,

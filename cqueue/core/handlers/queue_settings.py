@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, switches
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.id_ranges import TIMED_TOKENS
 from cqueue.core.job_history import labels_bytes, tags_chars
@@ -134,6 +134,8 @@ def note_push(state: State, operation: NotePush) -> Accepted:
 def set_bounds(state: State, operation: SetBounds) -> Accepted:
     """Set the limits of the cluster; existing jobs stay even if they exceed them."""
     state.max_jobs, state.max_bytes = operation.max_jobs, operation.max_bytes
+    if state.rules >= V0_6:
+        state.memory_bytes = operation.memory_bytes
     if operation.first_id:
         state.next_id = max(state.next_id, operation.first_id)
         state.next_token = max(state.next_token, TIMED_TOKENS)

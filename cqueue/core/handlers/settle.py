@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from cqueue.core import limits, transitions
 from cqueue.core import operations as ops
 from cqueue.core.expiry import as_answer, left
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.steps import check_room, check_step, forget_steps, store
 from cqueue.core.handlers.update import change_queue, update
 from cqueue.core.job_changes import expire_when_due
-from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors
+from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import Done, Outcome, Refusal, Settled
@@ -275,6 +275,8 @@ def _undo_failure(state: State, job: Job) -> None:
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     if item.error and state.rules >= V0_3:
         state.bytes += shorten_errors(job)
+    if item.error and state.rules >= V0_6 and not make_room(state, len(item.error), only_concluded=True):
+        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
     elif not item.retryable or job.attempt >= state.queues[job.queue].attempts_max(job):

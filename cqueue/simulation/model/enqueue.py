@@ -369,7 +369,7 @@ def are_too_many(state: State, names: set[str], reach: Reach | None) -> bool:
     return len(after) > limits.QUEUES_MAX - reserve
 
 
-def make_room(state: State, news: list[NewJob], added_bytes: int = 0) -> bool:
+def make_room(state: State, news: list[NewJob], added_bytes: int = 0, *, only_concluded: bool = False) -> bool:
     """Delete finished jobs until there is memory: the least important ones, from the queue with the most of these.
 
     They are deleted in batches.
@@ -380,6 +380,7 @@ def make_room(state: State, news: list[NewJob], added_bytes: int = 0) -> bool:
     while state.taken_bytes() + added_bytes > state.bytes_max:
         if not batch:
             finished = [job for queue in state.queues for job in state.deletable(queue["name"])]
+            finished = [job for job in finished if job["status"] == "CONCLUDED" or not only_concluded]
             if not finished or deleted >= limits.ROOM_JOBS_MAX:
                 return False
             least = min(map(state.importance, finished))

@@ -31,7 +31,7 @@ from cqueue.core.operations import (
 from cqueue.simulation.model import queue_settings, rate_limits, settle, timers
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.dequeue import dequeue
-from cqueue.simulation.model.enqueue import enqueue
+from cqueue.simulation.model.enqueue import enqueue, make_room
 from cqueue.simulation.model.jobs import CHANGEABLE, Record, is_within, show_job
 from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
@@ -83,6 +83,8 @@ class Model(State):
             self.last_token = max(self.last_token, self.now_ms * 1_000 - 1)
         self.examined = self.notified = 0
         self.deleted = []
+        if self.rules >= V0_6:
+            make_room(self, [], only_concluded=True)
         process_due(self)
         if session != 0 and not self.is_new(session, number, done_below):
             return None
@@ -175,6 +177,7 @@ class Model(State):
     def may_take_key_weight(self, weight: int, caller: str) -> bool:
         """Whether there is room. Callers that use more than their share leave a part of it to the others."""
         most = min(max(self.bytes_max // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
+        most = min(most, self.memory_bytes // limits.KEYS_MEMORY_SHARE) if self.memory_bytes else most
         most = most if self.rules >= V0_6 else limits.KEYS_WEIGHT_MAX
         taken = sum(known["weight"] for known in self.keys + self.clients)
         own = sum(known["weight"] for known in self.keys + self.clients if known["caller"] == caller)

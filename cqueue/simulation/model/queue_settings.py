@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
 from cqueue.core.settings import PushNote
 from cqueue.simulation.model import jobs, own_values, rate_limits
@@ -94,6 +94,7 @@ def note_push(state: State, operation: NotePush, _reach: Reach | None) -> Record
 def set_bounds(state: State, operation: SetBounds, _reach: Reach | None) -> Record:
     """Set the limits of the cluster."""
     state.jobs_max, state.bytes_max = operation.max_jobs, operation.max_bytes
+    state.memory_bytes = operation.memory_bytes if state.rules >= V0_6 else 0
     if operation.first_id:
         state.last_job_id = max(state.last_job_id, operation.first_id - 1)
         state.last_token = max(state.last_token, 10**15 - 1)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import tail
 from cqueue.core.jobs import JobLog, LogLine, Step, delay_ms
 from cqueue.core.operations import (
@@ -170,6 +170,8 @@ def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
     if item.error and state.rules >= V0_3:
         shorten_errors(job)
+    if item.error and state.rules >= V0_6 and not make_room(state, [], len(item.error), only_concluded=True):
+        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     wait_ms = item.retry_in_ms
     if wait_ms is None:
         backoff = job["backoff"] or state.settings(job["queue"])["backoff"]

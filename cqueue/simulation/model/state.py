@@ -60,6 +60,7 @@ class State:
         self.last_job_id = self.last_token = self.last_finish_number = 0
         self.jobs_max = limits.JOBS_MAX_DEFAULT
         self.bytes_max = limits.BYTES_MAX_DEFAULT
+        self.memory_bytes = 0
 
     # -- jobs ----------------------------------------------------------------------------------
 

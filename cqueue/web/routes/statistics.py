@@ -40,8 +40,6 @@ CALLERS_MAX: Final = 100
 QUEUES_COMPARED_MAX: Final = 10
 """Queues of which some concluded jobs are read, too, to find out what is special about those that failed."""
 COMPARED_JOBS: Final = 100
-NEAR: Final = 0.8
-"""The share of a limit from which on it is reported."""
 
 
 def add_routes(app: Application, replica: ReplicaClient) -> None:
@@ -65,6 +63,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
             tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
             len(states),
             _near_limits(node.capacity),
+            node.refused,
         )
         return Answer(200, statistics.encode(answer), index)
 
@@ -115,7 +114,8 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
 
 def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:
     """The limits that are reached or near, the fullest first. capacity: see `NodeStatus`."""
-    near = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items() if used >= NEAR * allowed]
+    every = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items()]
+    near = [each for each in every if each.used >= statistics.NEAR * each.allowed]
     return tuple(sorted(near, key=lambda each: each.allowed / (each.used or 1)))
 
 

@@ -57,6 +57,7 @@ _TYPES: Final[dict[str, Any]] = {
     "event": fields.EventName,
     "every_seconds": schedules.EverySeconds,
     "failure": _FAILURE,
+    "refused": _like(str, "the code of an error", "queue_full"),
     "id": fields.Id,
     "index": Index,
     "last_error": fields.ErrorText,

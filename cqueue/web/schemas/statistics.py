@@ -237,8 +237,10 @@ LATE_MS: Final = 300_000
 LATELY_MS: Final = 3_600_000
 """Jobs that died within this time need attention."""
 
-Reason = Literal["paused", "full", "late", "dead"]
-REASONS: Final[tuple[Reason, ...]] = ("dead", "full", "paused", "late")
+Reason = Literal["paused", "full", "nearly_full", "late", "dead"]
+REASONS: Final[tuple[Reason, ...]] = ("dead", "full", "nearly_full", "paused", "late")
+NEAR: Final = 0.8
+"""From this share of a limit on, the status names it."""
 
 Ended = Mapping[int, tuple[int, int]]
 """{number of a period: (failed attempts, all attempts that ended)}; periods without any are left out."""
@@ -316,6 +318,7 @@ def reasons(state: QueueState, died: int, *, takes_dead_letters: bool, now_ms: i
     given: dict[Reason, bool] = {
         "dead": died > 0,
         "full": 0 < state.settings.max_depth <= waiting,
+        "nearly_full": NEAR * state.settings.max_depth <= waiting < state.settings.max_depth,
         "paused": state.settings.paused,
         # Dead letters wait until a person looks at them.
         "late": not state.settings.paused

@@ -27,7 +27,7 @@ export interface AnswerManyBody {
 export interface AttentionAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   queue: string;
-  reasons: ("dead" | "full" | "paused" | "late")[];
+  reasons: ("dead" | "full" | "nearly_full" | "paused" | "late")[];
   /** how many */
   depth: number;
   /** how many */
@@ -1260,7 +1260,8 @@ export interface StatsAnswer {
 /**
  * Queues that fail, the worst first, and others that need attention.
  *
- * total: number of all queues. limits: those that are reached or near, the fullest first.
+ * total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
+ * with which a limit has refused a request in the last ten seconds.
  */
 export interface StatusAnswer {
   failing: FailingAnswer[];
@@ -1268,6 +1269,8 @@ export interface StatusAnswer {
   /** how many */
   total: number;
   limits?: NearLimitAnswer[];
+  /** the code of an error */
+  refused?: string;
 }
 
 /** A named value that a job keeps, so that its next consumer goes on from there. */

@@ -93,9 +93,9 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  const { failing, attention, total, limits: [fullest] = [] } = seen;
+  const { failing, attention, total, refused, limits: [fullest] = [] } = seen;
   const full = fullest && `${fullest.used >= fullest.allowed ? "Full" : "Nearly full"}: ${fullest.limit.replace("_", " ")}`;
-  const title = failing.length ? `Failing now: ${named(failing)}` : full ? full : !total ? "No queues yet" : attention.length ? "No queue fails now" : total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
+  const title = failing.length ? `Failing now: ${named(failing)}` : full ? full : refused ? `Requests were just refused: ${refused}` : !total ? "No queues yet" : attention.length ? "No queue fails now" : total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
   return [head(title, { actions }), troubles(seen, refresh)];
 }
 

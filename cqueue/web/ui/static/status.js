@@ -78,6 +78,7 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
 const REASONS = {
   dead: (one) => `${many(one.dead, "job")} died since ${clock(one.since).replace(/:\d\d$/, "")}`,
   full: (one) => `full: ${many(one.depth, "job")} waiting`,
+  nearly_full: (one) => `nearly full: ${many(one.depth, "job")} waiting`,
   paused: (one) => `paused, ${many(one.depth, "job")} waiting`,
   late: (one) => `the oldest job waits for ${span(Math.floor(one.oldest_age_seconds))}`,
   unattended: () => "no consumer has taken one for a minute",
