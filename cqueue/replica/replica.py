@@ -201,7 +201,7 @@ class Replica:
 
     def cancel(self, request: Request) -> None:
         """Drop a request whose client is gone. If it is not proposed yet, it will not be."""
-        request.done = True
+        request.end()
         self._waiting.leave(request)
 
     def stop_waiting(self, request: Request) -> None:

@@ -30,6 +30,10 @@ _NOT_REACHED: Final = ipc.encode(
 )
 
 
+def _no_reply(_outcome: int, _index: int, _body: bytes) -> None:
+    """The `reply` of a request that is done."""
+
+
 class Request(Struct, eq=False):
     """A request to this replica. `deadline_s` and `wait_until_s` are monotonic seconds.
 
@@ -54,9 +58,17 @@ class Request(Struct, eq=False):
     def answer(self, outcome: int, index: int, body: bytes) -> None:
         """Answer the request; only the first call has an effect."""
         if not self.done:
-            self.done = True
+            reply = self.reply
+            self.end()
             self.body = self.encoded = b""
-            self.reply(outcome, index, body)
+            reply(outcome, index, body)
+
+    def end(self) -> None:
+        """Mark the request as done, and let go of `reply`.
+
+        That callback may refer to this request. Such a cycle would keep large answers until garbage is collected.
+        """
+        self.done, self.reply = True, _no_reply
 
     def __lt__(self, other: Request) -> bool:
         return self.number < other.number

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import resource
+import weakref
 from collections.abc import Iterator
 from functools import partial
 
@@ -15,6 +16,7 @@ from cqueue.core import limits
 from cqueue.core.jobs import DependsOn, Options
 from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, Fail, FailedAttempt, NewJob, Progress, Report
 from cqueue.core.state import State
+from cqueue.replica.ipc_server import submit_next
 from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
@@ -140,6 +142,24 @@ def test_garbage_is_collected_as_jobs_are_added(machines: Machines, monkeypatch:
     for next_id in (1, COLLECT_JOBS, 2 * COLLECT_JOBS - 1, 2 * COLLECT_JOBS):
         watch.advance(State(next_id=next_id), 0.0)
     assert len(collections) == 2
+
+
+def test_a_report_that_takes_the_next_job_leaves_no_garbage(machines: Machines) -> None:
+    """Its answers may be large, and the next collection far away."""
+    assert machines.does(ENQUEUE)
+    assert machines.does(Dequeue(1))
+    body = ipc.encode(ipc.Next(ipc.encode(Conclude([Conclusion(1)])), ipc.encode(Dequeue(1)), is_strict=False))
+    answers: list[tuple[int, int, bytes]] = []
+
+    def reply(*answer: object) -> None:
+        answers.append(answer)
+
+    kept = weakref.ref(reply)
+    request = submit_next(replica_of(machines.cluster, machines.leader), body, 0, reply)
+    del reply
+    until(machines.cluster, lambda: bool(answers) and request.done)
+    machines.cluster.world.run_until(machines.cluster.world.now_s + 1)
+    assert (answers[0][0], kept()) == (ipc.RESULT, None)
 
 
 def test_a_node_warns_of_a_given_limit_that_cannot_fit(machines: Machines, caplog: pytest.LogCaptureFixture) -> None:
