@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cqueue.core import limits
 from cqueue.core.capacity import capacity_of
+from cqueue.core.feature_level import V0_5
 from cqueue.core.job_history import BASE_BYTES
 from cqueue.core.jobs import DependsOn
 from cqueue.core.operations import SetBounds
@@ -74,3 +75,10 @@ def test_keys_take_only_a_share_of_the_memory_of_the_smallest_member(queue: Driv
     queue.restart()
     first, second = queue.perform(under("a", ONE_JOB), under("b", ONE_JOB))
     assert (first.ids, second.code) == ([1], "keys_full")
+
+
+def test_the_memory_of_the_members_limits_no_keys_before_all_have_this_version() -> None:
+    """A member of 0.5 does not read that field, and must decide the same."""
+    queue = Driver(V0_5)
+    queue.perform(SetBounds(100, 5_000, memory_bytes=4_000))
+    assert queue.machine.state.memory_bytes == 0
