@@ -171,11 +171,11 @@ def test_a_handler_that_catches_a_stop_does_not_end_its_job(q: LocalQueue, then:
     """The next worker runs the steps that are missing."""
     effects = Effects()
 
-    def handler(_job: Job, context: Context) -> None:
+    def handler(job: Job, context: Context) -> None:
         for name in "123":
             with suppress(Exception):
                 context.step(name, effects.add, name)
-            if effects == ["1"]:
+            if not job.steps:
                 context.cancelled.wait(PATIENCE_S)
         if then == "raises" and context.reason:
             raise Dead("some have failed")
