@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, NamedTuple
 
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
@@ -17,7 +17,11 @@ SETTLED_S: Final = 60
 
 
 def log_of(nodes: Sequence[Mortal]) -> dict[int, bytes]:
-    """The committed entries by index, once all nodes have applied the same ones; no client may be running."""
+    """The committed entries by index, once all nodes have applied the same ones; no client may be running.
+
+    The journals must be equal from their first index on. That index may differ: each node decides for itself when to
+    take a snapshot, also by how long it took to apply entries, which includes the time for which it was paused.
+    """
 
     def indexes() -> set[int]:
         return {node.index() for node in nodes}
@@ -25,16 +29,27 @@ def log_of(nodes: Sequence[Mortal]) -> dict[int, bytes]:
     eventually(lambda: len(indexes()) == 1, within_s=SETTLED_S)
     last = min(indexes())
     with TemporaryDirectory() as scratch:
-        first, *others = [_kept(node.copy_data(Path(scratch)), last) for node in nodes]
-    for other in others:
-        assert other == first, "two journals differ"
-    return first
+        journals = {node.name: _kept(node.copy_data(Path(scratch)), last) for node in nodes}
+    log = min(journals.values(), key=lambda journal: journal.first).entries
+    for name, (first, entries) in journals.items():
+        wrong = sorted(index for index in {*log, *entries} if index >= first and entries.get(index) != log.get(index))
+        missing = [index for index in wrong if index not in entries]
+        assert not wrong, f"the journal of {name}, from {first} to {last}, differs at {wrong}; it lacks {missing}"
+    return log
 
 
-def _kept(directory: Path, last: int) -> dict[int, bytes]:
+class _Journal(NamedTuple):
+    """first: the index after the oldest entry, which may only stand for a snapshot. entries: those of clients."""
+
+    first: int
+    entries: dict[int, bytes]
+
+
+def _kept(directory: Path, last: int) -> _Journal:
     store = FileStore(directory, ANY_NODE, "never", SystemClock())
     try:
         entries = store.load()
     finally:
         store.close()
-    return {index: command[1:] for command, index, _ in entries if index <= last and command[:1] == REGULAR}
+    regular = {index: command[1:] for command, index, _ in entries if index <= last and command[:1] == REGULAR}
+    return _Journal(entries[0][1] + 1, regular)
