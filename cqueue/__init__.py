@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
     from cqueue.worker.context import Context
     from cqueue.worker.outcomes import Cancelled, Dead, Retry, Suspended
+    from cqueue.worker.step_errors import StoredError
     from cqueue.worker.worker import Worker
 
 __all__ = [
@@ -35,6 +36,7 @@ __all__ = [
     "OutcomeUnknown",
     "Refused",
     "Retry",
+    "StoredError",
     "Suspended",
     "Unavailable",
     "Worker",
@@ -51,6 +53,7 @@ _NAMES = {
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
     "cqueue.worker.context": ("Context",),
     "cqueue.worker.outcomes": ("Cancelled", "Dead", "Retry", "Suspended"),
+    "cqueue.worker.step_errors": ("StoredError",),
     "cqueue.worker.worker": ("Worker",),
 }
 

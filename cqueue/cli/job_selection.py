@@ -113,7 +113,8 @@ held_argument: Final = click.argument("held", nargs=-1, required=True, metavar="
 """Jobs held by a consumer, with optional lease tokens. `-` reads them from stdin, one per line."""
 ids_argument: Final = click.argument("ids", nargs=-1, required=True, metavar="ID...", callback=_ids)
 """Jobs by id. `-` reads them from stdin, which accepts the output of `cqueue list`."""
-id_argument: Final = click.argument("job_id", metavar="ID", type=click.IntRange(1, _ID_MAX))
+JOB_ID: Final = click.IntRange(1, _ID_MAX)
+id_argument: Final = click.argument("job_id", metavar="ID", type=JOB_ID)
 
 
 names_argument: Final = click.argument("names", nargs=-1, required=True, metavar="NAME...")
@@ -175,6 +176,8 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     "dead_letter_source": click.option(
         "--dead-letter-source", type=QUEUE, metavar="NAME", help="Only dead letters of this queue."
     ),
+    "waiting_for": click.option("--waiting-for", metavar="NAME", help="Only jobs that sleep or wait under this name."),
+    "unique_key": click.option("--unique-key", metavar="KEY", help="Only jobs with this unique key."),
     "created_from": click.option(
         "--created-from", metavar="TIME", help="Only jobs created at or after this time (RFC 3339)."
     ),
@@ -185,16 +188,16 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
 """The options by the names of their parameters, which are those of a filter in docs/protocol.md."""
 
 
-def filter_options(command: Function) -> Function:
-    """Add the filter options to a command, which gets them as its parameter `which`."""
+def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) -> Function:
+    """Add the filter options with these names to a command, which gets them as its parameter `which`."""
 
     @wraps(command)
     def with_filter(**values: Any) -> Any:
-        which = {name: values.pop(name) for name in _FILTERS}
+        which = {name: values.pop(name) for name in names}
         given = {name: list(value) if isinstance(value, tuple) else value for name, value in which.items() if value}
         return command(which=given, **values)
 
-    return with_options(with_filter, *_FILTERS.values())
+    return with_options(with_filter, *[_FILTERS[name] for name in names])
 
 
 def as_query(which: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,11 +17,12 @@ from cqueue.cli.command import COMMON, Command, Decorator, Exit, with_options
 from cqueue.cli.enqueue import json_value, typed_value
 from cqueue.cli.field_options import field_options
 from cqueue.cli.job_selection import (
+    JOB_ID,
     QUEUE,
     STATUSES,
     as_query,
+    filter_options,
     held_argument,
-    id_argument,
     in_parts,
     queues_option,
     selection,
@@ -239,21 +240,41 @@ end_lease = _for_held(
     examples=[
         ("cqueue answer 17 approval true", "answer a job that waits for the step approval"),
         ("cqueue answer 17 comment --text 'looks good'", "answer with a text"),
+        ("cqueue answer --queue orders --unique-key order-4711 paid true", "answer the job that holds this key"),
+        ("cqueue answer --waiting-for stock stock true", "answer all jobs that wait for the step stock"),
     ],
 )
-@id_argument
+@click.argument("ids", nargs=-1, metavar="[ID]", type=JOB_ID)
 @click.argument("name")
 @click.argument("value")
-@click.option("--text", is_flag=True, help="Treat VALUE as text, not JSON.")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, not JSON.")
+@partial(filter_options, names=("queue", "unique_key", "waiting_for", "types", "tags"))
 @nodes_option
 @json_option
-def answer(nodes: NodeOptions, job_id: int, name: str, value: str, *, text: bool, as_json: bool) -> None:
+def answer(
+    nodes: NodeOptions,
+    ids: Sequence[int],
+    name: str,
+    value: str,
+    which: dict[str, Any],
+    *,
+    is_text: bool,
+    as_json: bool,
+) -> None:
     """Answer a job that waits for the step NAME, or will do so.
 
-    VALUE is a JSON value (- reads one from stdin). `cqueue show` prints for which step a job waits.
+    VALUE is a JSON value (- reads one from stdin). `cqueue show` prints for which step a job waits. With options such
+    as --unique-key instead of an ID, this prints how many jobs were answered, and fails if there is none.
     """
+    if len(ids) + bool(which) != 1:
+        raise click.UsageError("select one job by ID, or jobs with options such as --unique-key")
+    fields = {"name": name, "value": typed_value(value, "VALUE", text=is_text)}
     with connect(nodes) as client:
-        _run_one(client, jobs.answer(job_id, name, typed_value(value, "VALUE", text=text)), as_json=as_json)
+        if ids:
+            _run_one(client, jobs.answer(ids[0], **fields), as_json=as_json)
+        elif not _change_matching(client, "answer", which, fields, as_json=as_json):
+            output.words("no job matches, so the answer was not stored")
+            click.get_current_context().exit(Exit.REFUSED)
 
 
 # -- operators -------------------------------------------------------------------------------------
@@ -335,9 +356,8 @@ def _count(client: Client, wanted: dict[str, Any], default: dict[str, Any]) -> i
         return client.run(queries.count_jobs(status="DEAD", **wanted))
 
 
-def _change_matching(
-    client: Client, verb: str, which: dict[str, Any], fields: dict[str, Any], *, as_json: bool
-) -> None:
+def _change_matching(client: Client, verb: str, which: dict[str, Any], fields: dict[str, Any], *, as_json: bool) -> int:
+    """Apply an operation to all jobs that match a filter. Prints and returns their number."""
     call = getattr(jobs, f"{verb}_where")
     changed = client.run(call(which, **fields) if verb == "update" else call(**which, **fields))
     if as_json:
@@ -347,7 +367,11 @@ def _change_matching(
         _print_dependents(changed.cancelled_dependents)
     if changed.refused:
         output.words(", ".join(f"{jobs:,} refused: {code}" for code, jobs in changed.refused.items()))
-        click.get_current_context().exit(Exit.REFUSED)
+        if "asleep" in changed.refused:
+            output.words("to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for")
+        if changed.refused.keys() != {"asleep"}:
+            click.get_current_context().exit(Exit.REFUSED)
+    return int(changed.matched)
 
 
 _from_step_option: Final = field_options(jobs.Changes, "from_step")

@@ -45,7 +45,7 @@ def value_of(job: Job, name: str) -> Any:
 
 STEP_BYTES_MAX: Final = 200
 """What is shown of the value of a step."""
-_IN_LINES: Final = frozenset(("errors", "progress", "steps"))
+_IN_LINES: Final = frozenset(("errors", "progress", "step_errors", "steps", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
 
 
@@ -64,7 +64,11 @@ def record_of(job: Job) -> Pairs:
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
-    pairs += [(f"step {step.name}", _shortened(step.value_json)) for step in job.steps]
+    for step in job.steps:
+        pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
+    pairs += [(f"failed {each.name}", _shortened(msgspec.json.encode(each.error))) for each in job.step_errors]
+    if [wait.names for wait in job.waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
+        pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in job.waits]
     for error in job.errors:
         pairs.append((f"attempt {error.attempt}", f"{error.event}: {error.error or 'no error text'}"))
     return pairs
@@ -226,6 +230,7 @@ def _why(found: Explanation, job: Job | None) -> str:
 
 _READY: Final = frozenset(("next", "behind"))
 _REASONS: Final = {
+    "step_errors": "it has errors of steps, so only workers of version 0.6 or later get it",
     "next": "nothing is before it: it waits for a consumer that takes type {type} from queue {job.queue}",
     "behind": "it waits for a consumer that takes type {type} from queue {job.queue}, with {0} before it",
     "no_consumer": (

@@ -181,11 +181,39 @@ class Step(Struct, frozen=True):
     """When it was stored."""
     attempt: int = 0
     """The attempt that stored it; 0: it is an answer, or the time to wait for it was over."""
+    timed_out: bool = False
+    """Whether the time to wait for an answer was over. The value is then null."""
+    with_errors: bool = False
+    """Whether the consumer that stored this result also stores the errors of steps."""
 
     @property
     def value_json(self) -> bytes:
         """The value as JSON, even where `value` raises `DecodeError`."""
         return msgspec.json.encode(self.value)
+
+
+class StepError(Struct, frozen=True):
+    """The error of a step, after which the consumer went on."""
+
+    name: str
+    """The name of the step."""
+    error: Any
+    """Any JSON value. Workers store an object with `class` and `message`."""
+    at: datetime
+    """When it was stored."""
+    attempt: int
+    """The attempt that stored it."""
+    will_retry: bool = False
+    """Whether the step runs again, because it has retries left."""
+
+
+class Wait(Struct, frozen=True):
+    """A sleep, or a wait for an answer, that has begun and not ended."""
+
+    names: tuple[str, ...]
+    """The first answer under one of these names ends the wait."""
+    until: datetime
+    """When it ends without an answer."""
 
 
 class Job(Struct, frozen=True):
@@ -208,7 +236,7 @@ class Job(Struct, frozen=True):
     attempt: int
     """How often it was handed out, since its last redrive and without releases."""
     max_attempts: int
-    """How often it may be handed out."""
+    """How often it may be handed out, apart from `uncounted_attempts`."""
     lease_token: int | None = None
     """Proves that you hold the job, and fences off earlier holders: it only grows."""
     lease_expires_at: datetime | None = None
@@ -261,6 +289,12 @@ class Job(Struct, frozen=True):
     """The line that names the newest error, in lists without payloads."""
     cancelled_dependents: int = 0
     """After a cancel: how many other jobs are cancelled because they depend on it."""
+    step_errors: tuple[StepError, ...] = ()
+    """The errors of steps after which its consumer went on."""
+    waits: tuple[Wait, ...] = ()
+    """All of its waits that have begun and not ended."""
+    uncounted_attempts: int = 0
+    """How many attempts no longer count for `max_attempts`, because a step has stored a result since."""
 
     @property
     def payload_json(self) -> bytes:

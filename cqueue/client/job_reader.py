@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import asdict
 
-from cqueue.client.job_fields import Step
+from cqueue.client.job_fields import Step, StepError
 from cqueue.client.models import Job, Page, Schedule, SchedulePage
 from cqueue.errors import CqueueError
 
@@ -81,12 +81,19 @@ class _RawStep(Step, frozen=True):
     value: Raw
 
 
+class _RawStepError(StepError, frozen=True):
+    """The error of a step that is still JSON."""
+
+    error: Raw
+
+
 class RawJob(Job, frozen=True):
     """A job whose payload, result and steps are still JSON."""
 
     payload: Raw
     result: Raw = _NULL
     steps: tuple[_RawStep, ...] = ()
+    step_errors: tuple[_RawStepError, ...] = ()
 
 
 class Jobs(Struct):
@@ -158,12 +165,16 @@ def _job_of(raw: RawJob) -> Job:
     fields = asdict(raw)
     payload, result = _value_of(raw.payload), _value_of(raw.result)
     kind = _UndecodedJob if isinstance(payload, Raw) or isinstance(result, Raw) else Job
-    return kind(**{**fields, "payload": payload, "result": result, "steps": tuple(map(_step_of, raw.steps))})
+    fields["steps"] = tuple(map(_step_of, raw.steps))
+    fields["step_errors"] = tuple(
+        StepError(**asdict(each) | {"error": _value_of(each.error)}) for each in raw.step_errors
+    )
+    return kind(**{**fields, "payload": payload, "result": result})
 
 
 def _step_of(raw: _RawStep) -> Step:
     value = _value_of(raw.value)
-    return (_UndecodedStep if isinstance(value, Raw) else Step)(raw.name, value, raw.at, raw.attempt)
+    return (_UndecodedStep if isinstance(value, Raw) else Step)(**asdict(raw) | {"value": value})
 
 
 def jobs_of(raw: Iterable[RawJob]) -> tuple[Job, ...]:

@@ -285,7 +285,8 @@ def _results(body: bytes) -> list[Outcome]:
 def answer(job: WhichJob, name: str, value: Any, *, key: str | None = None) -> Request[Job]:
     """Store a step of a job, which is handed out again if it waits for it. value: any JSON value.
 
-    The job need not wait for it yet. Repeating an answer is allowed; another one for the same step is refused.
+    The job need not wait for it yet. Repeating an answer changes nothing. Another answer under the same name is
+    refused, unless the job waits for that name again.
     """
     body = encode_fields({"name": name, "value": value})
     return Request("POST", path("jobs", id_of(job), "answer"), read_job, body, RetryMode.WITH_KEY, key)
@@ -294,6 +295,14 @@ def answer(job: WhichJob, name: str, value: Any, *, key: str | None = None) -> R
 def answer_many(jobs: Iterable[WhichJob], name: str, value: Any, *, key: str | None = None) -> Request[list[Outcome]]:
     """Store the same step of several jobs."""
     return by_ids(jobs, "answer", key, name=name, value=value)
+
+
+def answer_where(name: str, value: Any, **which: Unpack[Filter]) -> Request[Swept]:
+    """Answer all matching jobs. With `queue` and `unique_key`, that is the job which holds the key.
+
+    Check `matched` of the result: it is 0 if no job has taken the answer.
+    """
+    return sweep(path("jobs", "answer"), {"filter": which, "name": name, "value": value})
 
 
 def cancel(job: WhichJob, *, key: str | None = None) -> Request[Job]:
@@ -314,7 +323,7 @@ def cancel_where(**which: Unpack[Filter]) -> Request[Swept]:
 def redrive(job: WhichJob, *, from_step: str | None = None, key: str | None = None) -> Request[Job]:
     """Start a job again, with all its attempts, that is DEAD, CANCELLED, EXPIRED, a dead letter or blocked for good.
 
-    from_step: the job forgets this step and all that were stored after it.
+    from_step: the job forgets this step, and the later ones that are no answers.
     """
     body = None if from_step is None else encode_fields({"from_step": from_step})
     return Request("POST", path("jobs", id_of(job), "redrive"), read_job, body, RetryMode.WITH_KEY, key)
@@ -544,7 +553,7 @@ class Changes(TypedDict, total=False):
     queue: str
     """Queue to move the job to."""
     from_step: str
-    """Step to start again from: the job forgets it, and all that were stored after it."""
+    """Step to start again from: the job forgets it, and the later ones that are no answers."""
 
 
 def update(job: WhichJob, *, key: str | None = None, **changes: Unpack[Changes]) -> Request[Job]:
@@ -561,5 +570,9 @@ def update_many(
 
 
 def update_where(which: Filter, **changes: Unpack[Changes]) -> Request[Swept]:
-    """Change all waiting jobs that match `which`, such as `{"queue": "mail"}`."""
+    """Change all waiting jobs that match `which`, such as `{"queue": "mail"}`.
+
+    Jobs that sleep or wait for an answer are skipped, and counted in `refused` as `asleep`, unless `which` has
+    `waiting_for` or the only change is `queue`.
+    """
     return sweep(path("jobs", "update"), {"filter": which, "changes": changes})

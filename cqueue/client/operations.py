@@ -136,6 +136,7 @@ class Operations(StreamOperations):
     cancel = operation(jobs.cancel)
     cancel_where = operation(jobs.cancel_where)
     redrive = operation(jobs.redrive)
+    answer_where = operation(jobs.answer_where)
     redrive_where = operation(jobs.redrive_where)
     purge = operation(jobs.purge)
     purge_where = operation(jobs.purge_where)

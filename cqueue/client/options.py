@@ -79,6 +79,10 @@ class Criteria(TypedDict, total=False):
     """Only jobs of this group of failures."""
     dead_letter_source: str
     """Only dead letters of this queue."""
+    waiting_for: str
+    """Only unfinished jobs that sleep or wait under this name."""
+    unique_key: str
+    """Only jobs with this unique key."""
 
 
 class Filter(Criteria, total=False):

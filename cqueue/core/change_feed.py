@@ -26,7 +26,7 @@ ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
 Place = tuple[int, int]
 """(log index, position in the entry, from 1). (index, 0) is before the first change of an entry."""
 
-FeedEvent = ChangeEvent | Literal["answer", "extend", "progress", "purge"]
+FeedEvent = ChangeEvent | Literal["extend", "progress", "purge"]
 
 
 class _Row(Struct, array_like=True, gc=False):

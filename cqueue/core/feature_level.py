@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import astuple, fields, replace
+from msgspec.structs import FieldInfo, astuple, fields, replace
 
 from cqueue.core import operations as ops
 from cqueue.core.jobs import GroupKeys, Options
@@ -59,8 +59,12 @@ _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
 }
 """How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it.
 
-Level 5 reads all of them.
+Level 5 reads all but `_LAST_FIELDS`.
 """
+_LAST_FIELDS: Final[dict[type, FieldInfo]] = {
+    kind: fields(kind)[-1] for kind in (ops.Dequeue, ops.Held, ops.Report, ops.Update)
+}
+"""The fields that level 6 has added, one at the end of each of these."""
 _LATER: Final = [
     {
         kind: [(field.name, field.default) for field in fields(kind)[counts[at] :]]
@@ -91,19 +95,30 @@ def level_of(operation: ops.Operation) -> int:
             for part in (operation, *parts)
         ):
             return level
-    return V0_5
+    return V0_6 if any(map(_has_last_field, (operation, *parts))) else V0_5
 
 
-def without_ignorable(operation: ops.Operation) -> ops.Operation:
-    """The operation without fields that a cluster can ignore until all nodes know them; itself if it has none."""
-    if isinstance(operation, ops.Idempotent):
-        inner = without_ignorable(operation.operation)
+def _has_last_field(part: object) -> bool:
+    field = _LAST_FIELDS.get(type(part))
+    return field is not None and getattr(part, field.name) != field.default
+
+
+_IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
+    ops.Dequeue: ((V0_4, "key", None), (V0_6, "knows_step_errors", False)),
+    SetQueue: ((V0_4, "reach", None),),
+    ops.Update: ((V0_6, "which_wait", None),),
+}
+"""Fields that a cluster can ignore until all nodes know them: (the level that knows it, name, default value)."""
+
+
+def without_ignorable(operation: ops.Operation, level: int = LEVEL_FIRST) -> ops.Operation:
+    """The operation without the ignorable fields that `level` does not know; itself if it has none."""
+    if isinstance(operation, ops.Idempotent | ops.Scoped):
+        inner = without_ignorable(operation.operation, level)
         return operation if inner is operation.operation else replace(operation, operation=inner)
-    if isinstance(operation, ops.Dequeue) and operation.key is not None:
-        return replace(operation, key=None)
-    if isinstance(operation, SetQueue) and operation.reach is not None:
-        return replace(operation, reach=None)
-    return operation
+    later = {name: default for since, name, default in _IGNORABLE.get(type(operation), ()) if level < since}
+    is_set = any(getattr(operation, name) != default for name, default in later.items())
+    return replace(operation, **later) if is_set else operation
 
 
 _FIRST: Final = {
@@ -128,6 +143,8 @@ def fingerprint(operation: ops.ClientOperation) -> bytes:
         operation = operation if operation.operation.has_parents else operation.operation
     if isinstance(operation, SetQueue):
         operation = replace(operation, reach=None)
+    if isinstance(operation, ops.Dequeue):
+        operation = replace(operation, knows_step_errors=False)  # older nodes ignore the header that says so
     return sha256(_encode(_with_first_fields(operation))).digest()
 
 
@@ -160,4 +177,6 @@ def _job(new: ops.NewJob) -> tuple[Any, ...]:
 
 def _first_fields(part: Struct) -> tuple[Any, ...]:
     values, count = astuple(part), _FIRST.get(type(part))
-    return values[:count] if count is not None and values[count:] == _LATER_DEFAULTS[type(part)] else values
+    if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
+        return values[:count]
+    return values[:-1] if type(part) in _LAST_FIELDS and not _has_last_field(part) else values

@@ -151,7 +151,7 @@ def renew(state: State, job: Job, change: JobChange) -> None:
     if "attempt" in rule.restarts:
         if state.rules >= V0_4:
             details.receives_before += job.attempt
-        job.attempt = 0
+        job.attempt = details.uncounted_attempts = 0
         details.is_taken = False
     if state.rules < V0_5:
         _renew_by_old_rules(state, job, rule)

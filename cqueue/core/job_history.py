@@ -67,7 +67,7 @@ TEXT_BYTES: Final = 60
 CHANGE_BYTES: Final = 150
 """For each stored change. From feature level 5 on, the first one of a job counts twice."""
 STEP_BYTES: Final = 250
-"""For each step of a job, plus the length of its name and value."""
+"""For each step of a job, and each name that it waits for, plus the length of its name and value."""
 TAG_KEY_BYTES: Final = 80
 """For each distinct tag among the ready jobs of a queue."""
 GROUP_KEYS_BYTES: Final = 75
@@ -109,6 +109,8 @@ class Usage:
                 self.later_bytes += sign * sum([wide_bytes(line.text) for line in job.details.log.lines])
             if job.details.steps:
                 self.bytes += sign * sum([STEP_BYTES + wide_bytes(name) for name in job.details.steps])
+            for wait in job.details.waits:
+                self.bytes += sign * sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
 
 
 def _options_bytes(details: Details) -> int:
@@ -200,6 +202,8 @@ def carried(job: Job) -> int:
             taken += chars_of(details.attributes)
         if details.steps:
             taken += sum([len(name) + len(step.value) for name, step in details.steps.items()])
+        if details.waits:
+            taken += sum([len(name) for wait in details.waits for name in wait.names])
         taken += len("".join(TEXTS and texts_of(details)))
     return taken
 
@@ -341,7 +345,7 @@ def add_log(job: Job, texts: tuple[str, ...], now_ms: int, usage: Usage) -> int:
 
 
 def add_step(job: Job, name: str, step: Step, usage: Usage) -> int:
-    """Store a step that a job does not have yet. Returns by how much `size` grows."""
+    """Store a result of a step that a job does not have yet. Returns by how much `size` grows."""
     details = job.with_details()
     details.steps = {**(details.steps or {}), name: step}
     usage.bytes += STEP_BYTES + wide_bytes(name)

@@ -193,7 +193,7 @@ class Parents(Struct, array_like=True, frozen=True, gc=False):
     waits_for: tuple[int, ...]
 
 
-ChangeEvent = Event | Literal["enqueue", "request_cancel", "update"]
+ChangeEvent = Event | Literal["answer", "enqueue", "request_cancel", "update"]
 
 
 class Change(Struct, array_like=True, frozen=True, gc=False):
@@ -241,12 +241,48 @@ class JobLog(Struct, array_like=True, frozen=True, gc=False):
 class Step(Struct, array_like=True, frozen=True, gc=False):
     """A named value that a job keeps, so that its next consumer goes on from there: see `cqueue.core.handlers.steps`.
 
-    value: JSON text. attempt: that stored it; 0: another client did, or the time to wait for it was over.
+    value: JSON text. attempt: that stored it; 0: it is an answer or a timeout.
+
+    kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
+    a result of a consumer that stores no errors.
     """
 
     value: bytes
     at_ms: int
     attempt: int = 0
+    kind: Literal["", "result", "error", "retry", "answer", "timeout"] = ""
+
+    @property
+    def is_error(self) -> bool:
+        """Whether the step has failed, and the value describes the error."""
+        return self.kind in {"error", "retry"}
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether a wait has ended without an answer. Before feature level 6, an answer `null` looked the same."""
+        return self.kind == "timeout" or (not self.kind and not self.attempt and self.value == b"null")
+
+    @property
+    def is_answer(self) -> bool:
+        """Whether another client than a consumer has stored it."""
+        return not self.attempt and not self.is_timeout
+
+
+class Wait(Struct, array_like=True, frozen=True, gc=False):
+    """A wait that has begun. It ends with the first answer under one of its names, or at `ends_ms`.
+
+    is_of_dead_letter: it began in a dead-letter queue, whose consumers run another program. number: see
+    `operations.NewWait`.
+    """
+
+    names: tuple[str, ...]
+    ends_ms: int
+    is_of_dead_letter: bool = False
+    number: int = 0
+
+
+WITH_ERRORS: Final = "\0"
+"""Ends the `Job.ready_type` of a job with errors of steps. No type does, since types contain no control characters."""
 
 
 class Attribute(Struct, array_like=True, frozen=True, gc=False):
@@ -339,8 +375,11 @@ class Details(Struct, array_like=True, gc=False):
         ready_ms: since when it is QUEUED, or was when it was handed out; 0: since its creation.
         is_taken: whether a consumer has had it since `Job.attempt` last started again.
         superseded_by: a newer job that took its unique key during its lease; 0: none.
-        steps: its steps by name, in the order in which they were stored; None: none.
-        waits_for: the name of the step for which it is SCHEDULED; "": none.
+        steps: its steps and their errors by name, in the order in which they were stored; None: none.
+        waits_for: while it sleeps, the first name of the wait that ends first; "": it does not sleep.
+        waits: all waits that have begun and not ended, also while it runs or is finished.
+        has_step_errors: whether one of `steps` is an error.
+        uncounted_attempts: the attempts before the one that last stored a result of a step.
     """
 
     tags: dict[str, str] | None = None
@@ -370,6 +409,9 @@ class Details(Struct, array_like=True, gc=False):
     superseded_by: int = 0
     steps: dict[str, Step] | None = None
     waits_for: str = ""
+    waits: tuple[Wait, ...] = ()
+    has_step_errors: bool = False
+    uncounted_attempts: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -481,7 +523,17 @@ class Job(Struct, array_like=True, gc=False):
     @property
     def has_steps(self) -> bool:
         """Whether its next consumer goes on from where another one was. No newer job replaces it then."""
-        return self.details is not None and bool(self.details.steps or self.details.waits_for)
+        return self.details is not None and bool(self.details.steps or self.details.waits_for or self.details.waits)
+
+    @property
+    def ready_type(self) -> str:
+        """The type under which it is ready. Jobs with errors of steps are apart: not all consumers may get them."""
+        return self.type + WITH_ERRORS if self.details is not None and self.details.has_step_errors else self.type
+
+    @property
+    def counted_attempts(self) -> int:
+        """The attempts that count for `max_attempts` and the backoff: those since a step last stored a result."""
+        return self.attempt if self.details is None else self.attempt - self.details.uncounted_attempts
 
     @property
     def was_cancelled_by_parent(self) -> bool:

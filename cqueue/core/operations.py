@@ -192,6 +192,8 @@ class Dequeue(Struct, array_like=True, frozen=True, tag=2):
     weights: one for each queue; the jobs are then divided between the queues in proportion. types:
     only these; None: any. tags: only jobs that have all of these. lease_ms: 0: the lease time of
     each job. key: see `cqueue.core.deduplication`; `Refusal` key_reused: a later request has used it.
+
+    knows_step_errors: without this, the consumer gets no job with errors of steps, since it would run those again.
     """
 
     count: Annotated[int, Meta(ge=0, le=limits.DEQUEUE_JOBS_MAX)]
@@ -202,6 +204,7 @@ class Dequeue(Struct, array_like=True, frozen=True, tag=2):
     tags: dict[str, str] | None = None
     weights: tuple[Weight, ...] | None = None
     key: DequeueKey | None = None
+    knows_step_errors: bool = False
 
 
 # -- jobs by id, many at once; answer: `Settled` ---------------------------------------------------
@@ -237,16 +240,31 @@ class Fail(Struct, array_like=True, frozen=True, tag=5):
     jobs: list[FailedAttempt]
 
 
+class NewWait(Struct, array_like=True, frozen=True, gc=False):
+    """A wait for the first answer under one of `names`, for `delay_ms` at most. If it has begun before, it goes on.
+
+    answers_seen: how many answers under these names the consumer has used. A further one ends the wait at once.
+    number: a wait with a higher one replaces the wait for the same names that has begun, and has its own end.
+    """
+
+    names: Annotated[tuple[Annotated[str, Meta(min_length=1)], ...], Meta(min_length=1)]
+    delay_ms: Amount = 0
+    answers_seen: Amount = 0
+    number: Amount = 0
+
+
 class Held(Struct, array_like=True, frozen=True, gc=False):
     """One leased job. delay_ms: how long it waits before it can be handed out again.
 
-    wait_for: a step: the delay ends as soon as the job has it. If it still has none then, it gets null. "": none.
+    wait_for: a name; with `delay_ms`, it is short for one of `waits`. "": none. waits: the job sleeps until the first
+    of them ends.
     """
 
     id: int
     lease_token: int | None = None
     delay_ms: Amount = 0
     wait_for: str = ""
+    waits: tuple[NewWait, ...] = ()
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):
@@ -269,10 +287,18 @@ class Extend(Struct, array_like=True, frozen=True, tag=7):
     jobs: list[Extension]
 
 
+class StepError(Struct, array_like=True, frozen=True, gc=False):
+    """The error of a step, as JSON text; None removes it. will_retry: the step runs again after a wait for its name."""
+
+    name: str
+    value: bytes | None
+    will_retry: bool = False
+
+
 class Report(Struct, array_like=True, frozen=True, gc=False):
     """The progress of one job. percent: 0 to 100. None keeps the previous value. log: lines to add to its log.
 
-    steps: names and values (JSON text) of steps to store.
+    steps: names and values (JSON text) of steps to store. step_errors: None: the consumer never stores any.
     """
 
     id: int
@@ -281,6 +307,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     note: str | None = None
     log: tuple[str, ...] = ()
     steps: tuple[tuple[str, bytes], ...] = ()
+    step_errors: tuple[StepError, ...] | None = None
 
 
 class Progress(Struct, array_like=True, frozen=True, tag=8):
@@ -336,7 +363,7 @@ class Changes(Struct, array_like=True, frozen=True, gc=False):
     run_at_ms: when it becomes ready, since the Unix epoch; a time in the past means at once. payload:
     JSON text. tags: all of them. expires_in_ms: from now; 0: never. queue: where to move it; there, its
     attempts count from 0. of_queue: fields that the job no longer has of its own, so that its queue decides.
-    from_step: the job forgets this step and all that were stored after it. If it waits for a step, that ends now.
+    from_step: the job forgets this step, the later ones that are no answers, and its waits.
     """
 
     priority: Amount | None = None
@@ -356,7 +383,10 @@ class Changes(Struct, array_like=True, frozen=True, gc=False):
 class Update(Struct, array_like=True, frozen=True, tag=19):
     """Change each of these waiting jobs.
 
-    Refusals: `in_progress`, `already_finished`, `attempts_used`, `queue_full`, `step_not_found`.
+    which_wait: the name of the wait whose end a new delay moves. None: the wait for which the job sleeps. "": none, so
+    that a job which sleeps is refused as `asleep`.
+
+    Other refusals: `in_progress`, `already_finished`, `attempts_used`, `queue_full`, `step_not_found`.
 
     To another queue also `too_many_queues` and `unique_key_taken`. The caller must be allowed to enqueue there: the
     state machine does not check that.
@@ -364,6 +394,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
 
     ids: list[int]
     changes: Changes
+    which_wait: str | None = None
 
 
 class Answer(Struct, array_like=True, frozen=True, tag=25):

@@ -45,6 +45,10 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     out last. tag_value: of any tag. failure: `error_lines.failure_id` of the newest error.
     dead_letter_source: the queue whose dead letters they are. has_failed: only jobs with a failed attempt.
     has_died: only DEAD jobs and waiting dead letters; then `queue` also stands for the one that they came from.
+    waiting_for: only unfinished jobs with a wait for this name. unique_key: only jobs with this key.
+
+    is_for_answer: if a job of `queue` holds `unique_key`, only that job, which takes no search. Otherwise `queue` also
+    stands for the one that waiting dead letters came from.
 
     show: `all`; `summary`: without payload, result and attributes, and with the newest error only;
     `ids`: nothing else that can be long; `count`: only `Page.matched`.
@@ -71,6 +75,9 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     dead_letter_source: str | None = None
     has_failed: bool = False
     has_died: bool = False
+    waiting_for: str = ""
+    unique_key: str = ""
+    is_for_answer: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

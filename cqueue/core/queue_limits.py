@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from cqueue.core.job_history import SHARED_LIMIT_BYTES
-from cqueue.core.jobs import GroupKeys, Job, shared_key
+from cqueue.core.jobs import WITH_ERRORS, GroupKeys, Job, shared_key
 from cqueue.core.queues import Queue
 from cqueue.core.settings import LimitSettings
 from cqueue.core.state import State
@@ -41,7 +41,7 @@ def update_key(state: State, queue: Queue, key: str, change: Callable[[KeyLimite
     limiter, opened = queue.as_fair().update_limiter(key, change)
     for what in opened:
         tag = (None, (what.name, what.value)) if isinstance(what, Tag) else None
-        state.ready_now.add((queue.name, what if isinstance(what, str) else tag))
+        state.ready_now.add((queue.name, what.removesuffix(WITH_ERRORS) if isinstance(what, str) else tag))
     plan_key_refill(state, queue, limiter)
 
 

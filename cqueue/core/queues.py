@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue.core.job_history import Usage, labels_bytes
-from cqueue.core.jobs import BLOCKED, SCHEDULED, STATUSES, Event, Job, Status
+from cqueue.core.jobs import BLOCKED, SCHEDULED, STATUSES, WITH_ERRORS, Event, Job, Status
 from cqueue.core.operations import SetQueue
 from cqueue.core.settings import PushNote, QueueSettings
 from cqueue.core.structures.containers import Counts, Jobs, TimeCounts, TimerWheel
@@ -63,6 +63,7 @@ class Queue:
         _totals_before, _totals_before_that: `totals` before the current minute of log time, and
             before the previous one.
         ready_times: how many of these became ready at each time.
+        with_step_errors: how many of the ready jobs have errors of steps.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
         retention_due_ms: when to check them next; 0: no check is scheduled.
         bucket: token bucket, if there is a rate limit.
@@ -83,6 +84,7 @@ class Queue:
         self.totals: dict[str, int] = dict.fromkeys(COUNTED, 0)
         self.ready: ReadyJobs | FairQueue = ReadyJobs(jobs, usage)
         self.ready_times = TimeCounts()
+        self.with_step_errors = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
         self.pauses: list[tuple[int, int]] = []
         self.first_waits: TimerWheel[int] | None = None
@@ -103,7 +105,12 @@ class Queue:
 
     def depth_of(self, kind: str) -> int:
         """The same for the jobs of one type."""
-        return self.ready.size_of(kind) + self._later.of(kind)
+        return self.ready.size_of(kind) + self.ready.size_of(kind + WITH_ERRORS) + self._later.of(kind)
+
+    def count_step_errors(self, job: Job, sign: int) -> None:
+        """Count a job that joins the ready ones (sign 1) or leaves them (-1), if it has errors of steps."""
+        if job.details is not None and job.details.has_step_errors:
+            self.with_step_errors += sign
 
     def count(self, status: Status, kind: str, jobs: int) -> None:
         """Add jobs of one type to `counts`, or subtract them (negative)."""

@@ -257,13 +257,14 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     queue.count(job.status, job.type, 1)
     if job.status == QUEUED:
         queue.ready_times.add(job.ready_ms, 1)
+        queue.count_step_errors(job, 1)
     state.bytes += size(job)
     state.usage.add(job)
     state.live += job.status not in FINISHED
     if job.group_keys is not None:
         _load_group_keys(state, queue, job, job.group_keys)
     elif job.status == QUEUED:
-        ready.setdefault((job.queue, job.type, job.priority), []).append(job.id)
+        ready.setdefault((job.queue, job.ready_type, job.priority), []).append(job.id)
         if job.details is not None:
             queue.ready.append_tags(job, [job.id])
     if job.due_ms:

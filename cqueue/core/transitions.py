@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.feature_level import V0_3, V0_4, V0_5
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, add_step, carried, memory_of
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -27,12 +27,12 @@ from cqueue.core.jobs import (
     Event,
     GroupKeys,
     Job,
-    Step,
 )
 from cqueue.core.operations import Conclusion
 from cqueue.core.queue_limits import plan_refill
 from cqueue.core.queues import Queue
 from cqueue.core.state import State
+from cqueue.core.steps import end_waits
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 
@@ -133,6 +133,7 @@ def make_ready(state: State, queue: Queue, job: Job) -> None:
     if (queue.settings.ageing_ms or (job.group_keys is not None and job.group_keys.late_ms)) and state.rules >= V0_5:
         _set_late(state, queue, job)
     queue.ready_times.add(job.ready_ms, 1)
+    queue.count_step_errors(job, 1)
     if queue.first_waits is not None:
         expiry.enter(state, queue, job.ready_ms, [job])
     ready = queue.ready if job.group_keys is None else queue.as_fair()
@@ -157,6 +158,7 @@ def take_out(state: State, queue: Queue, job: Job) -> None:
     """Remove one job from the ready jobs of its queue."""
     queue.ready.discard(job)
     queue.ready_times.remove(job.ready_ms, 1)
+    queue.count_step_errors(job, -1)
     if queue.first_waits is not None:
         expiry.leave(state, queue, [job])
     if job.group_keys is not None and job.group_keys.shared:
@@ -179,6 +181,7 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     for token, job in enumerate(jobs, state.next_token):
         if job.details is not None:
             _begin_lease(state, job, job.details)
+            queue.count_step_errors(job, -1)
         job.status = status
         job.attempt += 1
         job.lease_token = token
@@ -231,9 +234,8 @@ def requeue(state: State, job: Job, event: Event, wait_ms: int = 0, error: str |
         job.due_ms = state.now_ms + wait_ms
         state.due.add(job.due_ms, [job.id])
     elif job.status == QUEUED:
-        if details.waits_for:
-            state.bytes += add_step(job, details.waits_for, Step(b"null", state.now_ms), state.usage)
-            details.waits_for = ""
+        if details.waits_for or details.waits:
+            end_waits(state, job)
         details.ready_ms = state.now_ms
         make_ready(state, queue, job)
     if before == IN_PROGRESS and _is_superseded(state, job, details):

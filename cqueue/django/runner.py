@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Sequence
-from concurrent.futures import Future
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from copy import copy
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, reset_queries
@@ -26,6 +26,7 @@ from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, summary_of
+from cqueue.worker.steps import NewStep
 
 log = logs.of(__name__)
 
@@ -41,7 +42,7 @@ GIVEN_BACK_PER_S_MAX: Final = 20
 _UNKNOWN: Final = "there is no such task in the code of this worker"
 """In the log of a job, it shows since when workers give it back."""
 
-_context: Final[ContextVar[Context]] = ContextVar("cqueue_job_context")
+_context: Final[ContextVar[Context | None]] = ContextVar("cqueue_job_context", default=None)
 
 
 def job_context() -> Context:
@@ -49,7 +50,35 @@ def job_context() -> Context:
 
     Outside of a worker, such as in tests, it reports nothing, and waits for nothing.
     """
-    return _context.get(None) or Context(_NoWorker(), 0, None)
+    return _context.get() or Context(_NoWorker(), 0, None)
+
+
+@cache
+def _pass_context_to_threads() -> None:
+    """Let `job_context` find the job in threads that a task starts, and in calls that it submits to a thread pool.
+
+    Python passes no context variables to threads. There, steps would not be stored, and waits would be skipped.
+    """
+    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+
+    def start_with_context(thread: threading.Thread) -> None:
+        if _context.get() is not None:
+            thread.run = partial(_call_with, _context.get(), thread.run)  # type: ignore[method-assign]
+        start(thread)
+
+    def submit_with_context(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        return submit(pool, _call_with, _context.get(), partial(function, *args, **kwargs))
+
+    threading.Thread.start = start_with_context  # type: ignore[method-assign,assignment]
+    ThreadPoolExecutor.submit = submit_with_context  # type: ignore[method-assign,assignment]
+
+
+def _call_with(context: Context | None, function: Callable[[], T]) -> T:
+    token = _context.set(context)
+    try:
+        return function()
+    finally:
+        _context.reset(token)
 
 
 class _NoWorker:
@@ -58,9 +87,9 @@ class _NoWorker:
     def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Reports go nowhere."""
 
-    def store_step(self, _slot: int, _job: Job | None, _name: str, _value: bytes) -> Future[None]:
+    def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
         """Steps are not kept."""
-        return _done(None)
+        return _done(result=False)
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
         """There are none."""
@@ -94,7 +123,9 @@ class TaskRunner:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._given_back_s = 0.0
-        self._running: dict[int, Any] = {}
+        self._running: dict[int, tuple[Any, Context]] = {}
+        """By the id of each running job, the result of its task and its context."""
+        _pass_context_to_threads()
 
     def __call__(self, job: Job, context: Context) -> Any:
         """Run the task of a job, and return its result."""
@@ -114,8 +145,8 @@ class TaskRunner:
 
         In a thread, because receivers may block.
         """
-        result = self._running.pop(job.id, None)
-        if result is not None and not (self.may_retry(job) and job.attempt < job.max_attempts):
+        result, context = self._running.pop(job.id, (None, None))
+        if context is not None and context.is_last_attempt:
             threading.Thread(target=self._send_failed, args=(copy(result), error), name="cqueue-timed-out").start()
 
     def _send_failed(self, result: Any, error: str) -> None:
@@ -138,7 +169,9 @@ class TaskRunner:
             raise Dead(str(error)) from None
         args = [base.TaskContext(task_result=result), *result.args] if result.task.takes_context else result.args
         signals.task_started.send_robust(type(self._backend), task_result=result)
-        self._running[job.id] = result
+        self._running[job.id] = result, context
+        if not self.may_retry(job):
+            context.forbid_retries()
         context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
         try:
             try:
@@ -149,7 +182,7 @@ class TaskRunner:
             if isinstance(error, Suspended) or (isinstance(error, Cancelled) and context.reason is not None):
                 raise
             failure = self._failure_of(error, job)
-            if isinstance(failure, Retry) and job.attempt < job.max_attempts:
+            if isinstance(failure, Retry) and context.has_attempts_left:
                 fields = {"id": job.id, "type": job.type, "attempt": job.attempt}
                 log.warning("job_failed", **fields, error=summary_of(error), exc_info=error)
             else:

@@ -217,5 +217,5 @@ def _enlarges_kept_jobs(operation: Operation, state: State) -> bool:
     if isinstance(operation, Conclude):
         return any(item.result is not None and state.dependencies.is_needed(item.id) for item in operation.jobs)
     if isinstance(operation, Progress):
-        return any(item.steps for item in operation.jobs)
+        return any(item.steps or item.step_errors for item in operation.jobs)
     return isinstance(operation, Fail) and any(item.retryable for item in operation.jobs)

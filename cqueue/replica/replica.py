@@ -137,7 +137,7 @@ class Replica:
         if wait_ms == ipc.WAIT_OF_QUEUE:
             wait_ms, reply = 0, with_default_wait(reply, decoded, self.machine)
         if kind == ipc.OPERATE and self._consensus.why_not_yet(decoded):
-            decoded = without_ignorable(decoded)
+            decoded = without_ignorable(decoded, self._consensus.level)
             body = ipc.encode(decoded)
         now_s = self._clock.monotonic_s()
         self._request_number += 1

@@ -25,8 +25,8 @@ from cqueue.replica.requests import Reply, Request
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
 
-Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...]]
-"""(queues, types, tags) of a dequeue, which determine the jobs it can get."""
+Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...], bool]
+"""(queues, types, tags, knows_step_errors) of a dequeue, which determine the jobs it can get."""
 
 What = str | tuple[str | None, tuple[str, str]] | tuple[str, str] | None
 """What finds a group in a queue: a type; a type or None with a tag, for new jobs; a tag, for jobs whose limit key has
@@ -67,7 +67,7 @@ def _reply(reply: Reply, wait_ms: int, outcome: int, index: int, body: bytes) ->
 
 
 class _Group:
-    """Dequeues with the same queues, types and tags.
+    """Dequeues with the same criteria.
 
     parked: those waiting, oldest first. woken: the number of those trying again now.
     """
@@ -83,7 +83,7 @@ class _Group:
 
 
 def _keys_of(criteria: Criteria, rarest_tag: tuple[str, str] | None) -> list[tuple[str, What]]:
-    queues, types, tags = criteria
+    queues, types, tags, _ = criteria
     names = dict.fromkeys(queues)
     whats: list[What] = list(types or (None,))
     if rarest_tag is not None:
@@ -165,7 +165,8 @@ class WaitQueue:
         operation = _operation_of(request)
         if not isinstance(operation, Dequeue):
             raise TypeError(operation)
-        criteria = (operation.queues, operation.types, tuple(sorted((operation.tags or {}).items())))
+        tags = tuple(sorted((operation.tags or {}).items()))
+        criteria = (operation.queues, operation.types, tags, operation.knows_step_errors)
         group = self._groups.get(criteria)
         if group is None:
             group = self._groups[criteria] = _Group(criteria, operation, self._rarest(criteria))

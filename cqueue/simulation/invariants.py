@@ -12,6 +12,7 @@ from itertools import chain, pairwise
 from typing import Any, Final
 
 from cqueue.core import job_history, limits
+from cqueue.core.feature_level import V0_6
 from cqueue.core.idempotency import SESSION_BYTES, weight_max
 from cqueue.core.job_history import Usage, carried, carried_by_ready, size
 from cqueue.core.jobs import (
@@ -24,6 +25,7 @@ from cqueue.core.jobs import (
     SCHEDULED,
     STATUSES,
     WAITING,
+    WITH_ERRORS,
     GroupKeys,
     Job,
     Status,
@@ -150,6 +152,12 @@ def _ready_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
                 yield f"a line of queue {queue.name} has {len(order)} jobs, its number says {len(line)}"
         if in_all != len(queue.ready):
             yield f"{in_all} jobs of queue {queue.name} are ready, their number says {len(queue.ready)}"
+        if queue.with_step_errors != sum(map(queue.ready.size_of, filter(_has_errors, queue.ready.all_types()))):
+            yield f"the number of ready jobs with errors of steps is wrong in queue {queue.name}"
+
+
+def _has_errors(ready_type: str) -> bool:
+    return ready_type.endswith(WITH_ERRORS)
 
 
 # -- fields of a job -------------------------------------------------------------------------------
@@ -178,7 +186,7 @@ def _attempts_are_bounded(machine: StateMachine) -> Iterator[str]:
     """
     for job in machine.state.jobs:
         last = job.max_attempts - (job.status in WAITING) if job.max_attempts else job.attempt
-        if not 0 <= job.attempt <= last:
+        if not 0 <= job.counted_attempts <= last:
             yield f"job {job.id} is {job.status} on attempt {job.attempt} of {job.max_attempts}"
 
 
@@ -432,6 +440,7 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     """Idempotency-Keys are ordered by age, those of a session by number, and their total weight equals a recount.
 
     Only the session and the receipt of the last key can exceed the limit: their size was not known before.
+    Keys stay when the limit is lowered, so from level 6 on this checks its upper bound, and the model checks the rest.
     """
     remembered, sessions = machine.keys.dump(), machine.keys.dump_sessions()
     for before, after in pairwise(remembered):
@@ -446,8 +455,9 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     if weight != machine.keys.weight:
         yield f"keys weigh {weight}, but are counted as {machine.keys.weight}"
     unknown = max([listed_bytes(each.receipt) for each in remembered], default=0) + SESSION_BYTES * bool(sessions)
-    if weight - unknown > weight_max(machine.state):
-        yield f"keys weigh {weight}, more than {weight_max(machine.state)}"
+    most = limits.KEYS_BYTES_MAX if machine.state.rules >= V0_6 else weight_max(machine.state)
+    if weight - unknown > most:
+        yield f"keys weigh {weight}, more than {most}"
 
 
 # -- indexes in words ------------------------------------------------------------------------------
@@ -530,7 +540,7 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
         queue = state.queues[job.queue]
         if queue.first_waits is not None and queue.expiry_applies_to(job):
             yield f"job {job.id} of queue {job.queue} has waited since {job.ready_ms}"
-        found_by: list[What] = [job.type, *tags_of(job)]
+        found_by: list[What] = [job.ready_type, *tags_of(job)]
         for what in found_by:
             yield f"job {job.id} ready in {job.queue} at {job.priority} by {_index_name(what, job.group_keys)}"
     elif job.status in FINISHED:

@@ -188,7 +188,8 @@ UNUSED: Final = "unused"
 TYPES: Final = ("A", "A", "B", "TIME_CRITICAL")
 TAGS: Final = ({"to": "ann"}, {"to": "bob"}, {"to": "ann", "tier": "1"})
 ATTRIBUTES: Final = (None, None, {"shop": Attribute("String", "north"), "logo": Attribute("Binary", "AAE=")})
-STEPS: Final = ("s", "t", "é")
+STEPS: Final = ("s", "s", "t", "é", "s#2")
+VALUES: Final = (b"[1]", b"[1]", b"[ 1 ]", b"2", b"null")
 ORDER_KEYS: Final = ("", "", "", "", "o", "p")
 GROUP_KEYS: Final = (
     *(GroupKeys("ann"), GroupKeys("bob"), GroupKeys("", "smtp"), GroupKeys("ann", "smtp"), GroupKeys("bob", "ftp")),
@@ -271,6 +272,8 @@ class OperationGenerator:
                 queries.ListJobs(count=5, statuses=("DEAD", "QUEUED"), tags=self._rng.choice((None, *TAGS))),
                 queries.ListJobs(after=job_id, count=5, newest_first=True),
                 queries.ListJobs(count=9, has_failed=True, dead_letter_source=self._rng.choice((None, *QUEUES))),
+                queries.ListJobs(count=9, waiting_for=self._rng.choice(STEPS)),
+                queries.ListJobs(count=9, unique_key=self._rng.choice(UNIQUES).key),
                 filtered,
                 filtered,
                 filtered,
@@ -355,9 +358,10 @@ class OperationGenerator:
             return ops.Dequeue(count, lease_ms)
         if self._chance(0.3):
             of = (rng.choice((None, ("B",), ("A", "TIME_CRITICAL"))), rng.choice((None, *TAGS)))
-            return ops.Dequeue(count, lease_ms, None, (self._queue(),), *of)
+            return ops.Dequeue(count, lease_ms, None, (self._queue(),), *of, knows_step_errors=self._chance(0.5))
         queues = tuple(rng.sample(("a", "b", DEFAULT_QUEUE), 3))
-        return ops.Dequeue(count, lease_ms, None, queues, weights=rng.choice((None, None, (3, 2, 1))))
+        weights = rng.choice((None, None, (3, 2, 1)))
+        return ops.Dequeue(count, lease_ms, None, queues, weights=weights, knows_step_errors=self._chance(0.5))
 
     def _settle(self) -> Operation:
         """An operation by the holder of one or two jobs; jobs that stay leased are remembered."""
@@ -369,28 +373,34 @@ class OperationGenerator:
         draw = 0.0 if self._only_original else rng.random()
         if draw < 0.4:  # noqa: PLR2004
             return ops.Conclude([ops.Conclusion(*each) for each in shown])
-        if draw < 0.65:  # noqa: PLR2004
+        if draw < 0.6:  # noqa: PLR2004
             wait_ms, again = rng.choice((None, 0, 400, 3_000)), self._chance(0.8)
             return ops.Fail([ops.FailedAttempt(*each, None, again, wait_ms) for each in shown])
         if draw < 0.75:  # noqa: PLR2004
-            return ops.Release(
-                [ops.Held(*each, rng.choice((0, 0, 400, 3_000)), rng.choice(("", "", *STEPS))) for each in shown]
-            )
+            return ops.Release([self._released(*each) for each in shown])
         if draw < 0.8:  # noqa: PLR2004
             return ops.EndLease([ops.EarlyEnd(*each, rng.choice((0, 0, 400))) for each in shown])
         self._held += held
-        if draw < 0.9:  # noqa: PLR2004
+        if draw < 0.86:  # noqa: PLR2004
             return ops.Extend([ops.Extension(*each, rng.choice((0, *self._leases_ms))) for each in shown])
-        return ops.Progress(
-            [
-                ops.Report(*each, rng.randint(0, 100), log=rng.choice(((), ("a", "b"))), steps=self._steps())
-                for each in shown
-            ]
-        )
+        return ops.Progress([self._report(*each) for each in shown])
 
-    def _steps(self) -> tuple[tuple[str, bytes], ...]:
-        names = self._rng.sample(STEPS, self._rng.choice((0, 0, 1, 2)))
-        return tuple([(name, self._rng.choice((b"1", b"1", b"2"))) for name in names])
+    def _released(self, job_id: int, token: int | None) -> ops.Held:
+        rng, delays_ms = self._rng, (0, 0, 400, 3_000)
+        if self._chance(0.6):
+            return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)))
+        groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]
+        waits = [ops.NewWait(names, rng.choice(delays_ms), *rng.choices((0, 1), k=2)) for names in groups]
+        return ops.Held(job_id, token, waits=tuple(waits))
+
+    def _report(self, job_id: int, token: int | None) -> ops.Report:
+        rng = self._rng
+        names = list(dict.fromkeys(rng.sample(STEPS, rng.choice((0, 1, 1, 2)))))
+        failed = names[: rng.choice((0, 0, 1, 2))]
+        steps = tuple([(name, rng.choice(VALUES)) for name in names[len(failed) :]])
+        errors = tuple([ops.StepError(name, rng.choice((b"3", b"3", None)), self._chance(0.3)) for name in failed])
+        log = rng.choice(((), ("a", "b")))
+        return ops.Report(job_id, token, rng.randint(0, 100), None, log, steps, errors or rng.choice(((), None)))
 
     def _change_jobs(self) -> Operation:
         """An operator's change of jobs that match a filter, or of a list in any order."""
@@ -404,12 +414,12 @@ class OperationGenerator:
                 ops.Purge(ids[:2], force=self._chance(0.5)),
                 ops.Purge(sorted(ids)[:5]),  # the oldest may be forgotten, and still hold a unique key
                 *(ops.Redrive(rng.choice((ids, self._stopped, self._stopped, self._stopped, self._waiting))),) * 5,
-                *(ops.Update(waiting, self._changes()),) * 2,
+                *(ops.Update(waiting, self._changes(), rng.choice((None, None, "", "t"))),) * 2,
                 *(ops.Update(waiting, ops.Changes(queue=self._queue())),) * 3,
                 ops.Update(waiting, self._own_values()),
                 ops.Update(waiting, ops.Changes(from_step=rng.choice(STEPS), queue=rng.choice((None, *QUEUES)))),
                 ops.Redrive(self._stopped, rng.choice(STEPS)),
-                *(ops.Answer(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice((b"1", b"2"))),) * 4,
+                *(ops.Answer(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice(VALUES)),) * 4,
             )
         )
 

@@ -9,23 +9,22 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from concurrent.futures import CancelledError, Future
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from datetime import datetime
-from inspect import isawaitable
-from itertools import chain, takewhile
-from typing import Any, Final, Literal, ParamSpec, Protocol, TypeVar, cast
+from functools import partial
+from typing import Any, Final, Literal, Protocol, cast
 
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
-from cqueue.client.request import Seconds, without_none
+from cqueue.client.request import without_none
 from cqueue.worker.lease_keeper import BEGUN, FREE, TAKEN, Answer, HeldJobs
-from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Suspended, text_of
-from cqueue.worker.steps import ABSENT, Steps, encoded, time_until
+from cqueue.worker.outcomes import AttemptOutcome, Cancelled, text_of
+from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
+from cqueue.worker.step_methods import StepAndWaitMethods
+from cqueue.worker.steps import NewStep, Steps
 
 NOTE_CHARS_MAX: Final = 1_024
 """Source: docs/api/jobs.md#report-on-a-job."""
@@ -38,9 +37,6 @@ LOG_LINES_MAX: Final = 200
 LOG_WITHIN_S: Final = 0.5
 """How long log lines may wait for others, to be sent together."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 Reason = Literal["cancelled", "lease_lost", "timed_out", "stopping"]
 """Why a handler must stop: the job was cancelled, its lease was lost, its time limit passed, or the worker stops."""
 
@@ -51,17 +47,14 @@ class Link(Protocol):
     def send_within(self, seconds: float, slot: int, job: Job | None) -> None:
         """Send what a context has to report, after up to so many seconds."""
 
-    def store_step(self, slot: int, job: Job | None, name: str, value: bytes) -> Future[None]:
-        """Store a step. value: JSON. Done once the queue has it, or with the exception for the handler.
-
-        Cancelled if the worker ends before.
-        """
+    def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
+        """Store a step; see `Reporter.store`. The future is cancelled if the worker ends before."""
 
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
         """Read the parents of a job."""
 
 
-class Context:
+class Context(StepAndWaitMethods):
     """Lets a handler store steps, wait, report progress, log, read the results of parents, and notice when to stop.
 
     job: None outside of a worker.
@@ -151,114 +144,21 @@ class Context:
             reports += [{"log": lines[start : start + LOG_REPORT_LINES_MAX]} for start in starts]
         return reports
 
-    def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Call a function once in the life of the job: later attempts get its stored result.
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether an exception would end the job now. That can change: a stored step gives attempts back."""
+        return not self.has_attempts_left or (self._steps is not None and not self._steps.may_retry)
 
-        Blocks until the queue has the result, and returns it as JSON: a tuple becomes a list, and a `Decimal` a string.
-        `step_as` returns a given type.
+    @property
+    def has_attempts_left(self) -> bool:
+        """For a framework: whether the queue would retry the job if this attempt failed now."""
+        job = self._job
+        has_advanced = self._steps is not None and self._steps.has_advanced
+        return job is not None and (1 if has_advanced else job.attempt - job.uncounted_attempts) < job.max_attempts
 
-        Raises:
-            Cancelled: the handler must stop.
-            Dead: the result cannot be stored, or the program does not fit the steps that the job has.
-        """
-        with self._using_steps() as steps:
-            value = steps.find(name)
-            if value is not ABSENT:
-                return value
-            for pause_s in steps.before_new(name):
-                time.sleep(pause_s)
-            with steps.adding(name):
-                result = encoded(name, function(*args, **kwargs))
-                try:
-                    self._link.store_step(self._slot, self._job, name, result).result()
-                except CancelledError:  # the worker has ended
-                    raise Cancelled from None
-                return steps.keep(name, result)
-
-    def step_as(self, name: str, kind: type[T], function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like `step`, but convert the stored JSON to `kind`, at the first call and at later ones.
-
-        Raises:
-            Dead: the value does not fit `kind`. It stays stored.
-        """
-        return self._own_steps().convert(name, self.step(name, function, *args, **kwargs), kind)
-
-    def sleep(self, name: str, duration: Seconds) -> None:
-        """Let the job wait without a worker: the handler ends here, and is called again after this time."""
-        self.wait_for(name, duration)
-
-    def sleep_until(self, name: str, time: datetime) -> None:
-        """Like `sleep`, until a time with a time zone. If the time has passed, the job goes on at once."""
-        self.wait_for(name, time_until(time))
-
-    def wait_for(self, name: str, timeout: Seconds | None = None) -> Any:
-        """The answer that the job gets under this name; None if it gets none in time. timeout: 366 days by default.
-
-        Until then the job waits without a worker: the handler ends here, and is called again.
-        """
-        with self._using_steps() as steps:
-            value = steps.find(name)
-            if value is not ABSENT:
-                return value
-            for pause_s in steps.leave(name, timeout):
-                time.sleep(pause_s)
-            return None
-
-    def wait_for_as(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:
-        """Like `wait_for`, but convert the answer to `kind`, as `step_as` does."""
-        value = self.wait_for(name, timeout)
-        return None if value is None else self._own_steps().convert(name, value, kind)
-
-    async def step_async(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """`step` for handlers that are `async def`. The function may be `async def`, too."""
-        with self._using_steps() as steps:
-            value = steps.find(name)
-            if value is not ABSENT:
-                return value
-            for pause_s in steps.before_new(name):
-                await asyncio.sleep(pause_s)
-            with steps.adding(name):
-                returned = function(*args, **kwargs)
-                result = encoded(name, await returned if isawaitable(returned) else returned)
-                # Shielded: its request may have the steps of other jobs, too.
-                storing = asyncio.wrap_future(self._link.store_step(self._slot, self._job, name, result))
-                try:
-                    await asyncio.shield(storing)
-                except asyncio.CancelledError:
-                    if not self.lease_lost:  # what the step has done must not be done again
-                        await asyncio.shield(storing)
-                        steps.keep(name, result)
-                    raise
-                return steps.keep(name, result)
-
-    async def step_as_async(
-        self, name: str, kind: type[T], function: Callable[P, Awaitable[T] | T], /, *args: P.args, **kwargs: P.kwargs
-    ) -> T:
-        """`step_as` for handlers that are `async def`."""
-        return self._own_steps().convert(name, await self.step_async(name, function, *args, **kwargs), kind)
-
-    async def sleep_async(self, name: str, duration: Seconds) -> None:
-        """`sleep` for handlers that are `async def`."""
-        await self.wait_for_async(name, duration)
-
-    async def sleep_until_async(self, name: str, time: datetime) -> None:
-        """`sleep_until` for handlers that are `async def`."""
-        await self.wait_for_async(name, time_until(time))
-
-    async def wait_for_async(self, name: str, timeout: Seconds | None = None) -> Any:  # noqa: ASYNC109 - of the job
-        """`wait_for` for handlers that are `async def`."""
-        with self._using_steps() as steps:
-            value = steps.find(name)
-            if value is not ABSENT:
-                return value
-            for pause_s in steps.leave(name, timeout):
-                await asyncio.sleep(pause_s)
-            return None
-
-    async def wait_for_as_async(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:  # noqa: ASYNC109
-        """`wait_for_as` for handlers that are `async def`."""
-        value = await self.wait_for_async(name, timeout)
-        return None if value is None else self._own_steps().convert(name, value, kind)
+    def forbid_retries(self) -> None:
+        """For a framework: note that it will not let the job be retried after an exception."""
+        self._own_steps().may_retry = False
 
     def guard_waits(self, why_not: Callable[[], str | None]) -> None:
         """For a framework: make the job DEAD instead of letting it wait while `why_not` returns a reason."""
@@ -271,44 +171,19 @@ class Context:
             Cancelled, Dead, Suspended: a step or wait has ended the attempt, although the handler has caught that.
         """
         if self._steps is not None:
-            for pause_s in takewhile(self._may_store, self._steps.end()):
-                time.sleep(pause_s)
-            self._steps.check_left(sys.exception())
+            complete(self._steps.end(sys.exception(), sleep_blocking))
 
     async def end_steps_async(self) -> None:
         """`end_steps` for handlers that are `async def`."""
         if self._steps is not None:
-            error = sys.exception()
-            # The first pause lets tasks begin that the handler has just created.
-            for pause_s in takewhile(self._may_store, chain([0.0], self._steps.end())):
-                with suppress(asyncio.CancelledError):
-                    await asyncio.sleep(pause_s)
-            self._steps.check_left(error)
-
-    def _may_store(self, _pause_s: float) -> bool:
-        """Whether running steps are still worth waiting for. A worker that stops sets its own limit to that."""
-        return self.reason in {None, "stopping"}
+            await self._steps.end(sys.exception(), sleep_to_the_end)
 
     def _own_steps(self) -> Steps:
         if self._steps is None:
             with _creating:
-                self._steps = self._steps or Steps(self._job)
+                store = partial(self._link.store_step, self._slot, self._job)
+                self._steps = self._steps or Steps(self._job, self, store)
         return self._steps
-
-    @contextmanager
-    def _using_steps(self) -> Iterator[Steps]:
-        """Surrounds a step or a wait. If a stop or an answer interrupts it, the handler cannot conclude the job."""
-        steps = self._own_steps()
-        try:
-            self.check()
-            yield steps
-        except (Cancelled, asyncio.CancelledError):
-            if self.reason is not None:
-                steps.left = steps.left or Cancelled(self.reason)
-            raise
-        except Suspended as error:
-            steps.left = steps.left or error
-            raise
 
     def parents(self) -> list[Job]:
         """The parents of this job (`depends_on`) with their results. Blocks until a node responds.

@@ -24,7 +24,7 @@ import msgspec
 
 from cqueue import logs
 from cqueue.client.async_client import pages
-from cqueue.client.models import Job, Outcome
+from cqueue.client.models import Change, Job, Outcome
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 from cqueue.worker import executors
@@ -34,6 +34,7 @@ from cqueue.worker.keeper_process import KeeperProcess
 from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, Answer, by_cluster
 from cqueue.worker.outcomes import CONCLUDED, RELEASED, AttemptOutcome, Cancelled
 from cqueue.worker.reporter import PAUSE_S, Reporters, code_of, is_decided
+from cqueue.worker.steps import NewStep
 from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of(__name__)
@@ -62,6 +63,8 @@ HUNG_MAX: Final = 100
 """The maximum number of hanging handlers in a process that cannot be replaced."""
 BLOCKED_S_MAX: Final = 30.0
 """How long a hanging handler may block the event loop of such a process."""
+_REPORTED: Final = frozenset(("conclude", "retry", "retry_now", "give_up", "release", "release_later"))
+"""The events with which the holder of a job ends its lease."""
 
 
 class Engine:
@@ -85,6 +88,7 @@ class Engine:
         self._stalled_until_s = 0.0
         self._reported: deque[tuple[Attempt, AttemptOutcome]] = deque()
         self._is_scheduled = self._is_taking = self._is_retiring = False
+        self._warnings: set[asyncio.Task[None]] = set()
         self._has_jobs = asyncio.Event()
         self._stop_asked = asyncio.Event()
 
@@ -120,7 +124,7 @@ class Engine:
             self._coroutines.close()
             for task in tasks + others:
                 task.cancel()
-            await asyncio.wait(tasks)
+            await asyncio.wait([*tasks, *self._warnings])
         ended = asyncio.wrap_future(self._coroutines.ended)
         await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.cleanup_s)
         log.info("worker_stopped", jobs_left=len(self._held))
@@ -244,18 +248,18 @@ class Engine:
         if attempt is not None:
             self._call(self._loop.call_later, seconds, lambda: self._reporters.of(attempt).progressed(attempt))
 
-    def store_step(self, slot: int, job: Job | None, name: str, value: bytes) -> Future[None]:
+    def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
         """See `Link`."""
         if self._loop.is_closed():
-            left: Future[None] = Future()
+            left: Future[bool] = Future()
             left.cancel()
             return left
-        return asyncio.run_coroutine_threadsafe(self._store(self._held.find(slot, job), name, value), self._loop)
+        return asyncio.run_coroutine_threadsafe(self._store(self._held.find(slot, job), step), self._loop)
 
-    async def _store(self, attempt: Attempt | None, name: str, value: bytes) -> None:
+    async def _store(self, attempt: Attempt | None, step: NewStep) -> bool:
         if attempt is None:
             raise Cancelled("lease_lost")
-        await self._reporters.of(attempt).store(attempt, name, value)
+        return await self._reporters.of(attempt).store(attempt, step)
 
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
         """See `Link`."""
@@ -314,16 +318,41 @@ class Engine:
         self._forget(attempt)
         job, ending = attempt.job, attempt.ending
         is_refused = outcome.code is not None and (ending is None or ending.verb != "release")
-        log.log(
-            logging.WARNING if is_refused else logging.DEBUG,
-            "job_settled",
-            id=job.id,
-            type=job.type,
-            attempt=job.attempt,
-            lease_token=job.lease_token,
-            verb=ending and ending.verb,
-            outcome=outcome.status or outcome.code,
-        )
+
+        def write() -> None:
+            log.log(
+                logging.WARNING if is_refused else logging.DEBUG,
+                "job_settled",
+                id=job.id,
+                type=job.type,
+                attempt=job.attempt,
+                lease_token=job.lease_token,
+                verb=ending and ending.verb,
+                outcome=outcome.status or outcome.code,
+            )
+
+        if is_refused:
+            self._warn_unless_reported(attempt, write)
+        else:
+            write()
+
+    def _warn_unless_reported(self, attempt: Attempt, warn: Callable[[], None]) -> None:
+        """Warn that a lease is over, unless the handler has ended it. Only a handler with `may_report` can do that."""
+
+        async def check(job: Job) -> None:
+            changes: Sequence[Change] = ()
+            with suppress(CqueueError, msgspec.MsgspecError, TimeoutError):
+                async with asyncio.timeout(LAST_WORD_S):
+                    changes = (await self._client.history(job)).changes
+            if not any(change.lease_token == job.lease_token and change.event in _REPORTED for change in changes):
+                warn()
+
+        if getattr(attempt.entry.handler, "may_report", False):
+            task = self._loop.create_task(check(attempt.job))
+            self._warnings.add(task)
+            task.add_done_callback(self._warnings.discard)
+        else:
+            warn()
 
     def _forget(self, attempt: Attempt) -> None:
         self._held.forget(attempt)
@@ -395,7 +424,9 @@ class Engine:
 
     def _lose(self, attempt: Attempt, why: str) -> None:
         job = attempt.job
-        log.warning("lease_lost", id=job.id, type=job.type, lease_token=job.lease_token, why=why)
+        self._warn_unless_reported(
+            attempt, lambda: log.warning("lease_lost", id=job.id, type=job.type, lease_token=job.lease_token, why=why)
+        )
         self._forget(attempt)
         self.interrupt(attempt, "lease_lost")
 

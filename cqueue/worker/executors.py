@@ -31,6 +31,7 @@ from cqueue.worker import outcomes, processes
 from cqueue.worker.context import Around, Attempt, Middleware, Owner, Plan
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome, Cancelled, Dead, Retry
 from cqueue.worker.processes import BlockingCalls
+from cqueue.worker.step_callers import HANDLER_THREADS
 
 log = logs.of(__name__)
 
@@ -78,7 +79,7 @@ class ThreadExecutor:
             self._plan.in_main_thread(self._run)
         else:
             # A daemon thread, so that Python does not wait for a handler that never ends.
-            threading.Thread(target=self._run, name=f"cqueue-handler-{self._started}", daemon=True).start()
+            threading.Thread(target=self._run, name=f"{HANDLER_THREADS}-{self._started}", daemon=True).start()
 
     def close(self) -> None:
         """Start no more handlers. Running handlers continue."""

@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from inspect import signature
+from pathlib import PurePath
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
 
 import msgspec
 
@@ -27,6 +29,8 @@ UPGRADE_S: Final = 300.0
 """When to try again what older nodes do not know yet."""
 RETRY_S_MAX: Final = 31_622_400
 """366 days. Source: docs/api/jobs.md#report-on-a-job."""
+
+T = TypeVar("T")
 
 Verb = Literal["conclude", "fail", "release"]
 
@@ -70,18 +74,28 @@ class GivenBack(Exception):
         self.in_seconds = in_seconds
 
 
+class Wait(TypedDict):
+    """One of the `waits` of a release; see docs/api/jobs.md#steps."""
+
+    names: list[str]
+    seconds: float
+    answers_seen: NotRequired[int]
+    number: NotRequired[int]
+
+
 class Suspended(BaseException):
     """Ends a handler whose job goes on later; raised by sleeps, waits, and steps that were answered meanwhile.
 
     No `Exception`, so that handlers which catch those end, too. name: the step that the job waits for. seconds: for how
-    long at most.
+    long at most. waits: those of all branches of the handler; empty: the job goes on at once. None: only that one.
     """
 
     is_logged = True
 
-    def __init__(self, name: str, seconds: float) -> None:
+    def __init__(self, name: str, seconds: float, waits: Sequence[Wait] | None = None) -> None:
         super().__init__(f"until the job has the step {name}, or {seconds:g} s have passed")
         self.name, self.seconds = name, seconds
+        self.waits: Sequence[Wait] = [{"names": [name], "seconds": seconds}] if waits is None else waits
 
 
 class Cancelled(Exception):
@@ -115,6 +129,26 @@ encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
 """For results, also of steps."""
 
 
+def _decodable(kind: Any, value: Any) -> Any:
+    """Convert to types that msgspec cannot decode: pydantic models and paths."""
+    if hasattr(kind, "model_validate_json"):
+        # Results are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
+        by_name = {"by_name": True} if "by_name" in signature(kind.model_validate_json).parameters else {}
+        return kind.model_validate_json(encode(value), **by_name)
+    if issubclass(kind, PurePath):
+        return kind(value)
+    raise TypeError(f"{kind.__name__} cannot be made from JSON")
+
+
+def decode_as(value: Any, kind: type[T]) -> T:
+    """A JSON value as an instance of `kind`.
+
+    Raises:
+        TypeError, msgspec.ValidationError: it does not fit.
+    """
+    return msgspec.json.decode(encode(value), type=kind, dec_hook=_decodable)
+
+
 def concluded(result: Any) -> AttemptOutcome:
     """The outcome of a handler that returned. None: no result. A result that is not valid JSON makes the job DEAD."""
     if result is None:
@@ -138,14 +172,28 @@ def refused(why: str) -> AttemptOutcome:
     return failed(f"the result was refused: {why}", retryable=False)
 
 
+def waiting(waits: Sequence[Wait]) -> AttemptOutcome:
+    """The outcome of a handler that waits. A single first wait has the form that nodes of version 0.5 know, too."""
+    if len(waits) == 1 and _is_simple(waits[0]):
+        return AttemptOutcome("release", {"wait_for": waits[0]["names"][0], "delay_seconds": waits[0]["seconds"]})
+    return AttemptOutcome("release", {"waits": list(waits)}, len(encode(list(waits)))) if waits else RELEASED
+
+
+def _is_simple(wait: Wait) -> bool:
+    return len(wait["names"]) == 1 and wait.keys() == {"names", "seconds"}
+
+
 def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
     """The same outcome with less that a node can refuse. None: there is nothing to leave out.
 
-    Of a failure: a shorter error, then no other fields. Instead of waiting for a step: a delayed release, whose next
-    attempt asks again. Instead of that, which nodes before version 0.4 do not know: a failure with a long delay.
+    Of a failure: a shorter error, then no other fields. Instead of several waits: a simple one of them. Instead of
+    any other wait: a delayed release, whose next attempt asks again. Instead of that, which nodes before version 0.4
+    do not know: a failure with a long delay.
     """
     others = dict(ending.fields)
-    if "wait_for" in others:
+    if simple := list(filter(_is_simple, others.get("waits", ()))):
+        return waiting(simple[:1])
+    if "wait_for" in others or "waits" in others:
         return AttemptOutcome("release", {"delay_seconds": UPGRADE_S})
     if "delay_seconds" in others:
         delay_s = max(others["delay_seconds"], UPGRADE_S)
@@ -183,7 +231,7 @@ def _failed_by(error: BaseException) -> AttemptOutcome:
         case GivenBack():
             return AttemptOutcome("release", {"delay_seconds": error.in_seconds})
         case Suspended():
-            return AttemptOutcome("release", {"wait_for": error.name, "delay_seconds": error.seconds})
+            return waiting(error.waits)
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
             return failed(str(error), retryable=False)
         case _:

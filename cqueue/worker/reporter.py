@@ -27,7 +27,7 @@ from cqueue.client.async_client import AsyncClient
 from cqueue.client.job_reader import RawJob, jobs_of, reader_of
 from cqueue.client.jobs import with_next
 from cqueue.client.models import Job, Outcome
-from cqueue.client.options import DequeueOptions
+from cqueue.client.options import DequeueOptions, Settled
 from cqueue.client.request import Request, RetryMode, encode
 from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.errors import CqueueError, Refused, Unavailable
@@ -36,6 +36,7 @@ from cqueue.worker import outcomes as endings
 from cqueue.worker.context import Attempt, Owner
 from cqueue.worker.lease_keeper import IDS_EACH, JOBS_MAX
 from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, Suspended, Verb
+from cqueue.worker.steps import NewStep, errors_name
 
 log = logs.of(__name__)
 
@@ -115,7 +116,7 @@ class Reporter:
         self._progressed: dict[Attempt, None] = {}
         self._log_from_s = 0.0
         self._has_reports = asyncio.Event()
-        self._steps: deque[_NewStep] = deque()
+        self._steps: deque[_Unstored] = deque()
         self._storing = asyncio.Lock()
 
     def ended(self, attempt: Attempt) -> None:
@@ -128,20 +129,24 @@ class Reporter:
         self._progressed[attempt] = None
         self._has_reports.set()
 
-    async def store(self, attempt: Attempt, name: str, value: bytes) -> None:
-        """Store a step, together with others that wait for it, and return once the queue has it. value: JSON.
+    async def store(self, attempt: Attempt, step: NewStep) -> bool:
+        """Store a step, together with others that wait for it, and return once the queue has it.
+
+        Returns whether the queue knows errors of steps. Until all nodes have version 0.6, those are left out.
 
         Raises:
             Cancelled: the attempt is over.
             Dead: the queue has refused the step.
             Suspended: a client has answered it in the meantime. The next attempt goes on with that value.
         """
-        step = _NewStep(attempt, name, value, asyncio.get_running_loop().create_future())
-        self._steps.append(step)
+        unstored = _Unstored(attempt, step, asyncio.get_running_loop().create_future())
+        self._steps.append(unstored)
         async with self._storing:
-            while not step.stored.done():
-                await self._store(_batch(self._steps, lambda step: len(step.value)))
-        step.stored.result()
+            while not unstored.stored.done():
+                await self._store(
+                    _batch(self._steps, lambda each: len(each.step.result or b"") + len(each.step.error or b""))
+                )
+        return unstored.stored.result()
 
     async def run(self) -> None:
         """Send reports until cancelled."""
@@ -234,12 +239,14 @@ class Reporter:
             self._ended.appendleft(attempt)
         self._has_reports.set()
 
-    async def _store(self, steps: Sequence[_NewStep]) -> None:
-        lines = [step.attempt.line({"steps": [{"name": step.name, "value": Raw(step.value)}]}) for step in steps]
+    async def _store(self, steps: Sequence[_Unstored], *, with_errors: bool = True) -> None:
+        call = jobs.progress_many([step.line(with_errors=with_errors) for step in steps])
         try:
-            outcomes = await self._client.run(jobs.progress_many(lines)._replace(timeout_s=NEXT_S_MAX))
+            outcomes = await self._client.run(call._replace(timeout_s=NEXT_S_MAX, final_code=NOT_UPGRADED))
         except (CqueueError, msgspec.MsgspecError) as error:
-            if not is_decided(error) or code_of(error) == NOT_UPGRADED:
+            if with_errors and code_of(error) == NOT_UPGRADED:
+                await self._store(steps, with_errors=False)
+            elif not is_decided(error) or code_of(error) == NOT_UPGRADED:
                 log.warning("storing_steps_failed", jobs=len(steps), code=code_of(error))
                 await asyncio.sleep(PAUSE_S)
                 for step in reversed(steps):
@@ -252,20 +259,24 @@ class Reporter:
                 await self._store(steps[:half])
                 await self._store(steps[half:])
             else:
-                steps[0].stored.set_exception(Dead(f"the step {steps[0].name} was refused: {error.detail}"))
+                steps[0].stored.set_exception(Dead(f"the step {steps[0].step.name} was refused: {error.detail}"))
             return
         for step, outcome in zip(steps, outcomes, strict=True):
-            match outcome.code:
-                case "step_exists":
-                    step.stored.set_exception(Suspended(step.name, 0))
-                case "steps_full":
-                    step.stored.set_exception(Dead(f"the job has no room for the step {step.name}"))
-                case None:
-                    step.stored.set_result(None)
-                    self._owner.answered(step.attempt, outcome)
-                case _:
-                    self._owner.answered(step.attempt, outcome)
-                    step.stored.set_exception(Cancelled("lease_lost"))
+            self._stored(step, outcome, with_errors=with_errors)
+
+    def _stored(self, unstored: _Unstored, outcome: Outcome, *, with_errors: bool) -> None:
+        attempt, step, stored = unstored
+        match outcome.code:
+            case "step_exists":
+                stored.set_exception(Suspended(step.name, 0, []))
+            case "steps_full":
+                stored.set_exception(Dead(f"the job has no room for the step {step.name}"))
+            case None:
+                stored.set_result(with_errors)
+                self._owner.answered(attempt, outcome)
+            case _:
+                self._owner.answered(attempt, outcome)
+                stored.set_exception(Cancelled("lease_lost"))
 
     async def _send_progress(self, ended: Sequence[Attempt]) -> None:
         """Send progress and log lines. ended: the attempts whose outcomes are sent next."""
@@ -296,13 +307,20 @@ class Reporter:
             self._owner.answered(attempt, outcome)
 
 
-class _NewStep(NamedTuple):
+class _Unstored(NamedTuple):
     """A step that a handler waits for. stored: done once the queue has it, or with the exception for the handler."""
 
     attempt: Attempt
-    name: str
-    value: bytes
-    stored: asyncio.Future[None]
+    step: NewStep
+    stored: asyncio.Future[bool]
+
+    def line(self, *, with_errors: bool) -> Settled:
+        """The entry for it in a progress report."""
+        name, result, error, will_retry = self.step
+        failed = name if result is None else errors_name(name)
+        errors = [] if error is None else [{"name": failed, "error": Raw(error), "will_retry": will_retry}]
+        fields = {} if result is None else {"steps": [{"name": name, "value": Raw(result)}]}
+        return self.attempt.line(fields | ({"step_errors": errors} if with_errors else {}))
 
 
 _Report = tuple[Attempt, Mapping[str, Any]]

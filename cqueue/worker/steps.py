@@ -1,158 +1,305 @@
-"""The steps of a job, as one attempt uses them. `Context` has the methods for handlers; docs/steps.md is the guide.
+"""The rules of steps and waits, for one call of a handler: what the handler has seen, later calls see again.
 
-Steps may run side by side, in threads or tasks, and then have to wait for each other. The methods that do so yield the
-pauses, which their callers sleep or await.
+    result    is stored before the handler gets it
+    error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
+    wait      has a number under its name; the n-th wait gets the n-th outcome
+
+`StepMethods` has the methods for handlers, and docs/steps.md is the guide. Steps may run side by side, in threads or
+tasks. packages/javascript/src/steps.ts has the same rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import asyncio
+import random
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import UTC, datetime, timedelta
-from pathlib import PurePath
-from typing import Any, Final, TypeVar
+from dataclasses import dataclass
+from functools import partial
+from inspect import iscoroutine
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
 import msgspec
 
+from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
-from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Suspended, encode, summary_of
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Wait, decode_as, encode, summary_of
+from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Position, Returned, suspended_class
+from cqueue.worker.step_errors import ErrorRecord, causes_of, read_record, rebuild, record_of
+from cqueue.worker.wait_numbers import WaitCall, WaitNumbers
 
 STEPS_MAX: Final = 1_000
 NAME_CHARS_MAX: Final = 128
 """Source: docs/api/jobs.md#report-on-a-job."""
-POLL_S: Final = 0.02
 ASKED_S: Final = 1.0
-"""How long steps that run side by side have to ask for what earlier attempts have stored."""
+"""How long steps that run side by side have to ask for what a worker of version 0.5 has stored."""
+CANCELLED_WITHIN_S: Final = 1.0
+"""How much later than the first time a handler may cancel a step again, before that step runs."""
+LOST_RACE_S: Final = 1.0
+"""How long a wait from an earlier call lets the handler read between two steps. It may have lost a race."""
 NAMED_MAX: Final = 10
-"""How many steps an error names."""
+"""How many steps a message names."""
 
 T = TypeVar("T")
-
-ABSENT: Final = object()
-"""Instead of the value of a step that the job does not have yet."""
 
 _inside: Final[ContextVar[Steps | None]] = ContextVar("cqueue_steps", default=None)
 """Set while the function of a step runs."""
 
 
-def encoded(name: str, result: Any) -> bytes:
-    """The result of a step as JSON.
+class NewStep(NamedTuple):
+    """What to store for a step, as JSON. error: `null` removes it. Beside a result, it is that of earlier calls."""
 
-    Raises:
-        Dead: there is none. The step has done its work, and should not do it again.
-    """
-    try:
-        return encode(result)
-    except Exception as error:  # encoding runs code of the result
-        raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}") from error
+    name: str
+    result: bytes | None = None
+    error: bytes | None = None
+    will_retry: bool = False
 
 
-def _decodable(kind: Any, value: Any) -> Any:
-    """Convert to types that msgspec cannot decode: pydantic models and paths."""
-    if hasattr(kind, "model_validate_json"):
-        return kind.model_validate_json(encode(value))
-    if issubclass(kind, PurePath):
-        return kind(value)
-    raise TypeError(f"{kind.__name__} cannot be made from JSON")
+class Host(Protocol):
+    """What steps need of the context of their handler."""
+
+    @property
+    def reason(self) -> str | None:
+        """Why the handler must stop; None: it may go on."""
+
+    def log(self, text: str) -> None:
+        """Add a line to the log of the job."""
 
 
-def time_until(time: datetime) -> timedelta:
-    """How long it is until a time; negative if the time has passed.
+@dataclass(frozen=True, slots=True)
+class Retries:
+    """The retries of one step; see `Context.retrying`."""
 
-    Raises:
-        ValueError: the time has no time zone.
-    """
-    if time.utcoffset() is None:
-        raise ValueError("time: expected a datetime with a time zone")
-    return time - datetime.now(UTC)
+    max_attempts: int
+    backoff: BackoffOptions
+    on: type[Exception] | tuple[type[Exception], ...]
+
+    def __post_init__(self) -> None:
+        if type(self.max_attempts) is not int or self.max_attempts < 1:
+            raise ValueError("max_attempts: expected a whole number from 1")
+        kinds = self.on if isinstance(self.on, tuple) else (self.on,)
+        if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
+            raise ValueError(f"on: expected a class of exceptions, or a tuple of these, but got {self.on}")
+        try:
+            self._backoff_s(1)
+        except (AttributeError, KeyError, TypeError) as error:
+            raise ValueError(f"backoff: expected the fields of a job's backoff, but got {self.backoff}") from error
+
+    def pause_s(self, error: Exception, tries: int) -> float | None:
+        """How long to wait after the function has failed so many times; None: the handler gets the error."""
+        if tries >= self.max_attempts or isinstance(error, Dead) or not isinstance(error, (self.on, Retry)):
+            return None
+        return error.in_seconds if isinstance(error, Retry) and error.in_seconds is not None else self._backoff_s(tries)
+
+    def _backoff_s(self, tries: int) -> float:
+        backoff = self.backoff
+        if unknown := backoff.keys() - BackoffOptions.__optional_keys__:
+            raise KeyError(unknown)
+        factor = {"fixed": 1, "linear": tries, "exponential": 2 ** min(tries - 1, 62)}[
+            backoff.get("kind", "exponential")
+        ]
+        cap_s = min(seconds_of(backoff.get("cap_seconds", 3_600)), RETRY_S_MAX)
+        jitter = random.random() * backoff.get("jitter", 10) / 100  # noqa: S311 - not for cryptography
+        return max(float(min(seconds_of(backoff.get("seconds", 1)) * factor, cap_s)) * (1 - jitter), 0.0)
+
+
+class _Raised(NamedTuple):
+    """An error that the handler got from a step. flaw: why it may not be of the stored class; None: it is."""
+
+    name: str
+    error: BaseException
+    flaw: str | None = None
 
 
 class Steps:
-    """Those that the job had when it was handed out, and those that it got since. job: None outside of a worker."""
+    """The steps that a job had when it was handed out, and those that it got since. job: None outside of a worker.
 
-    # Sets and dictionaries, as threads can change these at the same time.
+    store: sends a step to the queue. Its future says whether the queue knows errors of steps.
+    """
 
-    def __init__(self, job: Job | None) -> None:
-        self._stored = {} if job is None else {step.name: step for step in job.steps}
-        is_dead_letter = job is not None and job.dead_letter_source is not None
-        self._unasked = {name: None for name, step in self._stored.items() if step.attempt and not is_dead_letter}
-        """What earlier attempts have stored, and this one has not asked for. Dead letters may have another handler."""
+    # Mostly sets and dictionaries, as threads can change these at the same time.
+
+    def __init__(self, job: Job | None, host: Host, store: Callable[[NewStep], Future[bool]]) -> None:  # noqa: PLR0915
+        self._job, self._host, self._store = job, host, store
+        steps, errors, waits = ((), (), ()) if job is None else (job.steps, job.step_errors, job.waits)
+        self._stored = {step.name: step for step in steps}
+        self._indexes = {name: index for index, name in enumerate(self._stored)}
+        self._newest = next(reversed(self._stored), "")
+        """The step that was stored last."""
+        self._errors = {each.name: read_record(each.error) for each in errors}
+        """The last error of each step; under `errors_name` if the step has a result by now."""
+        self._begun_waits = {wait.names for wait in waits}
+        self._backing_off = {name for name in self._errors if (name,) in self._begun_waits}
+        is_own = job is not None and job.dead_letter_source is None  # dead letters may have another handler
+        of_handler = [*(step.name for step in steps if not step.timed_out), *self._errors]
+        self._unasked = dict.fromkeys(of_handler if is_own else ())
+        """The results, errors and answers that this call has not asked for."""
+        self._of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
+        self._names = {*self._stored, *self._errors}
+        """All names that count for `STEPS_MAX`."""
         self._asked: set[str] = set()
+        """The steps that run, or have returned."""
         self._added: dict[str, bytes] = {}
-        """The results that this attempt has stored."""
+        """The results that this call has stored."""
+        self._failed: Counter[str] = Counter()
+        """How many calls of each step have raised."""
+        self._numbers = WaitNumbers()
+        self._raised: list[_Raised] = []
+        self._dealt_with: set[int] = set()
+        """The ids of the errors in whose `except` blocks the handler has called a step or wait."""
+        self._outcomes = 0
+        """Grows whenever a branch gets an outcome, after which it may begin another step."""
+        self._unsent: dict[str, NewStep] = {}
+        """Errors that the handler may still end with."""
+        self._sent: list[Future[bool]] = []
+        self._lock = threading.Lock()
         self._running: set[str] = set()
-        self._is_outside = job is None
+        self._waits: list[Wait] = []
+        self._begun_s = time.monotonic()
         self._is_over = False
         """Whether the handler has ended, so that no step may begin."""
-        self.left: Suspended | Cancelled | Dead | None = None
+        self._left: Suspended | Cancelled | Dead | None = None
         """The exception that ends the attempt, even if the handler catches it."""
+        self._replaying: set[Position] = set()
+        """The stored outcomes that wait for their turn."""
+        positions = [(self._indexes[step.name], 0) for step in steps if step.attempt]
+        self.blocking = BlockingCaller([*positions, *map(self._position_of, self._errors.values())])
+        self.branches = Branches(lambda: host.reason)
+        self.has_advanced = False
+        """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
+        self.may_retry = True
+        """False: a framework does not retry this job, although it has attempts left."""
         self.why_no_wait: Callable[[], str | None] = lambda: None
         """Says why the handler must not be left at this point; None: it may be."""
 
-    def find(self, name: str) -> Any:
-        """The value of a step, or `ABSENT`.
+    # -- steps -------------------------------------------------------------------------------------
+
+    async def step(
+        self, name: str, function: Callable[[], object], retries: Retries | None, caller: Caller
+    ) -> Returned:
+        """The stored outcome of a step, or else that of its function.
 
         Raises:
-            Dead: the name is used twice, or within the function of another step.
-            DecodeError: Python cannot represent the value.
-            Suspended: the handler is being left.
+            Cancelled, Dead, Suspended: the attempt ends.
+            DecodeError: Python cannot represent the stored value.
             ValueError: the name is invalid.
         """
-        if not isinstance(name, str) or not 0 < len(name) <= NAME_CHARS_MAX or not name.isprintable():
-            raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
-        if self.left is not None:
-            raise self.left
-        if _inside.get() is self:
-            raise Dead(f"the step {name} is within another step")
-        if name in self._asked:
-            raise Dead(f"the handler has two steps with the name {name}")
-        self._asked.add(name)
-        self._unasked.pop(name, None)
+        with self._guarded(name):
+            if name in self._asked or self._numbers.ended[name]:
+                raise Dead(f"the handler has two steps with the name {name}")
+            self._asked.add(name)
+            self._unasked.pop(name, None)
+            self._unasked.pop(errors_name(name), None)
+            try:
+                returned = await self._replay(name, caller) or await self._run(name, function, retries, caller)
+                caller.check()
+            except BaseException:
+                self._asked.discard(name)
+                raise
+        if returned.error is not None:
+            self._asked.discard(name)  # the handler may call it again
+        return returned
+
+    async def _replay(self, name: str, caller: Caller) -> Returned | None:
+        """What this call of a step gave the handler earlier; None: the function has to run."""
         if name in self._added:
-            return msgspec.json.decode(self._added[name])
-        return self._stored[name].value if name in self._stored else ABSENT
+            return Returned(msgspec.json.decode(self._added[name]))
+        record = self._errors.get(name) or self._errors.get(errors_name(name))
+        if record is not None and self._failed[name] < record.calls:
+            return await self._replay_error(name, record.of_call(self._failed[name] + 1), caller)
+        return await self._replay_result(name, caller)
 
-    def before_new(self, name: str) -> Iterator[float]:
-        """The pauses before a step that the job does not have yet.
+    async def _replay_result(self, name: str, caller: Caller) -> Returned | None:
+        if name not in self._stored:
+            return None
+        await self._take_turn((self._indexes[name], 0), caller)
+        return Returned(self._stored[name].value)
 
-        Raises:
-            Dead: the program no longer fits the steps of the job, or these are too many.
-        """
-        if len(self._stored.keys() | self._asked) > STEPS_MAX:
-            raise Dead(f"the step {name} is one too many: a job has up to {STEPS_MAX:,}")
-        for _ in range(round(ASKED_S / POLL_S)):
-            if not self._unasked:
-                return
-            yield POLL_S
-        names = list(self._unasked)
-        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-        raise Dead(
-            f"the program no longer fits the steps of this job: {name} would be a new one, but the handler has not"
-            f" asked for {', '.join(names[:NAMED_MAX])}{more}, which an earlier attempt has stored"
-        )
+    async def _replay_error(self, name: str, record: ErrorRecord, caller: Caller) -> Returned | None:
+        if record.seconds is None:
+            await self._take_turn(self._position_of(record), caller)
+            error, flaw = rebuild(record, partial(self._lacks, name))
+            self._note_raised(_Raised(name, error, flaw))
+            if flaw is not None:
+                self._host.log(f"the error {record.kind} of the step {name} may not be recognized: {flaw}")
+            return Returned(error=error)
+        # The handler has cancelled the step, as `asyncio.timeout` does. Only the handler can do that again.
+        with self._adding(name):
+            try:
+                await caller.sleep(record.seconds + CANCELLED_WITHIN_S)
+            except asyncio.CancelledError as cancellation:
+                self._note_raised(_Raised(name, cancellation))
+                raise
+        return await self._replay_result(name, caller)
 
-    @contextmanager
-    def adding(self, name: str) -> Iterator[None]:
-        """Surrounds a new step until the queue has it. If that is interrupted, the handler may ask for it again."""
-        self._running.add(name)
+    async def _take_turn(self, position: Position, caller: Caller) -> None:
+        self._replaying.add(position)
+        try:
+            await caller.take_turn(position)
+        finally:
+            self._replaying.discard(position)
+            self._outcomes += 1
+
+    def _position_of(self, record: ErrorRecord) -> Position:
+        return self._indexes.get(record.after, -1), record.number + 1
+
+    async def _run(
+        self, name: str, function: Callable[[], object], retries: Retries | None, caller: Caller
+    ) -> Returned:
+        """Call the function of a step, and again after each backoff."""
+        await self._check_new([name], caller)
+        while True:
+            pause_s = None  # the queue knows when a backoff ends that has begun
+            if name not in self._backing_off:
+                with self._adding(name):
+                    returned = await self._call(name, function, caller)
+                    if returned.error is None:
+                        return Returned(await self._store_result(name, returned.value, caller))
+                    pause_s = self._note_failure(name, returned.error, retries)
+                if pause_s is None:
+                    return returned
+            await self._leave({"names": [name], "seconds": pause_s or 0.0, "answers_seen": 0}, caller)
+
+    async def _call(self, name: str, function: Callable[[], object], caller: Caller) -> Returned:
+        await self._store_errors(caller)
         token = _inside.set(self)
         try:
-            # `end` sets the flag first, and then looks at the running steps. So no step begins unnoticed.
-            self._check_not_over()
-            yield
-        except BaseException:
-            self._asked.discard(name)
+            return await caller.call(function)
+        except asyncio.CancelledError as cancellation:
+            if self._host.reason is None:
+                record = ErrorRecord("asyncio:CancelledError", seconds=round(time.monotonic() - self._begun_s, 3))
+                self._note_raised(_Raised(name, cancellation))
+                self._note_error(name, record)
             raise
         finally:
             _inside.reset(token)
-            self._running.discard(name)
 
-    def keep(self, name: str, result: bytes) -> Any:
-        """Note that the queue has a new step; returns its value as later attempts get it."""
-        self._added[name] = result
-        return msgspec.json.decode(result)
+    async def _store_result(self, name: str, result: Any, caller: Caller) -> Any:
+        """Store a result; returns its value as later calls of the handler get it."""
+        if iscoroutine(result):
+            result.close()
+            raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")
+        try:
+            data = encode(result)
+        except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
+            raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}") from error
+        # Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
+        # queue keeps an error by itself, but not the record of a retry.
+        last = self._errors.get(name)
+        earlier = last.before if last is not None and last.tries else None
+        self._names.update([errors_name(name)] if last is not None and last.calls else ())
+        self.has_advanced |= await caller.wait(self._store(NewStep(name, data, encode(earlier) if earlier else None)))
+        self._added[name], self._newest = data, name
+        self._errors.pop(name, None)
+        self._outcomes += 1
+        return msgspec.json.decode(data)
 
     def convert(self, name: str, value: Any, kind: type[T]) -> T:
         """The JSON value of a step as an instance of `kind`.
@@ -161,52 +308,261 @@ class Steps:
             Dead: the value does not fit. It stays stored, so the step does not run again.
         """
         try:
-            return msgspec.json.decode(encode(value), type=kind, dec_hook=_decodable)
+            return decode_as(value, kind)
         except (msgspec.ValidationError, TypeError) as error:
-            self.left = self.left or Dead(f"the value of the step {name} does not fit its type: {error}")
-            raise self.left from error
+            self._left = self._left or Dead(f"the value of the step {name} does not fit its type: {error}")
+            raise self._left from error
 
-    def leave(self, name: str, timeout: Seconds | None) -> Iterator[float]:
-        """The pauses before the handler is left until the job has a step. Outside of a worker it goes on.
+    # -- errors of steps ---------------------------------------------------------------------------
 
-        timeout: a negative one is over at once.
+    def _note_failure(self, name: str, error: Exception, retries: Retries | None) -> float | None:
+        """Note that the function of a step has raised. Returns the backoff; None: the handler gets the error."""
+        if self._host.reason is not None:  # The stop may have caused the error, so the next worker runs the step.
+            raise Cancelled(self._host.reason) from error
+        if error is self._left:
+            raise error
+        record, before = record_of(error), self._errors.get(name)
+        tries = 1 + (before.tries if before else 0)
+        pause_s = None if retries is None else retries.pause_s(error, tries)
+        if pause_s is None:
+            self._note_raised(_Raised(name, error))
+        else:
+            record.tries = tries
+            self._host.log(f"the step {name} runs again in {pause_s:.3g} s, after {summary_of(error)}")
+        self._note_error(name, record)
+        return pause_s
+
+    def _note_raised(self, raised: _Raised) -> None:
+        self._failed[raised.name] += 1
+        self._raised.append(raised)
+        self._outcomes += 1
+
+    def _lacks(self, name: str, attribute: str) -> NoReturn:
+        """End the job, as its handler reads what a stored error does not have. A guess could take another branch."""
+        self._left = self._left or Dead(
+            f"the handler reads the attribute {attribute} of the error of the step {name}, which could not be stored."
+            " Read it within the step, and raise an error of your own"
+        )
+        raise self._left
+
+    def _note_error(self, name: str, record: ErrorRecord) -> None:
+        record.calls, record.after, record.number = self._failed[name], self._newest, len(self._errors)
+        record.follow(self._errors.get(name) or self._errors.get(errors_name(name)))
+        self._errors[name] = record
+        with self._lock:
+            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0)
+
+    def _send_errors(self) -> list[Future[bool]]:
+        """Send the errors that the queue does not have. Returns the futures of all that are under way."""
+        with self._lock:
+            unsent, self._unsent = self._unsent, {}
+            self._sent = [*(sent for sent in self._sent if not _is_stored(sent)), *map(self._store, unsent.values())]
+            return self._sent
+
+    async def _store_errors(self, caller: Caller) -> None:
+        """Store all errors so far: the handler has gone on, and what it does next may depend on them."""
+        for sent in self._send_errors():
+            await caller.wait(sent)
+        caller.check()
+
+    # -- waits -------------------------------------------------------------------------------------
+
+    async def wait(
+        self, names: Sequence[str], duration: Seconds | None, caller: Caller, *, is_sleep: bool = False
+    ) -> tuple[str, Any] | None:
+        """The name and the value of the first answer under these names; None: the time was over.
+
+        duration: a negative one is over at once. Outside of a worker, every one is.
 
         Raises:
-            Dead: as `before_new`, or the handler must not be left here.
-            Suspended: it is left now.
-            ValueError: `timeout` is too long.
+            Cancelled, Dead, Suspended: the attempt ends.
+            ValueError: a name is invalid, or `duration` is too long.
         """
-        seconds = RETRY_S_MAX if timeout is None else max(float(seconds_of(timeout)), 0.0)
+        seconds = RETRY_S_MAX if duration is None else max(float(seconds_of(duration)), 0.0)
         if not seconds <= RETRY_S_MAX:
             raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
-        yield from self.before_new(name)
-        yield 0.0  # tasks that were started with this one begin now
-        while self._running:
-            yield POLL_S
-        self._check_not_over()
-        if not self._is_outside:
-            why_not = self.why_no_wait()
-            ending = Dead(f"the job cannot wait for {name}: {why_not}") if why_not else Suspended(name, seconds)
-            self.left = self.left or ending  # another one may wait beside this
-            raise self.left
+        with self._guarded(*names):
+            if steps := [name for name in names if name in self._asked or name in self._errors]:
+                raise Dead(f"the handler has two steps with the name {steps[0]}")
+            # Only in an event loop can a handler go on without a wait that it has called.
+            may_take_over = not is_sleep and caller is not self.blocking
+            with self._numbers.waiting(names, self._outcomes, may_take_over=may_take_over) as call:
+                outcomes = {_numbered(name, number): name for name, number in call.numbers.items()}
+                ended = sorted(outcomes.keys() & self._stored.keys(), key=self._indexes.__getitem__)
+                if not ended:
+                    await self._check_new(list(outcomes), caller)
+                    await self._leave(self._new_wait(call, seconds), caller)
+                    return None
+                first = self._stored[ended[0]]
+                await self._take_turn((self._indexes[first.name], 0), caller)
+                # An answer uses up only its own name, so that the other names can be waited for later.
+                used = [each for each in ended if self._stored[each].timed_out] if first.timed_out else ended[:1]
+                self._numbers.end(call, [outcomes[each] for each in used])
+            for each in used:
+                self._unasked.pop(each, None)
+            return None if first.timed_out else (outcomes[first.name], first.value)
 
-    def end(self) -> Iterator[float]:
-        """After the handler has ended: the pauses until the steps that still run are stored."""
-        self._is_over = True
-        while self._running:
-            yield POLL_S
+    def _new_wait(self, call: WaitCall, seconds: float) -> Wait:
+        wait: Wait = {"names": list(call.numbers), "seconds": seconds}
+        earlier = {_numbered(name, at) for name, number in call.numbers.items() for at in range(1, number)}
+        if earlier:
+            wait["answers_seen"] = sum(not self._stored[name].timed_out for name in earlier & self._stored.keys())
+        if call.given_up:
+            wait["number"] = min(call.given_up, STEPS_MAX)
+        return wait
 
-    def check_left(self, error: BaseException | None) -> None:
-        """Raise again what the handler has caught, but must not catch. error: with which the handler has ended.
-
-        Only a wait gives way to another error, such as that of a step beside it.
-        """
-        if self.left is None or self.left is error:
+    async def _leave(self, wait: Wait, caller: Caller) -> None:
+        """Leave the handler as soon as no step runs. The job then has the waits of all branches that have one."""
+        if self._job is None:
             return
-        others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
-        if others is None or not isinstance(self.left, Suspended):
-            raise self.left
+        if why_not := self.why_no_wait():
+            raise Dead(f"the job cannot wait for {wait['names'][0]}: {why_not}")
+        self._waits.append(wait)
+        quiet_s = LOST_RACE_S if tuple(wait["names"]) in self._begun_waits and "number" not in wait else 0.0
+        outcomes, until_s = -1, 0.0
+        try:
+            while self._left is None:
+                if self._running or self._replaying or outcomes != self._outcomes:
+                    outcomes, until_s = self._outcomes, time.monotonic() + quiet_s
+                await caller.let_others_begin()
+                self._check_not_over()
+                if self._running or time.monotonic() < until_s:
+                    await caller.sleep(POLL_S)
+                    continue
+                await self._store_errors(caller)
+                if not self._running and not self._replaying and outcomes == self._outcomes:
+                    self._left = self._left or suspended_class()(wait["names"][0], wait["seconds"], self._waits)
+        except asyncio.CancelledError:
+            if self._left is None:  # the handler no longer wants this wait
+                self._waits.remove(wait)
+            raise
+        raise self._left
+
+    # -- what steps and waits have in common -------------------------------------------------------
+
+    @contextmanager
+    def _guarded(self, *names: str) -> Iterator[None]:
+        """Surrounds a step or a wait. What the worker raises in it ends the attempt, whatever the handler catches."""
+        if not names or not all(map(_is_name, names)):
+            raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
+        self._dealt_with.add(id(sys.exception()))
+        try:
+            if self._host.reason is not None:
+                raise Cancelled(self._host.reason)  # noqa: TRY301
+            if self._left is not None:
+                raise self._left
+            if _inside.get() is self:
+                raise Dead(f"the step {names[0]} is within another step")  # noqa: TRY301
+            yield
+        except (Cancelled, asyncio.CancelledError):
+            if self._host.reason is not None:
+                self._left = self._left or Cancelled(self._host.reason)
+            raise
+        except (Dead, Suspended) as error:
+            self._left = self._left or error
+            raise
+
+    async def _check_new(self, names: Sequence[str], caller: Caller) -> None:
+        """Refuse a new step or wait if the job has too many, or if its program may have taken another branch."""
+        self._names.update(names)
+        if len(self._names) > STEPS_MAX:
+            raise Dead(f"the step {names[0]} is one too many: a job has up to {STEPS_MAX:,}")
+        # Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
+        for _ in range(round(ASKED_S / POLL_S)):
+            if not (unasked := [name for name in list(self._unasked) if name in self._of_old_workers]):
+                return
+            await caller.sleep(POLL_S)
+        raise Dead(
+            f"the program no longer fits the steps of this job: {names[0]} would be a new one, but the handler has not"
+            f" asked for {_listed(unasked)}, which an earlier attempt has stored"
+        )
+
+    @contextmanager
+    def _adding(self, name: str) -> Iterator[None]:
+        """Surrounds a step that runs, until its outcome is stored or noted."""
+        self._running.add(name)
+        try:
+            # `end` sets the flag first, and then looks at the running steps. So no step begins unnoticed.
+            self._check_not_over()
+            yield
+        finally:
+            self._running.discard(name)
 
     def _check_not_over(self) -> None:
         if self._is_over:
             raise Cancelled("the handler has ended")
+
+    # -- the end of the attempt --------------------------------------------------------------------
+
+    async def end(self, error: BaseException | None, sleep: Callable[[float], Awaitable[None]]) -> None:
+        """After the handler has ended, wait until the running steps are stored. error: with which it has ended.
+
+        Raises:
+            Cancelled, Dead, Suspended: this ends the attempt instead of what the handler has returned or raised.
+        """
+        if self._is_over:  # a framework has called this within the handler
+            return
+        self._is_over = True
+        await self._until(lambda: not self._running, sleep)
+        # Only a wait gives way to another error, such as that of a step beside it.
+        others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
+        gives_way = isinstance(self._left, Suspended) and others is not None and not isinstance(others, Suspended)
+        ending = error if self._left is None or gives_way else self._left
+        if ending is None or (self._host.reason and isinstance(ending, Cancelled | asyncio.CancelledError)):
+            sent = self._send_errors()
+        else:
+            sent = [self._store(NewStep(name, error=b"null")) for name in self._passed_errors(ending)]
+        await self._until(lambda: all(each.done() for each in sent), sleep)
+        if ending is None and self._unasked:
+            self._host.log(f"the handler did not ask for these stored steps: {_listed(list(self._unasked))}")
+        if ending is not None and ending is not error:
+            raise ending
+
+    def _passed_errors(self, ending: BaseException) -> set[str]:
+        """The steps whose errors have ended the attempt, so that they have to run again.
+
+        Raises:
+            Dead: one of them is a stand-in, which the handler might have caught as the stored error.
+        """
+        causes = {id(cause) for cause in causes_of(ending)}
+        # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
+        causes |= {id(each.__context__) for each in causes_of(ending) if isinstance(each, Retry)} - self._dealt_with
+        passed = [raised for raised in self._raised if id(raised.error) in causes]
+        for name, error, flaw in passed:
+            if flaw is not None:
+                record = self._errors.get(name) or self._errors[errors_name(name)]
+                raise Dead(
+                    f"the step {name} has failed earlier with {record.kind} ({record.message}), and the handler went"
+                    f" on. That error cannot be rebuilt: {flaw}. Correct the program and redrive the job, or redrive"
+                    " the job from this step to run the step again"
+                ) from error
+        return {raised.name for raised in passed} & self._errors.keys()
+
+    async def _until(self, is_done: Callable[[], bool], sleep: Callable[[float], Awaitable[None]]) -> None:
+        """Wait while the queue may still store something. A worker that stops sets its own limit to that."""
+        pause_s = POLL_S / 16
+        while not is_done() and self._host.reason in {None, "stopping"}:
+            await sleep(pause_s)
+            pause_s = min(2 * pause_s, POLL_S)
+
+
+def errors_name(name: str) -> str:
+    """The name under which a step that has a result keeps the errors of its earlier calls."""
+    return f"{name}#errors"[-NAME_CHARS_MAX:]
+
+
+def _is_stored(sent: Future[bool]) -> bool:
+    return sent.done() and not sent.cancelled() and sent.exception() is None
+
+
+def _is_name(name: object) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= NAME_CHARS_MAX and name.isprintable()
+
+
+def _numbered(name: str, number: int) -> str:
+    """The name of an outcome of a wait. Source: docs/api/jobs.md#steps."""
+    return name if number == 1 else f"{name}#{number}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")

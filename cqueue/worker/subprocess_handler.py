@@ -101,6 +101,8 @@ class Program:
                 raise
         return _result_of(code, bytes(io.output), io.error_text())
 
+    run.may_report = True  # type: ignore[attr-defined] # The command has the lease token, and may release its job.
+
     async def _start(self, job: Job, record: Callable[[int], None]) -> tuple[int, _CommandIO]:
         try:
             transport, io = await self._execute(job, self._command)

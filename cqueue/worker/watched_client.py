@@ -37,6 +37,7 @@ class WatchedClient(AsyncClient):
     def __init__(self, *nodes: str, **settings: Any) -> None:
         super().__init__(*nodes, **settings)
         self._policy.warns = False
+        self._policy.headers["Consumer-Knows"] = "step-errors"
 
     @property
     def nodes(self) -> list[str]:

@@ -194,7 +194,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         expect(steps).to_have_text(
             [
                 re.compile(r'^charge.* · took 12 s · attempt 1\{"id":"ch_3"\}$'),
-                re.compile("^cooling-off.* · after 1 dnull$"),
+                re.compile("^cooling-off.* · after 1 dthe time was over$"),
                 re.compile(r"^reserve.*\[0,1,2,.*…"),
             ]
         )

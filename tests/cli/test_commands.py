@@ -271,6 +271,16 @@ def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -
     assert q.get(1).steps == ()
 
 
+def test_a_job_is_answered_by_its_unique_key(q: LocalQueue) -> None:
+    """An answer that no job takes is an error. An update by a filter says how to reach the job."""
+    q.enqueue(unique_key="order-1")
+    q.release(q.dequeue(), wait_for="paid")
+    assert "--waiting-for" in at(q, "update", "--queue", "default", "--delay-seconds", 0, "--yes").stderr
+    for which, exit_code in (([], 2), (["--unique-key", "order-2"], 1), (["--unique-key", "order-1"], 0)):
+        assert at(q, "answer", *which, "paid", "true").exit_code == exit_code
+    assert (q.get(1).status, q.get(1).steps[0].value) == ("QUEUED", True)
+
+
 def test_jobs_are_cancelled_redriven_and_purged_by_filter(q: LocalQueue) -> None:
     """The commands print the number of matching jobs."""
     q.enqueue_many([{"queue": "mail", "type": "A", "tags": {"t": "1"}}, {"queue": "mail"}, {}])

@@ -212,3 +212,24 @@ def test_the_fingerprint_is_that_of_version_0_2(operation: ClientOperation, expe
 def test_newer_fields_count(operation: ClientOperation, other: ClientOperation) -> None:
     """A request that differs only in them is another one."""
     assert fingerprint(operation) != fingerprint(other)
+
+
+@pytest.mark.parametrize(
+    ("operation", "expected"),
+    [
+        (Release([Held(1, wait_for="a")]), "32b4f8d7f06bcdb8"),
+        (Progress([Report(1, steps=(("a", b"1"),))]), "34a45d46886c586e"),
+        (Dequeue(1, key=DequeueKey("a", 1, 0), knows_step_errors=True), "3fbf0b42d930e5ce"),
+        (Update([1], Changes(from_step="a")), "870b5e65c1004af1"),
+    ],
+)
+def test_the_fingerprint_is_that_of_version_0_5(operation: ClientOperation, expected: str) -> None:
+    """As computed by a node of that version, which ignores the header `Consumer-Knows`."""
+    assert fingerprint(operation).hex()[:16] == expected
+
+
+def test_level_5_does_without_what_a_consumer_knows() -> None:
+    """But it keeps the key of a dequeue, and cannot store errors of steps."""
+    keyed = Dequeue(1, key=DequeueKey("a", 1, 0))
+    assert without_ignorable(Dequeue(1, key=keyed.key, knows_step_errors=True), 5) == keyed
+    assert level_of(Progress([Report(1, step_errors=())])) == 6

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from cqueue.core import limits
-from cqueue.core.jobs import Step, Unique
-from cqueue.core.operations import Progress, Report, SetBounds
+from cqueue.core.feature_level import V0_5
+from cqueue.core.jobs import Backoff, GroupKeys, Step, Unique
+from cqueue.core.operations import Changes, Held, NewWait, Progress, Release, Report, SetBounds, StepError, Update
+from cqueue.core.queries import ListJobs
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 DAY_MS = 86_400_000
@@ -73,11 +75,13 @@ def test_an_answer_that_comes_first_is_kept(queue: Driver) -> None:
 
 
 def test_an_answer_can_be_repeated_until_the_job_is_forgotten(queue: Driver) -> None:
-    """Another value is refused, also that of a wait whose time is over."""
+    """Also with other white space. Another value is refused."""
     queue.answer(1, "approval", b"true")
     assert queue.answer(1, "approval", b"false") == "step_exists"
-    queue.release(1, wait_for="nap")
-    assert queue.answer(1, "nap", b"1") == "step_exists"
+    queue.answer(1, "note", b'["a b"]')
+    assert queue.answer(1, "note", b'[ "a b" ]') == "IN_PROGRESS"
+    assert [queue.answer(1, "note", other) for other in (b'["ab"]', b"no JSON")] == ["step_exists"] * 2
+    queue.release(1)
     queue.dequeue()
     queue.conclude(1)
     assert queue.answer(1, "approval", b"true") == "CONCLUDED"
@@ -210,3 +214,267 @@ def test_steps_count_for_the_memory_limit(queue: Driver) -> None:
     queue.release(1, delay_ms=DAY_MS, wait_for="approval")
     assert queue.answer(1, "address", b"1") == "queue_full"
     assert queue.answer(1, "approval", b"1") == "QUEUED"
+
+
+# -- waits -----------------------------------------------------------------------------------------
+
+
+def wait(queue: Driver, *waits: NewWait) -> str:
+    """Release the job with these waits."""
+    return queue.settle(Release([Held(1, waits=waits)]))
+
+
+def test_a_timeout_does_not_use_up_the_name(queue: Driver) -> None:
+    """The job waits again, and a late answer goes to its next wait."""
+    for _ in range(2):
+        assert queue.release(1, delay_ms=DAY_MS, wait_for="approval") == "SCHEDULED"
+        queue.pass_time(DAY_MS)
+        queue.dequeue()
+    assert queue.answer(1, "approval", b"null") == "IN_PROGRESS"
+    assert queue.release(1, delay_ms=DAY_MS, wait_for="approval") == "QUEUED"
+    steps = queue.details(1).steps or {}
+    assert {name: step.is_timeout for name, step in steps.items()} == {
+        "approval": True,
+        "approval#2": True,
+        "approval#3": False,
+    }
+
+
+def test_a_job_that_waits_again_takes_another_answer(queue: Driver) -> None:
+    """An equal one is a repetition, unless it has the number of the wait."""
+    queue.answer(1, "part", b"50")
+    assert wait(queue, NewWait(("part",), DAY_MS, answers_seen=1)) == "SCHEDULED"
+    assert queue.answer(1, "part", b"50") == "SCHEDULED"
+    assert queue.answer(1, "part", b"20") == "QUEUED"
+    queue.dequeue()
+    wait(queue, NewWait(("part",), DAY_MS, answers_seen=2))
+    assert queue.answer(1, "part#3", b"50") == "QUEUED"
+    assert queue.steps(1) == {"part": b"50", "part#2": b"20", "part#3": b"50"}
+    assert [change.event for change in queue.details(1).changes[-2:]] == ["answer", "become_due"]
+
+
+def test_a_job_sleeps_until_its_first_wait_ends(queue: Driver) -> None:
+    """The others keep their ends. An answer ends a wait for several names, and a timeout is one for each of them."""
+    either, nap, late = (
+        NewWait(("paid", "withdrawn"), DAY_MS),
+        NewWait(("nap",), 1_000),
+        NewWait(("a", "b"), 2 * DAY_MS),
+    )
+    wait(queue, either, nap, late)
+    assert queue.details(1).waits_for == "nap"
+    assert [job.id for job in queue.machine.query(ListJobs(waiting_for="withdrawn")).jobs] == [1]
+    queue.pass_time(1_000)
+    queue.restart()
+    queue.dequeue()
+    wait(queue, either, late)
+    assert queue.job(1).due_ms == START_MS + DAY_MS
+    assert queue.answer(1, "withdrawn", b"1") == "QUEUED"
+    queue.dequeue()
+    wait(queue, late)
+    queue.pass_time(2 * DAY_MS)
+    assert queue.steps(1) == {"nap": b"null", "withdrawn": b"1", "a": b"null", "b": b"null"}
+
+
+def test_a_redrive_does_not_move_the_end_of_a_wait(queue: Driver) -> None:
+    """An update by id does."""
+    queue.release(1, delay_ms=DAY_MS, wait_for="approval")
+    queue.update(1, delay_ms=2 * DAY_MS)
+    queue.pass_time(DAY_MS)
+    queue.cancel(1)
+    queue.redrive(1)
+    queue.dequeue()
+    queue.release(1, delay_ms=DAY_MS // 2, wait_for="approval")
+    assert queue.job(1).due_ms == START_MS + 2 * DAY_MS
+
+
+def test_an_update_moves_the_wait_that_it_names(queue: Driver) -> None:
+    """The job then sleeps until the first of its waits ends."""
+    wait(queue, NewWait(("a",), 1_000), NewWait(("b",), 2_000))
+    queue.update(1, delay_ms=DAY_MS)
+    assert (queue.details(1).waits_for, queue.job(1).due_ms) == ("b", START_MS + 2_000)
+    assert queue.settle(Update([1], Changes(delay_ms=0), which_wait="a")) == "QUEUED"
+    assert queue.steps(1) == {"a": b"null"}
+
+
+def test_a_wait_with_a_higher_number_has_its_own_end(queue: Driver) -> None:
+    """The consumer has given up the earlier wait for that name."""
+    wait(queue, NewWait(("paid",), 9 * DAY_MS), NewWait(("nap",)))
+    queue.dequeue()
+    wait(queue, NewWait(("paid",), DAY_MS, number=1))
+    assert [each.ends_ms for each in queue.details(1).waits] == [START_MS + DAY_MS]
+
+
+def test_an_update_can_skip_a_job_that_sleeps(queue: Driver) -> None:
+    """As those by a filter do."""
+    queue.release(1, delay_ms=DAY_MS, wait_for="approval")
+    assert queue.settle(Update([1], Changes(delay_ms=0), which_wait="")) == "asleep"
+
+
+# -- repairs ---------------------------------------------------------------------------------------
+
+
+def test_starting_again_keeps_the_answers_of_others(queue: Driver) -> None:
+    """They take the numbers of the timeouts that are forgotten. An answer that is named is forgotten."""
+    queue.progress(1, label=b"1")
+    queue.release(1, wait_for="paid")
+    queue.answer(1, "paid", b"100")
+    queue.answer(1, "address", b"2")
+    assert queue.update(1, from_step="label") == "QUEUED"
+    assert queue.steps(1) == {"paid": b"100", "address": b"2"}
+    queue.update(1, from_step="paid")
+    assert queue.steps(1) == {"address": b"2"}
+
+
+def test_a_job_that_can_be_redriven_takes_answers(queue: Driver) -> None:
+    """One that ends its wait does not start it. Making room for an answer does not delete the job."""
+    queue.release(1, delay_ms=DAY_MS, wait_for="approval")
+    queue.cancel(1)
+    queue.perform(SetBounds(9, queue.machine.state.taken_bytes))
+    assert queue.answer(1, "address", b"1") == "queue_full"
+    assert queue.answer(1, "approval", b"true") == "CANCELLED"
+    assert (queue.redrive(1), queue.details(1).waits) == ("QUEUED", ())
+
+
+def test_a_dead_letter_that_returns_forgets_the_waits_of_its_other_handler(queue: Driver) -> None:
+    """Those of its own handler go on."""
+    queue.set_queue("default", dead_letter_queue="dead")
+    wait(queue, NewWait(("paid",), 2 * DAY_MS), NewWait(("nap",)))
+    queue.dequeue()
+    queue.fail(1, retryable=False)
+    queue.dequeue(queues=("dead",))
+    queue.release(1, delay_ms=DAY_MS, wait_for="review")
+    assert queue.redrive(1) == "QUEUED"
+    assert ([each.names for each in queue.details(1).waits], list(queue.steps(1))) == ([("paid",)], ["nap"])
+
+
+def test_an_answer_finds_its_job_by_the_unique_key() -> None:
+    """The holder of the key, or else those that had it, also in the dead-letter queue."""
+    queue = Driver()
+    queue.set_queue("default", dead_letter_queue="dead")
+    query = ListJobs(queue="default", unique_key="k", is_for_answer=True)
+    queue.enqueue("order", unique=Unique("k"))
+    queue.dequeue()
+    queue.fail(1, retryable=False)
+    assert [job.id for job in queue.machine.query(query).jobs] == [1]
+    queue.enqueue("order", unique=Unique("k"))
+    assert [job.id for job in queue.machine.query(query).jobs] == [2]
+
+
+# -- errors and attempts ---------------------------------------------------------------------------
+
+
+def failed(queue: Driver, name: str, error: bytes | None = b"0", *, job_id: int = 1, will_retry: bool = False) -> str:
+    """Store the error of a step, or remove it."""
+    return queue.settle(Progress([Report(job_id, step_errors=(StepError(name, error, will_retry),))]))
+
+
+def test_a_new_result_gives_the_attempts_back() -> None:
+    """The backoff starts again, too. Errors, answers and repeated results change nothing."""
+    queue = Driver()
+    queue.enqueue("agent", max_attempts=2, backoff=Backoff("exponential", 1_000, DAY_MS))
+    for number in range(4):
+        queue.dequeue()
+        queue.progress(1, **{f"turn {number}": b"1"})
+        assert queue.fail(1) == "SCHEDULED"
+        assert queue.update(1, max_attempts=2) == "SCHEDULED"
+        queue.pass_time(1_000)
+    queue.dequeue()
+    queue.progress(1, **{"turn 3": b"1"})
+    queue.answer(1, "approval", b"1")
+    failed(queue, "card")
+    assert (queue.fail(1), queue.job(1).attempt) == ("DEAD", 5)
+    queue.redrive(1)
+    assert queue.job(1).counted_attempts == 0
+
+
+def test_an_error_is_replaced_or_removed(queue: Driver) -> None:
+    """By another error, a result or an answer. It replaces none of these two."""
+    for name in "abcd":
+        failed(queue, name)
+    failed(queue, "a", b"1")
+    queue.progress(1, b=b"2")
+    queue.answer(1, "c", b"3")
+    failed(queue, "d", None)
+    assert (failed(queue, "b"), failed(queue, "c", None)) == ("step_exists", "IN_PROGRESS")
+    assert queue.steps(1) == {"a": b"1", "b#errors": b"0", "b": b"2", "c": b"3"}
+
+
+def test_the_errors_of_a_step_stay_in_the_place_of_the_first_one(queue: Driver) -> None:
+    """Starting again from a later step keeps them, and starting from that step forgets them."""
+    failed(queue, "card")
+    queue.progress(1, wallet=b"1", mail=b"2")
+    failed(queue, "card", b"3")
+    queue.progress(1, card=b"4")
+    queue.release(1)
+    queue.update(1, from_step="mail")
+    assert queue.steps(1) == {"card#errors": b"3", "wallet": b"1"}
+    queue.dequeue(knows_step_errors=True)
+    queue.progress(1, card=b"5")
+    queue.release(1)
+    queue.update(1, from_step="card")
+    assert queue.steps(1) == {}
+
+
+def test_an_answer_that_replaces_an_error_wakes_the_job(queue: Driver) -> None:
+    """Its consumer may no longer need what it waits for."""
+    failed(queue, "card")
+    queue.release(1, delay_ms=DAY_MS, wait_for="transfer")
+    assert queue.answer(1, "card", b"1") == "QUEUED"
+
+
+def test_the_backoff_of_a_step_leaves_no_timeout(queue: Driver) -> None:
+    """That would look like its result."""
+    failed(queue, "card", will_retry=True)
+    queue.release(1, delay_ms=DAY_MS, wait_for="card")
+    queue.pass_time(DAY_MS)
+    assert (queue.status(1), queue.steps(1)) == ("QUEUED", {"card": b"0"})
+
+
+@pytest.mark.parametrize("keys", [None, GroupKeys("ann", "api")])
+@pytest.mark.parametrize("wish", [{}, {"types": ("order",)}, {"tags": {"to": "ann"}}])
+def test_a_job_with_errors_goes_only_to_consumers_that_know_them(keys: GroupKeys | None, wish: dict) -> None:
+    """Others get the jobs behind it, and this one when its error is gone."""
+    queue = Driver()
+    queue.enqueue("order", "order", "order", tags={"to": "ann"}, group_keys=keys)
+    for job in queue.dequeue(2):
+        failed(queue, "card", job_id=job.id)
+        queue.release(job.id)
+    queue.restart()
+    assert queue.explain(1).reasons == ["next", "step_errors"]
+    assert queue.machine.state.queues["default"].depth_of("order") == 3
+    assert queue.dequeue_ids(3, **wish) == [3]
+    queue.answer(2, "card", b"1")
+    assert queue.dequeue_ids(3, **wish) == [2]
+    assert queue.dequeue_ids(3, knows_step_errors=True, **wish) == [1]
+
+
+def test_entries_of_level_5_are_decided_as_they_were() -> None:
+    """A timeout uses up its name, a dead job takes no answer, and starting again forgets answers."""
+    queue = Driver(level=V0_5)
+    queue.enqueue("order", max_attempts=2)
+    queue.dequeue()
+    queue.progress(1, label=b"[1]")
+    assert queue.progress(1, label=b"[ 1 ]") == "step_exists"
+    queue.release(1, wait_for="nap")
+    assert queue.answer(1, "nap", b"1") == "step_exists"
+    queue.dequeue()
+    queue.release(1, delay_ms=DAY_MS, wait_for="paid")
+    assert queue.answer(1, "paid", b"1") == "QUEUED"
+    queue.dequeue()
+    queue.fail(1, retryable=False)
+    assert queue.answer(1, "more", b"1") == "already_finished"
+    queue.redrive(1, "label")
+    assert queue.steps(1) == {}
+
+
+def test_a_wait_of_level_5_ends_after_the_upgrade() -> None:
+    """A `null` of that level counts as a timeout."""
+    queue = Driver(level=V0_5)
+    queue.enqueue("order")
+    queue.answer(1, "paid", b"null")
+    queue.dequeue()
+    queue.release(1, delay_ms=DAY_MS, wait_for="nap")
+    queue.level = V0_5 + 1
+    queue.pass_time(DAY_MS)
+    assert queue.answer(1, "paid", b"1") == "QUEUED"
+    assert queue.steps(1) == {"paid": b"null", "nap": b"null", "paid#2": b"1"}

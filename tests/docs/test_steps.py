@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import socket
 import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +17,7 @@ from cqueue.testing import LocalQueue
 from cqueue.worker import steps
 from cqueue.worker.outcomes import RETRY_S_MAX
 from tests.cluster.fixtures import StartCommand
+from tests.cluster.harness import Ports
 from tests.docs.examples import DOCS, said, steps_of
 from tests.support import eventually
 
@@ -30,15 +33,19 @@ def q() -> Iterator[LocalQueue]:
 
 
 @pytest.mark.cluster
-def test_the_programs_do_what_the_guide_describes(q: LocalQueue, start_command: StartCommand, tmp_path: Path) -> None:
-    """An order, an import that fails in the middle, an agent, types, a redrive from a step, and a test."""
+def test_the_programs_do_what_the_guide_describes(  # noqa: PLR0915 - one reader follows the page
+    q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
+) -> None:
+    """An order, a payment, an import that fails in the middle, an agent, retries, a repair, types, and a test."""
     examples = iter(steps_of(PAGE))
 
-    def next_one() -> str:
-        return said(q, next(examples).typed, tmp_path)
+    port = ports.reserve()
 
-    def start(program: str) -> None:
-        start_command(["env", "-C", str(tmp_path), sys.executable, program], {"CQUEUE_NODE": q.address})
+    def next_one() -> str:
+        return said(q, next(examples).typed.replace("8080", str(port)), tmp_path)
+
+    def start(program: str) -> Any:
+        return start_command(["env", "-C", str(tmp_path), sys.executable, program], {"CQUEUE_NODE": q.address})
 
     next_one()
     start("orders.py")
@@ -48,35 +55,49 @@ def test_the_programs_do_what_the_guide_describes(q: LocalQueue, start_command: 
     eventually(lambda: q.get(1).result == "shipped, R-4444")
 
     next_one()
+    next_one()
+    payments = start("payments.py")
+    start("webhook.py")
+    next_one()
+    eventually(lambda: q.get(2).waiting_for == "transfer")
+    q.advance(3 * DAY_S)
+    eventually(lambda: len(q.get(2).steps) == 3 and q.get(2).waiting_for == "transfer")
+    eventually(lambda: socket.create_connection(("127.0.0.1", port)).close() is None, ignoring=OSError)
+    next_one()
+    eventually(lambda: q.get(2).result == "paid by transfer")
+    assert [payments.log.count(text) for text in ("charging", "(insufficient funds)", "still waiting")] == [1, 1, 1]
+
+    next_one()
     people = [f"{number}@example.org,Ada" for number in range(2_500)]
     (tmp_path / "people.csv").write_text("\n".join([*people[:1_500], "no name", *people[1_501:]]))
     start("imports.py")
     next_one()
-    eventually(lambda: q.get(2).errors)
+    eventually(lambda: q.get(3).errors)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database, database:
         assert database.execute("DELETE FROM people").rowcount == 1_000
     (tmp_path / "corrected.csv").write_text("\n".join(people))
     (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
-    eventually(lambda: q.get(2).result == 2_500)
+    eventually(lambda: q.get(3).result == 2_500)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
         assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"
 
     next_one()
     start("agent.py")
     next_one()
-    eventually(lambda: q.get(3).waiting_for == "answer 0")
+    eventually(lambda: q.get(4).waiting_for == "answer 0")
     assert "Which files may I delete?" in next_one()
-    eventually(lambda: q.get(3).result == "deleted old logs")
+    eventually(lambda: q.get(4).result == "deleted old logs")
 
     next_one()
 
-    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(4, 18)])
-    job = next(job for job in q.dequeue_many(14, queue="old") if job.id == last.id == 17)
-    q.progress(job, steps={"charge": 1, "ship": 2})
+    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(5, 18)])
+    job = next(job for job in q.dequeue_many(13, queue="old") if job.id == last.id == 17)
+    q.progress(job, steps={"ship": 2})
     q.fail(job, retryable=False)
     next_one()
     assert [step.name for step in q.get(17).steps] == ["charge"]
 
+    next_one()
     next_one()
     assert next(examples, None) is None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -15,6 +16,7 @@ from cqueue.core import limits
 from cqueue.testing import LocalQueue
 from tests.cluster.fixtures import StartNode
 from tests.cluster.harness import START_S
+from tests.handlers import trial
 from tests.javascript.package import start
 from tests.support import eventually
 from tests.versions.test_mixed import restart
@@ -23,7 +25,9 @@ PROGRAM: Final = """
 import { Client, Worker } from "cqueue-client";
 
 const client = new Client();
-const worker = new Worker();
+class Declined extends Error { #code = 51; get code() { return this.#code; } }
+const worker = new Worker(undefined, { errors: [Declined] });
+const fail = (error) => Promise.reject(error);
 const text = (length) => "x".repeat(length);
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 worker.job(async (job, context) => { HANDLER });
@@ -113,10 +117,110 @@ def test_a_handler_that_catches_a_stop_does_not_conclude_its_job(
         while (!context.reason) await pause(5);
         await context.step("mail", () => "sent").catch(() => "bounced");
     """
-    program = PROGRAM.replace("new Worker()", "new Worker(undefined, { graceSeconds: 0, cleanupSeconds: 60 })")
+    program = PROGRAM.replace("errors: [Declined]", "graceSeconds: 0, cleanupSeconds: 60")
     q.enqueue(max_attempts=1)
     start(program.replace("HANDLER", handler), q.address, project, cleanup).communicate(timeout=START_S)
     assert (q.get(1).status, q.get(1).steps) == ("QUEUED", ())
+
+
+def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
+    """With its class, name, cause and what is JSON of its properties. Also one that is no `Error`."""
+    job, printed = run("""
+        const response = { status: 402, json() {} };
+        const declined = Object.assign(new Declined("no funds", { cause: new TypeError("why") }), { response });
+        const error = await context.step("card", () => fail(declined)).catch((error) => error);
+        const thrown = await context.step("odd", () => fail(7)).catch((error) => error);
+        console.log(error instanceof Declined, error.code, `${error}`, `${error.cause}`, error.response.status, thrown);
+        await context.sleep("night", { seconds: 0 });
+        try { error.response.json(); } catch {}
+    """)
+    assert printed == "true 51 Error: no funds TypeError: why 402 7\n" * 2
+    assert (job.status, "reads the property json" in job.errors[0].error) == ("DEAD", True)
+
+
+@pytest.mark.parametrize(("kind", "error", "left"), [("Declined", "no funds", 0), ("Unlisted", "cannot be rebuilt", 1)])
+def test_a_stored_error_that_ends_the_attempt_is_removed(run: Run, kind: str, error: str, left: int) -> None:
+    """But a stand-in is not, because the handler might have caught the real error."""
+    job, _ = run(f"""
+        class Unlisted extends Error {{}}
+        const cause = await context.step("card", () => fail(new {kind}("no funds"))).catch((error) => error);
+        await context.sleep("night", {{ seconds: 0 }});
+        throw new Error("unpaid", {{ cause }});
+    """)
+    assert (error in job.errors[0].error, len(job.step_errors)) == (True, left)
+
+
+def test_a_loop_and_a_race_take_the_same_course_again(run: Run) -> None:
+    """The errors of a step come before its result, and of two errors the same one comes first."""
+    job, printed = run("""
+        let round = 0;
+        const card = () => (round < 2 ? fail(new Declined()) : "paid");
+        while (!(await context.step("card", card).catch(() => false))) round++;
+        const slow = context.step("slow", () => fast.catch(() => pause(1)).then(() => fail("slow")));
+        const fast = context.step("fast", () => fail("fast"));
+        console.log(round, await Promise.all([slow, fast]).catch((error) => error));
+        await context.sleep("night", { seconds: 0 });
+    """)
+    assert (job.status, printed) == ("CONCLUDED", "2 fast\n" * 2)
+
+
+def test_a_wait_that_has_lost_a_race_does_not_take_the_next_answer(q: LocalQueue, run: Run) -> None:
+    """The next wait of its name has its own end."""
+    handler = """
+        await Promise.race([context.waitFor("paid"), context.sleep("patience", { seconds: 0 })]);
+        await context.step("remind", () => null);
+        return context.waitFor("paid", { timeoutSeconds: 80_000 });
+    """
+    assert (run(handler)[0].run_at - q.now).days == 0
+    q.answer(1, "paid", 100)
+    assert run(handler)[0].result == 100
+
+
+def test_waits_of_one_name_side_by_side_each_get_their_own_answer(q: LocalQueue, run: Run) -> None:
+    """One approval does not count as two."""
+    handler = 'return Promise.all([context.waitFor("ok"), context.waitFor("ok")]);'
+    for name in ("ann", "bob"):
+        run(handler)
+        q.answer(1, "ok", name)
+    assert run(handler)[0].result == ["ann", "bob"]
+
+
+def test_a_step_has_retries_of_its_own(q: LocalQueue, run: Run) -> None:
+    """An answer by the unique key or a filter ends its backoff."""
+    handler = """
+        const retries = { maxAttempts: 3, backoff: { seconds: 3_600 }, retryIf: (error) => error === "down" };
+        console.log(await context.step("card", () => fail("declined"), retries).catch((error) => error));
+        return context.step("mail", () => fail("down"), retries);
+    """
+    job, printed = run(handler)
+    assert (job.waiting_for, [each.will_retry for each in job.step_errors], printed) == (
+        "mail",
+        [False, True],
+        "declined\n",
+    )
+    q.enqueue(type="other")
+    answer = (
+        'if (job.id === 2) return console.log((await client.answerWhere({ waiting_for: "mail" }, "mail", 3)).matched);'
+    )
+    job, printed = run(answer + handler)
+    assert (job.result, sorted(printed.split())) == (3, ["1", "declined"])
+
+
+def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
+    start_node: StartNode, older: Mapping[str, str], project: Path, cleanup: ExitStack
+) -> None:
+    """Of two waits, a node of 0.5 gets the first."""
+    node = start_node(variables=older)
+    handler = """
+        await context.step("card", () => fail(new Declined())).catch(() => context.step("ask", () => 1));
+        await Promise.all([context.waitFor("paid"), context.sleep("nap", { days: 1 })]);
+    """
+    address = f"{node.host}:{node.port}"
+    with Client(address) as client:
+        added = client.enqueue(max_attempts=1)
+        start(PROGRAM.replace("HANDLER", handler), address, project, cleanup).communicate(timeout=START_S)
+        job = client.get(added)
+    assert (job.waiting_for, [step.name for step in job.steps]) == ("paid", ["ask"])
 
 
 def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run: Run) -> None:
@@ -185,6 +289,9 @@ def test_the_first_attempt_sees_what_later_ones_do(run: Run) -> None:
         ),
         ('await context.sleep("night", 3000);', "TypeError: duration: expected such as { days: 3 }"),
         ('await context.sleep("night", { day: 3 });', "TypeError: duration: expected such as { days: 3 }"),
+        ('await context.sleep("night", { days: null });', "TypeError: duration: expected such as { days: 3 }"),
+        ('await context.waitFor("paid", 60);', "TypeError: options: expected such as { timeoutSeconds: 60 }"),
+        ('await context.waitFor("paid", { timeoutSeconds: "" });', "TypeError: options: expected"),
         ('await context.waitFor("\\n");', "RangeError: name: expected 1 to 128 printable characters"),
         ('await context.waitFor("\\u00a0");', "RangeError: name: expected 1 to 128 printable characters"),
     ],
@@ -194,3 +301,13 @@ def test_a_mistake_with_steps_is_not_retried(run: Run, handler: str, error: str)
     job, _ = run(handler)
     assert job.status == "DEAD"
     assert error in (job.errors[0].error or "")
+
+
+@pytest.mark.timeout(600 + 5 * trial.PROGRAMS)
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_generated_program_returns_what_it_would_without_a_queue(
+    project: Path, tmp_path: Path, *, is_interrupted: bool
+) -> None:
+    """The programs of tests/handlers, also if their workers are stopped and killed at random points."""
+    worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
+    assert trial.faults_of(["node", worker], tmp_path, range(trial.PROGRAMS), is_interrupted=is_interrupted) == []

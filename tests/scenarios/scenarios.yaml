@@ -193,10 +193,21 @@
     - {get: [$added], gives: {steps: [{name: approval, value: null}, {name: reject}]}}
     - {stop: []}
 
-- name: A program that no longer fits the steps of a job fails at once
+- name: A step that is removed from the program stays, and the log names it
   steps:
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
-    - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [charge, 2]}, {dead: later}]}}
+    - {work: {queues: $queue}, types: {order: [{step: [count, 1]}, {step: [charge, 2]}, {dead: later}]}}
+    - {redrive: [$added], gives: {status: QUEUED}}
+    - {work: {queues: $queue}, types: {order: [{step: [check, 3]}, {step: [charge, 4]}]}}
+    - {get: [$added], gives: {status: CONCLUDED, result: 2, steps: [{name: count}, {name: charge}, {name: check}]}}
+    - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: "the handler did not ask for these stored steps: count"}]}}
+
+- name: A program that no longer fits the steps of a consumer that stores no errors fails at once
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {dequeue: [{queue: $queue}]}
+    - {send: [POST, /jobs/progress, '{"jobs": [{"id": $added.id, "steps": [{"name": "reserve", "value": 1}, {"name": "charge", "value": 2}]}]}']}
+    - {fail: [$added, {error: later, retryable: false}]}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the program no longer fits the steps of this job: pay would be a new one, but the handler has not asked for charge, which an earlier attempt has stored"}]}}

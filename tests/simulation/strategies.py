@@ -27,6 +27,7 @@ from cqueue.core.operations import (
     FailedAttempt,
     Held,
     NewJob,
+    NewWait,
     NotePush,
     Options,
     Progress,
@@ -40,6 +41,7 @@ from cqueue.core.operations import (
     SetLimit,
     SetQueue,
     SetSchedule,
+    StepError,
 )
 from cqueue.core.queries import ListJobs
 from cqueue.core.settings import LimitSettings
@@ -266,6 +268,22 @@ newer_settlements = st.one_of(
     st.tuples(st.builds(partial, st.just(Redrive), from_step=NAMES_OF_STEPS), st.none(), several(kept)),
 )
 """Those that only feature level 5 can read."""
+step_errors = st.lists(
+    st.builds(StepError, NAMES_OF_STEPS, st.none() | STEP_VALUES, st.booleans()),
+    max_size=2,
+    unique_by=lambda each: each.name,
+).map(tuple)
+wait_names = st.lists(NAMES_OF_STEPS, min_size=1, max_size=2, unique=True).map(tuple)
+waits = st.lists(
+    st.builds(NewWait, wait_names, st.sampled_from([0, 1_000, 2_500]), st.integers(0, 1), st.integers(0, 1)),
+    min_size=1,
+    max_size=2,
+)
+newest_settlements = st.one_of(
+    st.tuples(st.just(Progress), st.just(Report), several(held, st.none(), st.none(), logs, st.just(()), step_errors)),
+    st.tuples(st.just(Release), st.just(Held), several(held, st.just(0), st.just(""), waits.map(tuple))),
+)
+"""Those that only feature level 6 can read."""
 updates = st.tuples(several(kept), changes)
 newer_updates = st.tuples(several(kept), newer_changes)
 """(jobs, changes): the jobs are chosen when the operation is applied."""

@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 from msgspec.structs import replace
 
 from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.jobs import DependsOn
 from cqueue.core.operations import (
     Dequeue,
@@ -85,6 +85,7 @@ from tests.simulation.strategies import (
     keyable,
     newer_settlements,
     newer_updates,
+    newest_settlements,
     queries,
     settlements,
     updates,
@@ -197,6 +198,12 @@ class QueueAgainstModel(RuleBasedStateMachine):
         """Store them, wait for them, and start again from one."""
         operation = self.resolve(settlement)
         self.propose([operation if reach is None else Scoped(reach, operation)], step_ms)  # type: ignore[arg-type] # of jobs
+
+    @precondition(lambda self: self.level >= V0_6)
+    @rule(settlement=newest_settlements, what=dequeues, step_ms=STEPS_MS)
+    def use_errors_and_waits(self, settlement: Any, what: Dequeue, step_ms: int | None) -> None:
+        """Store errors of steps or wait for several things; then a consumer that knows such errors asks for jobs."""
+        self.propose([self.resolve(settlement), replace(what, knows_step_errors=True)], step_ms)
 
     @rule(operation=about_queues, step_ms=STEPS_MS)
     def change_a_queue(self, operation: Operation, step_ms: int | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -178,3 +179,31 @@ def test_jobs_with_steps_go_on_after_the_upgrade(
             client.update(asleep.id, delay_seconds=0)
             eventually(lambda: client.get(asleep.id).waiting_for == "night")
     assert effects == [charged.id]
+
+
+def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
+    start_node: StartNode, older: Mapping[str, str], tmp_path: Path
+) -> None:
+    """Waits that the older node does not know are put off. The `null` that it has stored counts as a timeout."""
+    node = start_node(variables=older, data_dir=str(tmp_path / "data"))
+    address = f"{node.host}:{node.port}"
+    worker = Worker(address)
+
+    @worker.job()
+    def order(_job: Job, context: Context) -> object:
+        with suppress(ValueError):
+            context.step("card", int, "declined")
+        return context.wait_for("paid", 0) or context.wait_for("paid")
+
+    with Client(address) as client:
+        added = client.enqueue(max_attempts=1)
+        worker.run(until_empty=True)
+        job = client.get(added)
+        assert (job.status, job.waiting_for, job.step_errors) == ("SCHEDULED", None, ())
+        restart(node, {})
+        client.update(added, delay_seconds=0)
+        wait_level([node], LEVEL)
+        worker.run(until_empty=True)
+        assert [each.name for each in client.answer(added, "paid", 1).step_errors] == ["card"]
+        worker.run(until_empty=True)
+        assert client.get(added).result == 1

@@ -125,6 +125,14 @@ DEEP = "[" * 129 + "]" * 129
         ("progress", '{"steps": [{"name": "a", "value": 1}, {"name": "a", "value": 1}]}', "/steps/1/name"),
         ("progress", '{"steps": [{"name": "a\\n", "value": 1}]}', "/steps/0/name"),
         ("progress", f'{{"steps": [{{"name": "a", "value": {DEEP}}}]}}', "/steps/0/value"),
+        (
+            "progress",
+            '{"steps": [{"name": "a", "value": 1}], "step_errors": [{"name": "a", "error": 1}]}',
+            "/step_errors/0/name",
+        ),
+        ("progress", f'{{"step_errors": [{{"name": "a", "error": {DEEP}}}]}}', "/step_errors/0/error"),
+        ("release", '{"waits": [{"names": ["a"]}], "delay_seconds": 1}', "/waits"),
+        ("release", '{"waits": [{"names": ["a", "\\t"]}]}', "/waits/0/names/1"),
         ("release", '{"wait_for": ""}', "/wait_for"),
         ("release", '{"wait_for": "\\u007f"}', "/wait_for"),
         ("answer", '{"value": 1}', "/name"),
@@ -143,3 +151,54 @@ def test_an_error_names_the_place(web: Web, verb: str, body: str, pointer: str) 
     if verb in {"progress", "release"}:
         many = web.request("POST", f"/jobs/{verb}", f'{{"jobs": [{{"id": 1, {body[1:]}]}}'.encode())
         assert many.json["pointer"] == f"/jobs/0{pointer}"
+
+
+def test_a_job_with_errors_of_steps_goes_to_consumers_that_know_them(web: Web) -> None:
+    """The errors are no entries of `steps`."""
+    _given_held_job(web)
+    _say(web, "progress", steps=[{"name": "mail", "value": 1}], step_errors=[{"name": "card", "error": "declined"}])
+    _say(web, "release")
+    assert web.send("POST", "/jobs/dequeue").status == 204
+    job = web.send("POST", "/jobs/dequeue", Consumer_Knows="other, step-errors").json
+    assert [(step["name"], step["with_errors"]) for step in job["steps"]] == [("mail", True)]
+    assert [(each["name"], each["error"]) for each in job["step_errors"]] == [("card", "declined")]
+    assert "step_errors" not in _say(web, "progress", step_errors=[{"name": "card", "error": None}]).json
+
+
+def test_a_job_shows_its_waits_and_their_timeouts(web: Web) -> None:
+    """Lists find it by each name."""
+    _given_held_job(web)
+    job = _say(web, "release", waits=[{"names": ["paid", "withdrawn"]}, {"names": ["nap"], "seconds": 0}]).json
+    assert [wait["names"] for wait in job["waits"]] == [["paid", "withdrawn"]]
+    assert [(step["name"], step["value"], step["timed_out"]) for step in job["steps"]] == [("nap", None, True)]
+    counts = [web.send("GET", f"/jobs/count?waiting_for={name}").json["matched"] for name in ("withdrawn", "nap")]
+    assert counts == [1, 0]
+
+
+def test_an_answer_finds_jobs_by_a_key_or_a_filter(web: Web) -> None:
+    """By its key, a concluded job says whether it has this answer."""
+
+    def answer(value: int = 1, **which: Any) -> Any:
+        return web.send("POST", "/jobs/answer", {"name": "paid", "value": value, **which}).json
+
+    for key in ("order-1", "order-2"):
+        web.given_jobs(unique_key=key)
+    assert [answer(unique_key=key)["matched"] for key in ("order-1", "order-3")] == [1, 0]
+    _say(web, "conclude", web.send("POST", "/jobs/dequeue").json["id"])
+    assert answer(queue="default", unique_key="order-1") == {"matched": 1, "done": True}
+    assert answer(2, unique_key="order-1")["refused"] == {"already_finished": 1}
+    assert answer(2, filter={"queue": "default"}) == {"matched": 1, "done": True}
+    wrong = ({}, {"ids": [1], "unique_key": "k"}, {"ids": [1], "queue": "q"}, {"ids": [1], "after": 1})
+    assert [answer(**which)["pointer"] for which in wrong] == ["", "", "/queue", "/after"]
+
+
+def test_an_update_by_a_filter_skips_jobs_that_wait(web: Web) -> None:
+    """Unless the filter asks for them, or the update only moves them."""
+    _given_held_job(web)
+    _say(web, "release", wait_for="approval")
+    assert web.send("POST", "/jobs/update", {"filter": {"queue": "default"}, "changes": {"queue": "b"}}).json["matched"]
+    answers = [
+        web.send("POST", "/jobs/update", {"filter": which, "changes": {"delay_seconds": 0}}).json
+        for which in ({"status": "SCHEDULED"}, {"waiting_for": "approval"})
+    ]
+    assert answers == [{"matched": 0, "done": True, "refused": {"asleep": 1}}, {"matched": 1, "done": True}]

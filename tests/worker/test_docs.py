@@ -30,7 +30,9 @@ def test_every_name_is_documented() -> None:
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
         "context.end_steps",
         "context.end_steps_async",
+        "context.forbid_retries",
         "context.guard_waits",
+        "context.has_attempts_left",
         "context.stop",
         "context.take_reports",
     }

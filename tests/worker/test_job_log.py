@@ -124,6 +124,7 @@ def test_an_older_node_gets_no_log_and_shorter_errors(q: LocalQueue, monkeypatch
         note: UnsetType = UNSET
         log: UnsetType = UNSET
         steps: UnsetType = UNSET
+        step_errors: UnsetType = UNSET
 
     class OldFail(settle.HeldBody):
         error: Annotated[str, Meta(max_length=ERROR_CHARS_MAX_BEFORE)] | UnsetType = UNSET

@@ -76,11 +76,11 @@ def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path) -> Non
 
 
 def test_a_command_can_let_its_job_wait_for_an_answer(q: LocalQueue) -> None:
-    """It releases the job itself. What its exit code says then is too late."""
+    """It releases the job itself. What its exit code says then is too late, and no reason for a warning."""
     added = q.enqueue(max_attempts=1)
     wait = f"{shlex.join(CQUEUE)} release $CQUEUE_JOB_ID:$CQUEUE_LEASE_TOKEN --wait-for approval"
     script = f"{shlex.join(CQUEUE)} show $CQUEUE_JOB_ID --json | grep -o '\"value\":[a-z]*' || {wait}"
-    work(q, script)
+    assert "lease_lost" not in work(q, script).stderr
     assert q.get(added.id).waiting_for == "approval"
     q.answer(added.id, "approval", value=True)
     work(q, script)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 from typing import Any
 
@@ -339,32 +340,125 @@ def test_a_job_waits_even_if_its_handler_catches_everything(q: LocalQueue, *, is
     assert (job.status, job.waiting_for) == ("SCHEDULED", "approval")
 
 
-def test_a_program_that_no_longer_fits_fails_before_it_does_anything(q: LocalQueue) -> None:
-    """It is not retried, and the error names the steps. Answers need not be used."""
+def test_steps_can_be_added_and_removed_while_a_job_sleeps(q: LocalQueue) -> None:
+    """The log of the job names those that were not asked for, and the answers that were not used."""
     effects = Effects()
 
     def old(_job: Job, context: Context) -> None:
-        context.step("reserve", effects.add, "reserve")
+        context.step("count", effects.add, "count")
         context.step("charge", effects.add, "charge")
         context.sleep("night", 3600)
 
     def new(_job: Job, context: Context) -> None:
-        context.step("reserve", effects.add, "reserve")
-        context.step("pay", effects.add, "pay")
+        context.step("check", effects.add, "check")
+        context.step("charge", effects.add, "charge")
 
     job = run(q, old)
     q.answer(job.id, "unused", 1)
     q.advance(3600)
     worker_of(q, new).run(until_empty=True)
-    job = q.get(job.id)
-    assert (job.status, effects) == ("DEAD", ["reserve", "charge"])
-    assert job.errors[0].error == (
-        "the program no longer fits the steps of this job: pay would be a new one, but the handler has not asked for"
-        " charge, which an earlier attempt has stored"
-    )
-    q.redrive(job.id, from_step="charge")
-    worker_of(q, new).run(until_empty=True)
-    assert (q.get(job.id).status, effects) == ("CONCLUDED", ["reserve", "charge", "pay"])
+    assert (q.get(job.id).status, effects) == ("CONCLUDED", ["count", "charge", "check"])
+    assert [line.text for line in q.log(job.id).lines] == [
+        "the handler did not ask for these stored steps: count, unused"
+    ]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_waits_for_the_first_of_several_names(q: LocalQueue, *, is_async: bool) -> None:
+    """A later answer under another name does not change the outcome, and can be waited for."""
+    names = ["paid", "withdrawn"]
+
+    def handler(_job: Job, context: Context) -> Any:
+        return context.wait_for_any(names, 0), context.wait_for_any(names), context.wait_for("paid")
+
+    async def async_handler(_job: Job, context: Context) -> Any:
+        waits = [await context.wait_for_any_async(names, seconds) for seconds in (0, None)]
+        return *waits, await context.wait_for_async("paid")
+
+    used = async_handler if is_async else handler
+    job = run(q, used)
+    q.answer(job, "withdrawn", 1)
+    q.answer(job, "paid", 2)
+    worker_of(q, used).run(until_empty=True)
+    assert q.get(job).result == [None, ["withdrawn", 1], 2]
+
+
+def test_waits_side_by_side_take_their_time_together(q: LocalQueue) -> None:
+    """The shorter one ends first, and does not move the end of the longer one."""
+
+    async def handler(_job: Job, context: Context) -> None:
+        await asyncio.gather(context.sleep_async("long", 2 * DAY_S), context.sleep_async("short", DAY_S))
+
+    job = run(q, handler)
+    for waiting_for in ("short", "long"):
+        assert q.get(job).waiting_for == waiting_for
+        q.advance(DAY_S)
+        worker_of(q, handler).run(until_empty=True)
+    assert q.get(job).status == "CONCLUDED"
+
+
+def test_a_wait_that_has_lost_a_race_neither_holds_the_job_nor_takes_the_next_answer(q: LocalQueue) -> None:
+    """The next wait of its name has its own end."""
+
+    async def handler(_job: Job, context: Context) -> Any:
+        racing = context.wait_for_async("paid"), context.sleep_async("patience", DAY_S)
+        await asyncio.wait(map(asyncio.ensure_future, racing), return_when=asyncio.FIRST_COMPLETED)
+        await context.step_async("remind", str)
+        return await context.wait_for_async("paid", 2 * DAY_S)
+
+    job = run(q, handler)
+    q.advance(DAY_S)
+    worker_of(q, handler).run(until_empty=True)
+    assert round((q.get(job).run_at - q.now) / timedelta(days=1)) == 2
+    q.answer(job, "paid", 100)
+    worker_of(q, handler).run(until_empty=True)
+    assert q.get(job).result == 100
+
+
+def test_waits_of_one_name_side_by_side_each_get_their_own_outcome(q: LocalQueue) -> None:
+    """One approval does not count as two, and a short sleep does not end a long one."""
+
+    async def handler(_job: Job, context: Context) -> Any:
+        await asyncio.gather(context.sleep_async("pause", DAY_S), context.sleep_async("pause", 0))
+        return await asyncio.gather(context.wait_for_async("ok"), context.wait_for_async("ok"))
+
+    job = run(q, handler)
+    assert job.waiting_for == "pause"
+    q.advance(DAY_S)
+    for name in ("ann", "bob"):
+        worker_of(q, handler).run(until_empty=True)
+        q.answer(job, "ok", name)
+    worker_of(q, handler).run(until_empty=True)
+    assert q.get(job).result == ["ann", "bob"]
+
+
+def test_a_job_can_wait_in_a_pool_of_multiprocessing(q: LocalQueue) -> None:
+    """Its threads pass on nothing but an `Exception`."""
+
+    def handler(_job: Job, context: Context) -> None:
+        with ThreadPool(1) as pool:
+            pool.map(context.wait_for, ["approval"])
+
+    assert run(q, handler).waiting_for == "approval"
+
+
+def test_the_step_that_won_a_race_wins_it_again(q: LocalQueue) -> None:
+    """Although the other one is asked for first, and is stored by then."""
+    winners = []
+
+    async def handler(_job: Job, context: Context) -> None:
+        async def slow() -> str:
+            await has_won.wait()
+            return "slow"
+
+        has_won = asyncio.Event()
+        steps = [context.step_async("slow", slow), context.step_async("fast", str, "fast")]
+        done, _ = await asyncio.wait(map(asyncio.ensure_future, steps), return_when=asyncio.FIRST_COMPLETED)
+        winners.extend(task.result() for task in done)
+        has_won.set()
+        await context.sleep_async("night", 0)
+
+    assert (run(q, handler).status, winners) == ("CONCLUDED", ["fast", "fast"])
 
 
 def test_another_handler_can_undo_the_steps_of_a_dead_letter(q: LocalQueue) -> None:
@@ -426,6 +520,7 @@ def test_steps_can_run_side_by_side(q: LocalQueue, *, is_async: bool) -> None:
     [
         (lambda context: [context.step("row", int, "1"), context.step("row", int, "2")], "two steps with the name row"),
         (lambda context: context.step("outer", context.step, "inner", int), "the step inner is within another step"),
+        (lambda context: context.step("nap", asyncio.sleep, 0), "await `step_async` instead"),
         (lambda context: context.step("page", object), "the result of the step page cannot be stored: TypeError"),
         (lambda context: context.step("page", str, "x" * limits.STEPS_BYTES_MAX), "the step page was refused: "),
     ],

@@ -26,7 +26,7 @@ from cqueue.core.expiry import has_expired
 from cqueue.core.feature_level import V0_5
 from cqueue.core.handlers.settle import settle
 from cqueue.core.job_history import carried, carried_by_ready
-from cqueue.core.jobs import Job
+from cqueue.core.jobs import WITH_ERRORS, Job
 from cqueue.core.operations import Dequeue, DequeueKey, Held, Release
 from cqueue.core.queues import Queue
 from cqueue.core.results import Dequeued, Refusal
@@ -185,9 +185,9 @@ class _Answer:
         state, operation = self._state, self._operation
         fair = queue.as_fair()
         taken: list[Job] = []
-        search = _search_of(operation)
-        first = partial(fair.first, operation.types) if search is None else partial(fair.first_found, search)
-        is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(operation.types)
+        types, search = _types_of(queue, operation), _search_of(queue, operation)
+        first = partial(fair.first, types) if search is None else partial(fair.first_found, search)
+        is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(types)
         run_max = count if is_simple else 0
         while len(taken) < count:
             if run_max:
@@ -219,17 +219,18 @@ def available(state: State, operation: Dequeue, count_max: int) -> int:
 
     With limit keys at their limits the number is approximate, but it is 0 only if there is no job.
     """
-    count, search = 0, _search_of(operation)
+    count = 0
     for queue in _open_queues(state, operation):
         wanted = min(count_max - count, queue.room(state.now_ms)) if queue.is_limited else count_max - count
         if wanted <= 0:
             continue
+        types, search = _types_of(queue, operation), _search_of(queue, operation)
         if isinstance(queue.ready, FairQueue):
-            count += min(_available_by_turns(state, queue.ready, operation, search), wanted)
+            count += min(_available_by_turns(state, queue.ready, types, search), wanted)
         elif search is not None:
             count += len(list(islice(queue.ready.found_by(search), wanted)))
         else:
-            count += min(queue.ready.count(operation.types), wanted)
+            count += min(queue.ready.count(types), wanted)
     return count
 
 
@@ -240,7 +241,7 @@ def _open_queues(state: State, operation: Dequeue) -> list[Queue]:
 
 def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, count: int) -> list[Job]:
     """Remove up to `count` matching jobs from the ready jobs."""
-    search = _search_of(operation) if operation.tags else None
+    types, search = _types_of(queue, operation), _search_of(queue, operation)
     has_overdue = queue.expiry_due_ms and queue.has_overdue(state.now_ms)
     taken: list[Job] = []
     while len(taken) < count:
@@ -249,7 +250,7 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
             for job in jobs:
                 ready.discard(job)
         else:
-            jobs = state.jobs.some(ready.take(count - len(taken), operation.types))
+            jobs = state.jobs.some(ready.take(count - len(taken), types))
             special = [job for job in jobs if job.details is not None and (job.details.tags or job.details.expires_ms)]
             if jobs and not special and not state.shown and not has_overdue:
                 taken += jobs
@@ -267,22 +268,35 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
     return taken
 
 
-def _search_of(operation: Dequeue) -> Search | None:
-    """What `operation` looks for if it names tags."""
+def _types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
+    """The values of `Job.ready_type` that `operation` may get from a queue; None: all."""
+    types = operation.types
+    if not queue.with_step_errors:
+        return types
+    if operation.knows_step_errors:
+        return types and (*types, *[kind + WITH_ERRORS for kind in types])
+    if types is not None:
+        return types
+    return tuple(sorted([kind for kind in queue.ready.all_types() if not kind.endswith(WITH_ERRORS)]))
+
+
+def _search_of(queue: Queue, operation: Dequeue) -> Search | None:
+    """What `operation` looks for in a queue if it names tags."""
     if not operation.tags:
         return None
     types = None if operation.types is None else tuple(sorted(set(operation.types)))
-    return Search(tuple([Tag(*tag) for tag in sorted(operation.tags.items())]), types)
+    tags = tuple([Tag(*tag) for tag in sorted(operation.tags.items())])
+    return Search(tags, types, skips_step_errors=queue.with_step_errors > 0 and not operation.knows_step_errors)
 
 
-def _available_by_turns(state: State, fair: FairQueue, operation: Dequeue, search: Search | None) -> int:
-    """Approximate number of jobs for `operation`; 0 only if there is none.
+def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | None, search: Search | None) -> int:
+    """Approximate number of jobs of these types, or that the search finds; 0 only if there is none.
 
     `first` also registers closed limit keys, so that a waiting dequeue is woken when they open again.
     """
     if search is not None:
         # An exact count would be expensive. One is enough: the next waiting dequeue is woken after this one is served.
         return int(fair.first_found(search) is not None)
-    count = fair.count(operation.types)
-    rank = None if count else fair.first(operation.types)
+    count = fair.count(types)
+    rank = None if count else fair.first(types)
     return count if rank is None else queue_limits.room_for(state, state.jobs[rank[-1]])

@@ -40,6 +40,7 @@ from cqueue.core.queries import ListJobs
 from cqueue.core.queues import Queue
 from cqueue.core.results import Explanation, Graph, History, Node, Page, Room, first_page
 from cqueue.core.state import State
+from cqueue.core.steps import awaited_names
 from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.error_lines import failure_id
@@ -91,6 +92,9 @@ def _counted(state: State, query: ListJobs, reach: Reach | None) -> int:
 
 def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
     """The ids to read for a list, in its order."""
+    holder = state.uniques.holder(query.queue or "", query.unique_key, state.now_ms) if query.is_for_answer else None
+    if holder is not None:
+        return iter([holder] if query.after < holder <= until else [])
     if query.newest_first:
         return state.jobs.ids_down(min(query.after - 1, until) if query.after else until)
     return state.jobs.ids(query.after + 1, until + 1)
@@ -100,8 +104,13 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
     """Those of `jobs` that fit, except for a search. The first checks take a tenth of the time of the others."""
     found = [job for job in jobs if job is not None]
     if query.queue is not None:
+        by_source = query.has_died or query.is_for_answer
+        found = [job for job in found if job.queue == query.queue or (by_source and _source_of(job) == query.queue)]
+    if query.waiting_for:
+        found = [job for job in found if job.status not in FINISHED and query.waiting_for in awaited_names(job)]
+    if query.unique_key:
         found = [
-            job for job in found if job.queue == query.queue or (query.has_died and _source_of(job) == query.queue)
+            job for job in found if job.details and job.details.unique and job.details.unique.key == query.unique_key
         ]
     if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.has_failed:
         found = [job for job in found if job.details is not None]
@@ -181,6 +190,7 @@ def explain(state: State, job: Job) -> Explanation:
         ahead = queue.ahead_of(job)
         reasons.append("behind" if ahead else "next")
         attended_ms = _attended_ms(state, queue)
+        reasons += ["step_errors"] if job.ready_type != job.type else []
         for reason, passes_ms in _limits_reached(state, queue, job):
             reasons.append(reason)
             until_ms = max(until_ms, passes_ms)

@@ -18,8 +18,8 @@ from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
-from cqueue.core.handlers.steps import check_room, check_step, forget_steps, store
-from cqueue.core.handlers.update import change_queue, update
+from cqueue.core.handlers.steps import begin_waits, check_step, forget_steps, is_repeated, store_answer, store_report
+from cqueue.core.handlers.update import change_queue, update, wake
 from cqueue.core.job_changes import expire_when_due
 from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
@@ -225,7 +225,7 @@ def expire_lease(state: State, job: Job) -> None:
     """Handle the end of a lease: the job is CANCELLED, QUEUED again, or has no attempts left."""
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
-    elif job.attempt >= state.queues[job.queue].attempts_max(job):
+    elif job.counted_attempts >= state.queues[job.queue].attempts_max(job):
         end_attempts(state, job, "lose_last_lease")
     else:
         transitions.requeue(state, job, "lose_lease")
@@ -279,13 +279,13 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
         item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
-    elif not item.retryable or job.attempt >= state.queues[job.queue].attempts_max(job):
+    elif not item.retryable or job.counted_attempts >= state.queues[job.queue].attempts_max(job):
         end_attempts(state, job, "give_up", item.error)
     else:
         wait_ms = item.retry_in_ms
         if wait_ms is None:
             backoff = (job.details and job.details.backoff) or state.queues[job.queue].settings.backoff
-            wait_ms = delay_ms(backoff, job.id, job.attempt)
+            wait_ms = delay_ms(backoff, job.id, job.counted_attempts)
         transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
         expire_when_due(state, job, job.due_ms)
 
@@ -294,15 +294,10 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
         return None
-    wait_ms = item.delay_ms
-    if item.wait_for:
-        details = job.with_details()
-        if item.wait_for in (details.steps or ()):
-            wait_ms = 0
-        elif refusal := check_room(job, {item.wait_for: b"null"}):
-            return refusal
-        else:
-            details.waits_for = item.wait_for
+    waits = (ops.NewWait((item.wait_for,), item.delay_ms), *item.waits) if item.wait_for else item.waits
+    wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
+    if isinstance(wait_ms, Refusal):
+        return wait_ms
     transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms)
     expire_when_due(state, job, job.due_ms)
     job.attempt -= 1
@@ -326,7 +321,7 @@ def _end_lease(state: State, job: Job, item: ops.EarlyEnd) -> None:
 
 
 def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
-    if item.steps and (refusal := store(state, job, item.steps, job.attempt)):
+    if (item.steps or item.step_errors) and (refusal := store_report(state, job, item)):
         return refusal
     details = job.with_details()
     details.progress_ms = state.now_ms
@@ -346,20 +341,21 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
 
 
 def _answer(state: State, job: Job, operation: ops.Answer) -> Refusal | None:
-    """Store a step that no consumer of the job stores. If the job waits for it, it is ready now."""
-    known = ((job.details and job.details.steps) or {}).get(operation.name)
-    if known is not None and known.value == operation.value:
+    """Store a step that no consumer of the job stores. If the job sleeps until it has that, it is ready now."""
+    if is_repeated(state, job, operation):
         return None
-    if job.status in FINISHED:
-        return Refusal("already_finished", f"job {job.id} is {job.status}")
-    refusal = store(state, job, ((operation.name, operation.value),), 0)
-    if refusal is None:
+    may_go_on = store_answer(state, job, operation)
+    if isinstance(may_go_on, Refusal):
+        return may_go_on
+    details = job.with_details()
+    is_woken = may_go_on and bool(details.waits_for) and job.status in WAITING
+    if may_go_on:
+        details.waits_for = ""
+    if not is_woken or state.rules < V0_6:
         state.emit("answer", [job])
-        details = job.with_details()
-        if details.waits_for == operation.name:
-            details.waits_for = ""
-            update(state, job, ops.Update([job.id], ops.Changes(delay_ms=0)))
-    return refusal
+    if is_woken:
+        wake(state, job)
+    return None
 
 
 def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
@@ -393,8 +389,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if refusal := check_step(job, operation.from_step):
         return refusal
     if operation.from_step:
-        with resized(state, job):
-            forget_steps(state, job, operation.from_step)
+        forget_steps(state, job, operation.from_step)
     if state.rules < V0_5:
         redrive(state, job, "redrive")
     else:

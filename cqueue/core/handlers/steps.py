@@ -1,63 +1,240 @@
 """The steps of a job: named values with which its next consumer goes on from where the last one was.
 
-The first value of a name stays. A consumer stores it with its progress, or another client as an answer. A job that is
-released to wait for a step is ready as soon as it has it. If its time is over before, the step gets the value null.
+    result     stored by a consumer with its progress; the first value of a name stays
+    error      of a step whose consumer went on without a result; it keeps the place of the step's first error
+    answer     stored by another client; it ends the waits for its name
+    timeout    stored when the time of a wait is over; the name can be waited for again
+
+A job that is released with waits sleeps until the first of them ends. The others go on, each until the time that was
+fixed when it began. `cqueue.core.steps` describes how the outcomes of one name are numbered.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import dropwhile
+
+import msgspec
+from msgspec.structs import replace
+
 from cqueue.core import limits
+from cqueue.core.feature_level import V0_6
 from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import add_step
-from cqueue.core.jobs import Job, Step
+from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
+from cqueue.core.operations import Answer, NewWait, Report
 from cqueue.core.results import Refusal
-from cqueue.core.retention import make_room
+from cqueue.core.retention import make_room, resized
 from cqueue.core.state import State
+from cqueue.core.steps import (
+    NULL,
+    Steps,
+    awaited_names,
+    errors_name,
+    next_outcome,
+    outcomes_of,
+    replace_steps,
+    set_steps,
+    steps_of,
+    waits_of,
+    with_step,
+)
+
+# -- by the consumer -------------------------------------------------------------------------------
 
 
-def store(state: State, job: Job, steps: tuple[tuple[str, bytes], ...], attempt: int) -> Refusal | None:
-    """Store these steps, or none of them. attempt: see `jobs.Step`."""
-    stored = (job.details and job.details.steps) or {}
-    new: dict[str, bytes] = {}
-    for name, value in steps:
-        first = stored[name].value if name in stored else new.setdefault(name, value)
-        if first != value:
-            return Refusal("step_exists", f"the step {name} of job {job.id} has another value")
-    if refusal := check_room(job, new):
+def store_report(state: State, job: Job, report: Report) -> Refusal | None:
+    """Store the results and errors of a report, or none of them.
+
+    They are stored even if there is no memory left, as the results of jobs are: only jobs that end make room again.
+    """
+    stored, new = steps_of(job), _new_steps(state, job, report)
+    if isinstance(new, Refusal):
+        return new
+    removed = {error.name for error in report.step_errors or () if error.value is None}
+    has_errors = job.with_details().has_step_errors or bool(report.step_errors)
+    kept = _kept_beside(stored, new, removed) if has_errors else stored
+    if refusal := _check_room(
+        job, {name: step for name, step in kept.items() if name not in new}, [step.value for step in new.values()]
+    ):
         return refusal
-    # Like results, what lets jobs end is stored even if there is no memory left: only that makes room again.
-    is_needed = attempt > 0 or (job.details is not None and job.details.waits_for in new)
-    if new and not make_room(state, sum(map(len, new.values()))) and not is_needed:
+    if new:
+        make_room(state, sum([len(step.value) for step in new.values()]))
+    details = job.with_details()
+    if has_errors:
+        replace_steps(state, job, {**kept, **new}, details.waits)
+    else:
+        for name, step in new.items():
+            state.bytes += add_step(job, name, step, state.usage)
+    if state.rules >= V0_6 and not all(step.is_error for step in new.values()):
+        details.uncounted_attempts = job.attempt - 1
+    return None
+
+
+def _kept_beside(stored: Steps, new: Steps, removed: set[str]) -> Steps:
+    """The steps that stay with a report. removed: names whose errors it removes.
+
+    The error of a step that gets a result stays in its place, under another name. So a job that starts again from a
+    later step does not repeat the calls that had failed before that step.
+    """
+    kept: dict[str, Step] = {}
+    for name, step in stored.items():
+        has_result = name in new and not new[name].is_error
+        if has_result and step.kind == "error" and not outcomes_of(stored, errors_name(name)):
+            kept[errors_name(name)] = step
+        elif not step.is_error or not (has_result or name in removed):
+            kept[name] = kept.get(name, step)
+    return kept
+
+
+def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refusal:
+    """What a report adds to the steps of a job."""
+    stored = steps_of(job)
+    new: dict[str, Step] = {}
+    for error in report.step_errors or ():
+        if error.value is not None:
+            if outcomes_of(stored, error.name):
+                return _exists(job, error.name)
+            new[error.name] = Step(error.value, state.now_ms, job.attempt, "retry" if error.will_retry else "error")
+    for name, value in report.steps:
+        first = stored[name] if outcomes_of(stored, name) else new.get(name)
+        if first is None:
+            new[name] = Step(value, state.now_ms, job.attempt, "" if report.step_errors is None else "result")
+        elif not _is_same(state, first.value, value):
+            return _exists(job, name)
+    return new
+
+
+def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Refusal:
+    """Let a leased job wait. Returns how long it sleeps, in ms: until the first of its waits ends."""
+    steps, details = steps_of(job), job.with_details()
+    waits = {wait.names: wait for wait in details.waits}
+    is_answered = False
+    for wait in wanted:
+        outcomes = [steps[each] for name in wait.names for each in outcomes_of(steps, name)]
+        if sum([state.rules < V0_6 or not each.is_timeout for each in outcomes]) > wait.answers_seen:
+            is_answered = True
+        elif wait.names not in waits or waits[wait.names].number < wait.number:
+            waits[wait.names] = Wait(wait.names, state.now_ms + wait.delay_ms, job.is_dead_letter, wait.number)
+    if tuple(waits.values()) != details.waits:
+        if refusal := _check_room(job, steps, [NULL for names in waits for _ in names]):
+            return refusal
+        if state.rules >= V0_6:
+            replace_steps(state, job, steps, tuple(waits.values()))
+    if is_answered:
+        return 0
+    first = min(waits.values(), key=lambda wait: wait.ends_ms)
+    details.waits_for = first.names[0]
+    return max(first.ends_ms - state.now_ms, 0)
+
+
+# -- by other clients ------------------------------------------------------------------------------
+
+
+def is_repeated(state: State, job: Job, answer: Answer) -> bool:
+    """Whether the job has this answer already. A web hook that is delivered twice must not count twice."""
+    steps = steps_of(job)
+    if state.rules < V0_6:
+        return answer.name in steps and steps[answer.name].value == answer.value
+    earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
+    return any(not step.is_timeout and _is_same(state, step.value, answer.value) for step in earlier)
+
+
+def store_answer(state: State, job: Job, answer: Answer) -> bool | Refusal:
+    """Store an answer that is not repeated. Returns whether it has ended a wait, or replaced an error."""
+    if job.status == CONCLUDED or (job.status in FINISHED and state.rules < V0_6):
+        return Refusal("already_finished", f"job {job.id} is {job.status}")
+    steps = steps_of(job)
+    name = next_outcome(steps, answer.name) if state.rules >= V0_6 else answer.name
+    ended = [wait for wait in waits_of(job) if name in [next_outcome(steps, each) for each in wait.names]]
+    earlier = outcomes_of(steps, answer.name)
+    if earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules >= V0_6):
+        return _exists(job, answer.name)
+    if refusal := _check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
+        return refusal
+    # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
+    if not make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
         return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
-    for name, value in new.items():
-        state.bytes += add_step(job, name, Step(value, state.now_ms, attempt), state.usage)
-    return None
-
-
-def check_room(job: Job, new: dict[str, bytes]) -> Refusal | None:
-    """The refusal if a job would have too many steps with these, or None."""
-    stored = (job.details and job.details.steps) or {}
-    if new and len(stored) + len(new) > limits.STEPS_MAX:
-        return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")
-    values = [*(step.value for step in stored.values()), *new.values()] if new else []
-    if sum(map(len, values)) > limits.STEPS_BYTES_MAX:
-        return Refusal("steps_full", f"the steps of job {job.id} may have {limits.STEPS_BYTES_MAX} bytes")
-    return None
+    step = Step(answer.value, state.now_ms, kind="answer" if state.rules >= V0_6 else "")
+    waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
+    _change_steps(state, job, with_step(steps, name, step), waits)
+    return bool(ended) or name in steps
 
 
 def check_step(job: Job, name: str) -> Refusal | None:
     """The refusal if a job neither has the step `name` nor waits for it, or None. "": no step."""
-    details = job.details
-    if not name or (details is not None and name in {*(details.steps or ()), details.waits_for}):
+    if not name or name in steps_of(job) or name in awaited_names(job):
         return None
     return Refusal("step_not_found", f"job {job.id} has no step {name}")
 
 
-def forget_steps(state: State, job: Job, name: str) -> None:
-    """Let a job that is not leased forget a step, all that were stored after it, and for which one it waits."""
-    with unindexed(state, job, is_ready=False) as details:
-        steps = details.steps or {}
-        names = list(steps)
-        kept = names[: names.index(name)] if name in steps else names
-        details.steps = {each: steps[each] for each in kept} or None
-        details.waits_for = ""
+def forget_steps(state: State, job: Job, first: str) -> None:
+    """Let a job that is not leased forget the step `first`, the later steps that are no answers, and its waits.
+
+    Nobody would send those answers again. They move up to the numbers of the outcomes that are forgotten.
+    """
+    steps = steps_of(job)
+    names = list(steps)
+    # A step that had failed before it got its result begins with that error.
+    starts = {first, *(name for name in names if steps[name].is_error and name == errors_name(first))}
+    later = list(dropwhile(lambda name: name not in starts, names))
+    forgotten = {first, *(name for name in later if state.rules < V0_6 or not steps[name].is_answer)}
+    renamed: dict[str, str] = {}
+    for outcomes in [outcomes_of(steps, name) for name in names]:
+        if not forgotten.isdisjoint(outcomes):
+            renamed.update(zip([name for name in outcomes if name not in forgotten], outcomes, strict=False))
+    kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
+    _change_steps(state, job, kept, ())
+    job.with_details().waits_for = ""
+
+
+def end_waits_of_dead_letter(state: State, job: Job) -> None:
+    """Let a job that leaves a dead-letter queue forget the waits that began there."""
+    details = job.with_details()
+    _change_steps(state, job, steps_of(job), tuple([wait for wait in details.waits if not wait.is_of_dead_letter]))
+    details.waits_for = ""
+
+
+def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
+    """Give the wait with this name another end; None: the wait for which the job sleeps.
+
+    Returns when the job is due then: if it sleeps, at the end of its first wait.
+    """
+    details = job.with_details()
+    name = name or details.waits_for
+    details.waits = tuple([replace(wait, ends_ms=ends_ms) if name in wait.names else wait for wait in details.waits])
+    if not (details.waits_for and details.waits):
+        return ends_ms
+    first = min(details.waits, key=lambda wait: wait.ends_ms)
+    details.waits_for = first.names[0]
+    return first.ends_ms
+
+
+def _change_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
+    """Replace the steps and waits of a job in any status. Without its errors, a ready job goes to more consumers."""
+    with resized(state, job), unindexed(state, job, is_ready=job.with_details().has_step_errors) as details:
+        set_steps(details, steps, waits)
+
+
+def _is_same(state: State, one: bytes, other: bytes) -> bool:
+    """Whether two JSON texts are equal, apart from white space between their tokens."""
+    if one == other or state.rules < V0_6:
+        return one == other
+    try:
+        return msgspec.json.format(one, indent=-1) == msgspec.json.format(other, indent=-1)
+    except msgspec.DecodeError:  # The API lets only JSON through, but applying an entry must never raise.
+        return False
+
+
+def _exists(job: Job, name: str) -> Refusal:
+    return Refusal("step_exists", f"the step {name} of job {job.id} has another value")
+
+
+def _check_room(job: Job, kept: Steps, new: list[bytes]) -> Refusal | None:
+    """The refusal if a job would have too many steps with those that it keeps and some new values, or None."""
+    if new and len(kept) + len(new) > limits.STEPS_MAX:
+        return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")
+    values = [*(step.value for step in kept.values()), *new] if new else []
+    if sum(map(len, values)) > limits.STEPS_BYTES_MAX:
+        return Refusal("steps_full", f"the steps of job {job.id} may have {limits.STEPS_BYTES_MAX} bytes")
+    return None

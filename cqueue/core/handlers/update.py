@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cqueue.core import expiry, limits
 from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import join_line, unblock
-from cqueue.core.handlers.steps import check_step, forget_steps
+from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait
 from cqueue.core.job_changes import (
     RULES_OF,
     JobChange,
@@ -22,7 +22,19 @@ from cqueue.core.job_changes import (
     wait_max_ms,
 )
 from cqueue.core.job_history import is_backing_off
-from cqueue.core.jobs import BLOCKED, DEAD, FINISHED, IN_PROGRESS, NEVER, QUEUED, SCHEDULED, Job, Options, Own
+from cqueue.core.jobs import (
+    BLOCKED,
+    DEAD,
+    FINISHED,
+    IN_PROGRESS,
+    NEVER,
+    QUEUED,
+    SCHEDULED,
+    ChangeEvent,
+    Job,
+    Options,
+    Own,
+)
 from cqueue.core.operations import Changes, NewJob, Update
 from cqueue.core.results import Refusal
 from cqueue.core.retention import check_capacity, check_memory, delete_queue
@@ -40,28 +52,44 @@ def update(state: State, job: Job, operation: Update) -> Refusal | None:
         return Refusal("in_progress", f"job {job.id} is held by a consumer")
     if job.status in FINISHED:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
+    if operation.which_wait == "" and job.details is not None and job.details.waits_for:
+        return Refusal("asleep", f"job {job.id} sleeps, or waits for an answer")
     refusal = None
     attempts_max = changes.max_attempts or limits.ATTEMPTS_MAX_MAX + 1
     if "max_attempts" in changes.of_queue:
         attempts_max = state.queues[job.queue].settings.max_attempts
     if name != job.queue:
         refusal = _check_move(state, job, name)
-    elif attempts_max <= job.attempt:
-        refusal = Refusal("attempts_used", f"job {job.id} has had {job.attempt} attempts already")
+    elif attempts_max <= job.counted_attempts:
+        refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
     refusal = refusal or check_step(job, changes.from_step) or _check_memory(state, job, changes)
     if refusal is not None:
         return refusal
     if name == job.queue:
-        _change(state, job, changes)
-        return None
+        _change(state, job, changes, operation.which_wait)
+    else:
+        _move(state, job, changes, operation.which_wait, name)
+    return None
+
+
+def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name: str) -> None:
+    """Change a job, and move it to the queue `name`."""
     if state.rules < V0_4 and name in state.default_times and changes.expires_in_ms is None and not wait_max_ms(job):
         changes = replace(changes, expires_in_ms=state.default_times[name][1] or None)
+    if job.is_dead_letter and state.rules >= V0_6:
+        if job.with_details().waits_for and changes.delay_ms is None and changes.run_at_ms is None:
+            changes = replace(changes, delay_ms=0)
+        end_waits_of_dead_letter(state, job)
     change_queue(state, job, name)
-    _change(state, job, changes)
+    _change(state, job, changes, which_wait)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back
-    return None
+
+
+def wake(state: State, job: Job) -> None:
+    """End the sleep of a waiting job that has got its answer."""
+    _set(state, job, {}, state.now_ms, None, event="answer" if state.rules >= V0_6 else "update")
 
 
 def _check_move(state: State, job: Job, name: str) -> Refusal | None:
@@ -80,8 +108,8 @@ def _check_memory(state: State, job: Job, changes: Changes) -> Refusal | None:
     return check_memory(state, [NewJob(job.type, changes.payload or b"", job.queue, options)], has_options=True)
 
 
-def _change(state: State, job: Job, changes: Changes) -> None:
-    """Give a waiting job the options that `changes` names."""
+def _change(state: State, job: Job, changes: Changes, which_wait: str | None) -> None:
+    """Give a waiting job the options that `changes` names. which_wait: see `Update`."""
     given: dict[str, Any] = {name: value for name in _FIELDS if (value := getattr(changes, name)) is not None}
     given |= {name: None if name == "backoff" else 0 for name in _FIELDS if name in changes.of_queue}
     expires_in_ms = 0 if "expires_in_ms" in changes.of_queue else changes.expires_in_ms
@@ -95,6 +123,8 @@ def _change(state: State, job: Job, changes: Changes) -> None:
         if details.waits_for and run_at_ms is None:
             run_at_ms = state.now_ms
         forget_steps(state, job, changes.from_step)
+    if run_at_ms is not None:
+        run_at_ms = max(move_wait(job, which_wait, run_at_ms), state.now_ms)
     if details.own is not None and state.rules < V0_5:
         own = {"max_attempts": changes.max_attempts, "expires_in_ms": changes.expires_in_ms}
         details.own = replace(details.own, **{name: value for name, value in own.items() if value is not None})
@@ -124,7 +154,15 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
     _set(state, job, given, run_at_ms, expires_in_ms if "expires_in_seconds" in replaced else None)
 
 
-def _set(state: State, job: Job, given: dict[str, Any], run_at_ms: int | None, expires_in_ms: int | None) -> None:
+def _set(
+    state: State,
+    job: Job,
+    given: dict[str, Any],
+    run_at_ms: int | None,
+    expires_in_ms: int | None,
+    *,
+    event: ChangeEvent = "update",
+) -> None:
     """Set options of a waiting job, when it becomes ready, and when it expires. None: that does not change."""
     group_keys = given.get("group_keys", job.group_keys)
     keeps_turn = (group_keys.fairness if group_keys else "") == job.fairness_key
@@ -143,7 +181,7 @@ def _set(state: State, job: Job, given: dict[str, Any], run_at_ms: int | None, e
         expire_by_old_rules(state, job, expires_in_ms, run_at_ms)
     elif run_at_ms is not None:
         expire_when_due(state, job, run_at_ms)
-    state.record(job, "update")
+    state.record(job, event)
     if run_at_ms is not None and job.status != BLOCKED:
         _reschedule(state, job, run_at_ms)
 

@@ -96,7 +96,7 @@ class FairQueue:
         if limiter is None:
             self._unlimited += 1
         elif not job.group_keys.shared:
-            self.keys.count(limiter, job.type, 1)
+            self.keys.count(limiter, job.ready_type, 1)
 
     def discard(self, job: Job) -> None:
         """Remove a job, which must be present."""
@@ -108,12 +108,12 @@ class FairQueue:
             self.plain.discard(job)
             return
         self._usage.bytes += GROUP_KEYS_BYTES
-        alike = self.types.get(job.type)
+        alike = self.types.get(job.ready_type)
         if alike is None:
             self._others.discard(job)
-            discard_id(self._few, job.type, job.id)
+            discard_id(self._few, job.ready_type, job.id)
         elif not alike.discard(job):
-            del self.types[job.type]
+            del self.types[job.ready_type]
             self._ranking.leave(alike)
         if job.details is not None:
             self.tags.discard(job)
@@ -122,7 +122,7 @@ class FairQueue:
         if job.group_keys.shared:
             return
         if job.group_keys.limit:
-            self.keys.count(self.keys.limiters[job.group_keys.limit], job.type, -1)
+            self.keys.count(self.keys.limiters[job.group_keys.limit], job.ready_type, -1)
         else:
             self._unlimited -= 1
 
@@ -160,7 +160,7 @@ class FairQueue:
                 break
         if not isinstance(alike.what, str):
             for job in taken:
-                discard_id(self._few, job.type, job.id)
+                discard_id(self._few, job.ready_type, job.id)
         elif not alike.size:
             del self.types[alike.what]
             self._ranking.leave(alike)
@@ -206,14 +206,14 @@ class FairQueue:
 
     def _queue_for(self, job: Job) -> TypeQueue:
         """The `TypeQueue` for one more job of its type."""
-        alike = self.types.get(job.type)
+        alike = self.types.get(job.ready_type)
         if alike is not None:
             return alike
-        known = self._few.get(job.type)
+        known = self._few.get(job.ready_type)
         ids = (*ids_of(known), job.id)
         if len(ids) > containers.FEW_MAX or (known is None and len(self.types) < containers.OWN_MAX):
-            return self._separate(job.type)
-        self._few.put(job.type, few_of(ids))
+            return self._separate(job.ready_type)
+        self._few.put(job.ready_type, few_of(ids))
         return self._others
 
     def _separate(self, kind: str) -> TypeQueue:
@@ -266,6 +266,10 @@ class FairQueue:
             return self.plain.count(None) + self._unlimited + self.keys.passing
         return self.plain.count(types) + sum([self._count_type(kind) for kind in set(types)])
 
+    def all_types(self) -> set[str]:
+        """The types that have jobs."""
+        return {*self.types, *self._few, *self.plain.all_types()}
+
     def size_of(self, kind: str) -> int:
         """Number of jobs of one type, whether or not they may be handed out."""
         alike = self.types.get(kind)
@@ -279,10 +283,10 @@ class FairQueue:
 
     def ahead_of(self, job: Job, *, has_late_jobs: bool = False) -> int:
         """See `Queue.ahead_of`. has_late_jobs: the keys of some jobs may differ only in `late_ms`."""
-        keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.type)
+        keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.ready_type)
         plain = self.plain.ahead_of(job) if keys == _NO_KEYS else 0
         if alike is None:
-            others = self._jobs.some(list(ids_of(self._few.get(job.type))))
+            others = self._jobs.some(list(ids_of(self._few.get(job.ready_type))))
             return plain + sum(
                 [(other.priority, other.id) < rank for other in others if _own(other.group_keys) == keys]
             )
@@ -389,7 +393,7 @@ class TagIndex:
 
     def found_by(self, search: Search) -> TypeQueue:
         """The jobs that a search finds, in the order of their turns."""
-        if search.types is None and len(search.tags) == 1:
+        if search.is_one_tag:
             return self.jobs_with(search.tags[0])
         return found_by(search, self.searches, self._find)
 

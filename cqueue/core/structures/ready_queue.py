@@ -1,7 +1,8 @@
 """The ready jobs of one queue, ordered by priority (lower first), then by id.
 
 Taking a job costs the same for a million jobs as for ten, also when filtering by type: types with many jobs have a list
-of their own, the others share one. Jobs with tags are also indexed by each of their tags.
+of their own, the others share one. Jobs with tags are also indexed by each of their tags. Here, the type of a job is
+its `ready_type`.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class ReadyJobs:
 
     def put_back(self, job: Job) -> None:
         """Add a job that was leased or waiting before; its id determines its position."""
-        lines = self._lines_for(job.type, [job.id])
+        lines = self._lines_for(job.ready_type, [job.id])
         lines.put_back(job.priority, job.id)
         if lines is not self._others:
             self._ranking.enter(lines, (job.priority, job.id))
@@ -79,13 +80,13 @@ class ReadyJobs:
 
     def discard(self, job: Job) -> None:
         """Remove a job, which must be present."""
-        lines = self.types.get(job.type)
+        lines = self.types.get(job.ready_type)
         if lines is None:
             self._others.discard(job.priority, job.id)
-            discard_id(self._few, job.type, job.id)
+            discard_id(self._few, job.ready_type, job.id)
         else:
             lines.discard(job.priority, job.id)
-            self._drop_if_empty(job.type, lines)
+            self._drop_if_empty(job.ready_type, lines)
         self._size -= 1
         self.discard_tags(job)
 
@@ -168,7 +169,7 @@ class ReadyJobs:
         if front is None or (other is not None and other < front):
             taken = [] if other is None else others.take(count, front)
             for job_id in taken:
-                discard_id(self._few, self.jobs[job_id].type, job_id)
+                discard_id(self._few, self.jobs[job_id].ready_type, job_id)
             return taken
         lines, bound = self._ranking.front()
         bounds = [rank for rank in (bound, other) if rank is not None]
@@ -214,14 +215,17 @@ class ReadyJobs:
             return self._size
         return sum(_size(self.types.get(kind) or self._few.get(kind)) for kind in set(types))
 
+    def all_types(self) -> set[str]:
+        """The types that have jobs."""
+        return {*self.types, *self._few}
+
     def size_of(self, kind: str) -> int:
         """Number of jobs of one type."""
         return _size(self.types.get(kind) or self._few.get(kind))
 
     def found_by(self, search: Search, rank: Callable[[Rank], Rank] | None = None) -> Iterator[Rank]:
         """Every `(priority, id)` that a search finds, best first or ordered by `rank`, without removing it."""
-        is_tag = search.types is None and len(search.tags) == 1
-        found = self.tags.get(search.tags[0]) if is_tag else found_by(search, self.searches, self._find)
+        found = self.tags.get(search.tags[0]) if search.is_one_tag else found_by(search, self.searches, self._find)
         if not isinstance(found, Lines):
             return iter(sorted(self._ranks(found), key=rank))
         return iter(found) if rank is None else found.sorted_by(rank)
@@ -240,10 +244,10 @@ class ReadyJobs:
 
     def ahead_of(self, job: Job) -> int:
         """Number of jobs of its type that are handed out before `job`."""
-        lines, rank = self.types.get(job.type), (job.priority, job.id)
+        lines, rank = self.types.get(job.ready_type), (job.priority, job.id)
         if lines is not None:
             return lines.ahead_of(rank)
-        return sum([each < rank for each in self._ranks(self._few.get(job.type))])
+        return sum([each < rank for each in self._ranks(self._few.get(job.ready_type))])
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""
@@ -488,13 +492,24 @@ def tags_of(job: Job) -> list[Tag]:
 
 
 class Search(Struct, frozen=True, gc=False):
-    """Ready jobs that have all of these tags, at least one, and one of the types; None: any."""
+    """Ready jobs that have all of these tags, at least one, and one of the types; None: any.
+
+    skips_step_errors: only jobs without errors of steps.
+    """
 
     tags: tuple[Tag, ...]
     types: tuple[str, ...] | None
+    skips_step_errors: bool = False
+
+    @property
+    def is_one_tag(self) -> bool:
+        """Whether it finds all jobs of one tag, for which there is an index already."""
+        return len(self.tags) == 1 and self.types is None and not self.skips_step_errors
 
     def fits(self, job: Job) -> bool:
         """Whether it finds a job."""
+        if self.skips_step_errors and job.ready_type != job.type:
+            return False
         own = job.tags
         return (self.types is None or job.type in self.types) and all(
             own.get(tag.name) == tag.value for tag in self.tags

@@ -11,7 +11,15 @@ from cqueue.core.handlers.dequeue import shares
 from cqueue.core.operations import Dequeue, Reach
 from cqueue.simulation.model import own_values, rate_limits
 from cqueue.simulation.model import state as fairness
-from cqueue.simulation.model.jobs import Record, content_bytes, fairness_key, has_tags, limit_key, show_job
+from cqueue.simulation.model.jobs import (
+    Record,
+    content_bytes,
+    fairness_key,
+    has_step_errors,
+    has_tags,
+    limit_key,
+    show_job,
+)
 from cqueue.simulation.model.state import State
 
 
@@ -79,6 +87,7 @@ def best_job(state: State, operation: Dequeue) -> Record | None:
             for job in state.jobs_of(name, "QUEUED")
             if (operation.types is None or job["type"] in operation.types)
             and has_tags(job, operation.tags)
+            and (operation.knows_step_errors or not has_step_errors(job))
             and is_key_open(state, job)
         ]
         if ready:

@@ -7,10 +7,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.jobs import NEVER, TEXTS, Options, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
-from cqueue.simulation.model import own_values
+from cqueue.simulation.model import own_values, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -18,6 +18,8 @@ from cqueue.simulation.model.jobs import (
     UNFINISHED,
     WAITING,
     Record,
+    counted_attempts,
+    has_step_errors,
     has_steps,
     is_backing_off,
     is_within,
@@ -28,7 +30,7 @@ from cqueue.simulation.model.state import State
 
 COUNTERS_AND_TIMES: Final = (
     *("attempt", "lease_token", "started_ms", "started_index", "finished_ms", "finished_index"),
-    *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before"),
+    *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before", "uncounted_attempts"),
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")
@@ -236,6 +238,7 @@ def add(state: State, new: NewJob, parents: list[int], *, is_late: bool) -> Reco
         "newer_id": 0,
         "steps": [],
         "waits_for": "",
+        "waits": (),
     }
     start_expiry(state, job, run_at_ms)
     state.jobs.append(job)
@@ -251,27 +254,27 @@ def add(state: State, new: NewJob, parents: list[int], *, is_late: bool) -> Reco
 # -- changes of waiting jobs -----------------------------------------------------------------------
 
 
-def update(state: State, job: Record, changes: Changes) -> str | None:
+def update(state: State, job: Record, changes: Changes, which_wait: str | None = None) -> str | None:
     """Change a job; returns the error code if it does not wait."""
     if job["status"] == "IN_PROGRESS":
         return "in_progress"
     if job["status"] in FINISHED:
         return "already_finished"
     if changes.queue not in {None, job["queue"]}:
-        return move(state, job, changes, str(changes.queue))
+        return move(state, job, changes, which_wait, str(changes.queue))
     is_of_queue = "max_attempts" in changes.of_queue
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts
-    if attempts is not None and attempts <= job["attempt"]:
+    if attempts is not None and attempts <= counted_attempts(job):
         return "attempts_used"
     if code := why_unchangeable(state, job, changes):
         return code
-    change(state, job, changes)
+    change(state, job, changes, which_wait)
     return None
 
 
 def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
     """The error code if a step is missing, or memory. A change that does not enlarge the job needs none."""
-    if not has_step(job, changes.from_step):
+    if not steps.has_step(job, changes.from_step):
         return "step_not_found"
     if len(changes.payload or b"") <= len(job["payload"]) and not changes.tags and not changes.expires_in_ms:
         return None
@@ -280,7 +283,7 @@ def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
     return None if make_room(state, [new]) else "queue_full"
 
 
-def move(state: State, job: Record, changes: Changes, queue: str) -> str | None:
+def move(state: State, job: Record, changes: Changes, which_wait: str | None, queue: str) -> str | None:
     """Change a job and move it to another queue; returns the error code if that does not accept it."""
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job)
     if code:
@@ -291,35 +294,42 @@ def move(state: State, job: Record, changes: Changes, queue: str) -> str | None:
         return code
     if changes.expires_in_ms is None and not job["expires_ms"] and state.rules < V0_4:
         changes = replace(changes, expires_in_ms=state.settings(queue)["expires_in_ms"] or None)
+    if job["dead_letter_source"] and state.rules >= V0_6:
+        changes = ending_sleep(job, changes)
+        job.update(waits=tuple(wait for wait in job["waits"] if not wait.is_of_dead_letter), waits_for="")
+        enter_again(state, job)
     state.change_queue(job, queue)
-    change(state, job, changes)
+    change(state, job, changes, which_wait)
     state.join_order(job)
     if job["status"] == "BLOCKED":
         go_on(state, job)
     return None
 
 
-def has_step(job: Record, name: str) -> bool:
-    """Whether the job can start again from this step; "": from where it is."""
-    return name in {"", job["waits_for"], *(known for known, _ in job["steps"])}
+def ending_sleep(job: Record, changes: Changes) -> Changes:
+    """The changes, which make a sleeping job ready unless they give it a time."""
+    is_timed = (changes.delay_ms, changes.run_at_ms) != (None, None)
+    return replace(changes, delay_ms=0) if job["waits_for"] and not is_timed else changes
 
 
-def forget_steps(job: Record, first: str) -> None:
-    """Forget this step and all that were stored after it, and for which one the job waits; "": none."""
-    names = [name for name, _ in job["steps"]]
-    kept = names.index(first) if first in names else len(names)
-    job.update(steps=job["steps"][:kept], waits_for="" if first else job["waits_for"])
+def enter_again(state: State, job: Record) -> None:
+    """Before the steps of a ready job with errors change: it joins the ready jobs anew."""
+    if job["status"] == "QUEUED" and has_step_errors(job):
+        state.set_late(job)
 
 
-def change(state: State, job: Record, changes: Changes) -> None:
+def change(state: State, job: Record, changes: Changes, which_wait: str | None = None, event: str = "update") -> None:
     """Change a waiting job. Its new delay decides whether it is ready."""
-    if changes.from_step and job["waits_for"] and (changes.delay_ms, changes.run_at_ms) == (None, None):
-        changes = replace(changes, delay_ms=0)
-    forget_steps(job, changes.from_step)
+    if changes.from_step:
+        changes = ending_sleep(job, changes)
+        enter_again(state, job)
+        steps.forget_steps(job, changes.from_step, state.rules)
     job.update({name: value for name in OPTIONS if (value := getattr(changes, name)) is not None})
     job.update({name: None if name == "backoff" else 0 for name in OPTIONS if name in changes.of_queue})
     run_at_ms = max(state.now_ms + (changes.delay_ms or 0), changes.run_at_ms or 0)
-    waits, is_rescheduled = run_at_ms > state.now_ms, (changes.delay_ms, changes.run_at_ms) != (None, None)
+    is_rescheduled = (changes.delay_ms, changes.run_at_ms) != (None, None)
+    run_at_ms = max(steps.move_wait(job, which_wait, run_at_ms), state.now_ms) if is_rescheduled else run_at_ms
+    waits = run_at_ms > state.now_ms
     if is_rescheduled and job["status"] == "BLOCKED":
         job["run_at_ms"] = run_at_ms if waits else 0
     elif is_rescheduled and job["run_at_ms"]:
@@ -328,7 +338,7 @@ def change(state: State, job: Record, changes: Changes) -> None:
         own_values.change_copied_values(state, job, changes, run_at_ms if is_rescheduled else None)
     elif "expires_in_ms" in changes.of_queue or changes.expires_in_ms is not None:
         own_values.set_expiry(state, job, 0 if changes.expires_in_ms is None else changes.expires_in_ms or NEVER)
-    state.change_status(job, "update", job["status"])
+    state.change_status(job, event, job["status"])
     if job["status"] == "QUEUED" and (changes.priority, changes.tags) != (None, None):
         state.set_late(job)
     if is_rescheduled and job["status"] != "BLOCKED":

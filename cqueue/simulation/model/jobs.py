@@ -27,6 +27,7 @@ INTERNAL: Final = (
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
+    *("waits", "uncounted_attempts"),
     *TEXTS,
 )
 """What may change in a job after it was handed out. A repeated response to a dequeue has it as it is now."""
@@ -56,12 +57,17 @@ def is_within(queue: str, reach: Reach | None) -> bool:
 
 def has_steps(job: Record) -> bool:
     """Whether the next consumer of the job goes on from where another one was."""
-    return bool(job["steps"] or job["waits_for"])
+    return bool(job["steps"] or job["waits_for"] or job["waits"])
 
 
-def step_value(job: Record, name: str) -> bytes | None:
-    """The value of a step; None: the job does not have it."""
-    return next((step.value for known, step in job["steps"] if known == name), None)
+def has_step_errors(job: Record) -> bool:
+    """Whether only consumers that know the errors of steps may get the job."""
+    return any(step.is_error for _, step in job["steps"])
+
+
+def counted_attempts(job: Record) -> int:
+    """The attempts since a step last stored a result."""
+    return int(job["attempt"] - job["uncounted_attempts"])
 
 
 def fairness_key(job: Record) -> str:
@@ -195,7 +201,7 @@ def job_bytes(job: Record) -> int:
     texts = [job["result"], job["note"], *(change["error"] for change in changes)]
     size: int = fixed_bytes(job) + len(changes) * job_history.CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_history.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
-    size += sum(job_history.STEP_BYTES + wide_bytes(name) for name, _ in job["steps"]) + steps_bytes(job)
+    size += sum(job_history.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
         size += 0 if job["status"] == "QUEUED" else job_history.GROUP_KEYS_BYTES
@@ -217,9 +223,14 @@ def content_bytes(job: Record) -> int:
     return size + steps_bytes(job)
 
 
+def step_names(job: Record) -> list[str]:
+    """The names of all steps and waits."""
+    return [*(name for name, _ in job["steps"]), *(name for wait in job["waits"] for name in wait.names)]
+
+
 def steps_bytes(job: Record) -> int:
-    """The length of the names and values of all steps."""
-    return sum(len(name) + len(step.value) for name, step in job["steps"])
+    """The length of these names, and of the values of all steps."""
+    return sum(map(len, step_names(job))) + sum(len(step.value) for _, step in job["steps"])
 
 
 def log_bytes(texts: Iterable[str]) -> int:

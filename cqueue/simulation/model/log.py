@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from cqueue.core import limits, log_entry, receipts
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, without_ignorable
 from cqueue.core.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.operations import (
     Dequeue,
@@ -127,7 +127,7 @@ class Model(State):
         if same:
             # A caller's own key takes precedence over one from the time when all callers shared their keys.
             known = min(same, key=lambda each: each["caller"] is None)
-            is_same = known["operation"] == operation.operation
+            is_same = without_ignorable(known["operation"], V0_5) == without_ignorable(operation.operation, V0_5)
             return self.repeat(known["response"], operation.operation) if is_same else {"code": "key_reused"}
         counts_bytes = self.rules >= V0_6
         key_bytes = KEY_BYTES + len(operation.caller) + 1 + len(operation.key)

@@ -26,7 +26,7 @@ from cqueue.core.queries import (
 )
 from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
-from cqueue.simulation.model import own_values, rate_limits
+from cqueue.simulation.model import own_values, rate_limits, steps
 from cqueue.simulation.model.jobs import (
     FINISHED,
     UNFINISHED,
@@ -34,6 +34,7 @@ from cqueue.simulation.model.jobs import (
     Record,
     content_bytes,
     extra_changes,
+    has_step_errors,
     has_tags,
     is_backing_off,
     is_error,
@@ -152,9 +153,9 @@ def _why_ready(state: State, job: Record) -> tuple[list[str], int, int]:
     until_ms = 0
     rank = (job["priority"], job["id"])
     others = [other for other in state.jobs_of(job["queue"], "QUEUED") if (other["priority"], other["id"]) < rank]
-    alike = job["type"], job["group_keys"]
-    ahead = len([other for other in others if (other["type"], other["group_keys"]) == alike])
-    reasons = ["behind" if ahead else "next"]
+    alike = job["type"], job["group_keys"], has_step_errors(job)
+    ahead = len([other for other in others if (other["type"], other["group_keys"], has_step_errors(other)) == alike])
+    reasons = ["behind" if ahead else "next", *["step_errors"] * has_step_errors(job)]
     queue, key = state.queue(job["queue"]), limit_key(job)
     if state.is_full(queue):
         reasons.append("in_progress_limit")
@@ -194,6 +195,8 @@ def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -
         and (query.tag_value is None or query.tag_value in job["tags"].values())
         and query.dead_letter_source in {None, job["dead_letter_source"]}
         and (not query.has_failed or bool(_errors_of(job)))
+        and (not query.waiting_for or (job["status"] in UNFINISHED and query.waiting_for in steps.awaited(job)))
+        and (not query.unique_key or (job["unique"] and job["unique"].key == query.unique_key))
         and _has_content(job, query)
     ]
     jobs = [job for job in fitting if end is None or (job["id"] >= end if newest_first else job["id"] <= end)]
@@ -338,6 +341,7 @@ def _job(job: Job | None) -> Record | None:
         "ready_ms",
         "is_taken",
         "superseded_by",
+        "has_step_errors",
     )
     for name in ("details", *internal):
         del shown[name]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import tail
-from cqueue.core.jobs import JobLog, LogLine, Step, delay_ms
+from cqueue.core.jobs import JobLog, LogLine, Step, Wait, delay_ms
 from cqueue.core.operations import (
     Answer,
     Cancel,
@@ -19,26 +19,27 @@ from cqueue.core.operations import (
     EndLease,
     Extend,
     Fail,
+    NewWait,
     PerJob,
     Progress,
     Purge,
     Reach,
     Redrive,
     Release,
+    Report,
+    StepError,
     Update,
 )
-from cqueue.simulation.model import jobs, own_values
+from cqueue.simulation.model import jobs, own_values, steps
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import forget_steps, has_step, make_room, update
-from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, is_within, step_value
+from cqueue.simulation.model.enqueue import change, enter_again, make_room, update
+from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 
 
 def items_of(operation: PerJob) -> list[tuple[int, Any]]:
     """The jobs of an operation, as (id, the operation's data for this job)."""
-    if isinstance(operation, Update):
-        return [(job_id, operation.changes) for job_id in operation.ids]
-    if isinstance(operation, Answer | Cancel | Purge | Redrive):
+    if isinstance(operation, Answer | Cancel | Purge | Redrive | Update):
         return [(job_id, operation) for job_id in operation.ids]
     return [(item.id, item) for item in operation.jobs]
 
@@ -94,6 +95,8 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
     if not isinstance(operation, Answer | Cancel | Redrive | Purge | Update):
         may_conclude = is_done or (isinstance(operation, Conclude) and may_conclude_late(state, job))
         code = check_lease(state, job, item.lease_token, is_done=is_done, may_conclude=may_conclude)
+    elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
+        code = "asleep"
     if code is None and not is_done:
         code = OPERATIONS[type(operation)](state, job, item)
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
@@ -175,10 +178,10 @@ def fail(state: State, job: Record, item: Any) -> None:
     wait_ms = item.retry_in_ms
     if wait_ms is None:
         backoff = job["backoff"] or state.settings(job["queue"])["backoff"]
-        wait_ms = delay_ms(backoff, job["id"], job["attempt"])
+        wait_ms = delay_ms(backoff, job["id"], jobs.counted_attempts(job))
     if job["cancel_requested_ms"]:
         state.finish(job, "cancel", "CANCELLED", item.error)
-    elif not item.retryable or job["attempt"] >= own_values.value(state, job, "max_attempts"):
+    elif not item.retryable or jobs.counted_attempts(job) >= own_values.value(state, job, "max_attempts"):
         state.end_attempts(job, "give_up", item.error)
     elif wait_ms:
         state.wait_again(job, "retry", "SCHEDULED", item.error, wait_ms)
@@ -199,17 +202,31 @@ def release(state: State, job: Record, item: Any) -> str | None:
         state.finish(job, "cancel", "CANCELLED")
         return None
     wait_ms = item.delay_ms
-    if item.wait_for and step_value(job, item.wait_for) is not None:
-        wait_ms = 0
-    elif item.wait_for:
-        if are_too_many(job, [(item.wait_for, b"null")]):
+    if wanted := [NewWait((item.wait_for,), item.delay_ms)] * bool(item.wait_for) + [*item.waits]:
+        unanswered = [wait for wait in wanted if answers_to(state, job, wait) <= wait.answers_seen]
+        waits = [*job["waits"]]
+        for wait in unanswered:
+            new = Wait(wait.names, state.now_ms + wait.delay_ms, bool(job["dead_letter_source"]), wait.number)
+            waits = [new if each.names == new.names and each.number < new.number else each for each in waits]
+            waits += [] if new.names in [each.names for each in waits] else [new]
+        values = [*(step.value for _, step in job["steps"]), *(b"null" for wait in waits for _ in wait.names)]
+        if waits != [*job["waits"]] and steps.are_too_many(values):
             return "steps_full"
-        job["waits_for"] = item.wait_for
+        job["waits"], wait_ms = tuple(waits) if state.rules >= V0_6 else (), 0
+        if unanswered == wanted:
+            first = min(waits, key=lambda wait: wait.ends_ms)
+            job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
     how = ("release_later", "SCHEDULED") if wait_ms else ("release", "QUEUED")
     state.wait_again(job, *how, wait_ms=wait_ms)
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
     return None
+
+
+def answers_to(state: State, job: Record, wait: NewWait) -> int:
+    """How many answers the job has under the names of a wait. Older rules take a timeout for one."""
+    found = [step for name in wait.names for _, step in steps.outcomes(job, name)[0]]
+    return len([step for step in found if not step.is_timeout or state.rules < V0_6])
 
 
 def extend(state: State, job: Record, item: Any) -> None:
@@ -227,7 +244,7 @@ def end_lease(state: State, job: Record, item: Any) -> None:
 
 def progress(state: State, job: Record, item: Any) -> str | None:
     """Store steps, update the progress, then add to the log; fields that are not given stay unchanged."""
-    if code := store_steps(state, job, item.steps, job["attempt"]):
+    if code := store_steps(state, job, item):
         return code
     job["percent"] = job["percent"] if item.percent is None else item.percent
     job["note"] = job["note"] if item.note is None else item.note
@@ -244,41 +261,79 @@ def progress(state: State, job: Record, item: Any) -> str | None:
     return None
 
 
-def store_steps(state: State, job: Record, steps: Iterable[tuple[str, bytes]], attempt: int) -> str | None:
-    """Store all of these steps that the job does not have yet, or none."""
-    new = {name: value for name, value in reversed([*steps]) if step_value(job, name) is None}
-    if any(value not in {step_value(job, name), new.get(name)} for name, value in steps):
-        return "step_exists"
-    if are_too_many(job, [*new.items()]):
+def store_steps(state: State, job: Record, report: Report) -> str | None:
+    """Store all errors and results of a report, or none. They are tried on a copy first."""
+    trial, new = {"steps": job["steps"]}, {}
+    for error in report.step_errors or ():
+        if not steps.outcomes(job, error.name)[0]:
+            new[error.name] = store_error(state, job, trial, error)
+        elif error.value is not None:
+            return "step_exists"
+    for name, value in report.steps:
+        known = steps.step_of(trial, name)
+        if known is None or known.is_error:
+            new[name] = Step(value, state.now_ms, job["attempt"], "" if report.step_errors is None else "result")
+            store_result(trial, name, new[name])
+        elif not steps.is_same(known.value, value, state.rules):
+            return "step_exists"
+    added = [step for step in new.values() if step]
+    if added and steps.are_too_many([step.value for _, step in trial["steps"]]):
         return "steps_full"
-    has_room = make_room(state, [], sum(map(len, new.values()))) if new else True
-    if not has_room and not attempt and job["waits_for"] not in new:
-        return "queue_full"
-    names = [name for name in dict.fromkeys(name for name, _ in steps) if name in new]
-    job["steps"] = [*job["steps"], *((name, Step(new[name], state.now_ms, attempt)) for name in names)]
+    if added:
+        make_room(state, [], sum(len(step.value) for step in added))
+    job["steps"] = trial["steps"]
+    if state.rules >= V0_6 and any(not step.is_error for step in added):
+        job["uncounted_attempts"] = job["attempt"] - 1
     return None
 
 
-def are_too_many(job: Record, new: list[tuple[str, bytes]]) -> bool:
-    """Whether the job would have more steps than it may."""
-    values = [*(step.value for _, step in job["steps"]), *(value for _, value in new)]
-    return bool(new) and (len(values) > limits.STEPS_MAX or sum(map(len, values)) > limits.STEPS_BYTES_MAX)
+def store_result(trial: Record, name: str, result: Step) -> None:
+    """Put a result last. An error that the handler saw before it keeps its place, under another name."""
+    known = steps.step_of(trial, name)
+    if known is not None and known.kind == "error":
+        steps.put_in_place(trial, name, f"{name}#errors", known)
+    steps.put(trial, name, result)
+
+
+def store_error(state: State, job: Record, trial: Record, error: StepError) -> Step | None:
+    """Put an error in the place of the one before it, or remove that one."""
+    if error.value is None:
+        steps.put(trial, error.name, None)
+        return None
+    step = Step(error.value, state.now_ms, job["attempt"], "retry" if error.will_retry else "error")
+    steps.put_in_place(trial, error.name, error.name, step)
+    return step
 
 
 # -- by an operator --------------------------------------------------------------------------------
 
 
 def answer(state: State, job: Record, operation: Answer) -> str | None:
-    """Store a step of the job, which is ready at once if it waits for that."""
-    if step_value(job, operation.name) == operation.value:
+    """Store an answer as the next outcome of its name. A job that sleeps until it has one is ready at once."""
+    earlier, name = steps.outcomes(job, operation.name)
+    earlier = earlier if state.rules >= V0_6 else earlier[:1]
+    is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
+    answers = [step.value for (_, step), is_timeout in zip(earlier, is_open, strict=True) if not is_timeout]
+    if any(steps.is_same(value, operation.value, state.rules) for value in answers):
         return None
-    if job["status"] in FINISHED:
+    if job["status"] == "CONCLUDED" or (job["status"] in FINISHED and state.rules < V0_6):
         return "already_finished"
-    code = store_steps(state, job, [(operation.name, operation.value)], 0)
-    if code is None and job["waits_for"] == operation.name:
+    awaited = {each for each in steps.awaited(job) if steps.outcomes(job, each)[1] == name}
+    if earlier and not is_open[-1] and not awaited:
+        return "step_exists"
+    if steps.are_too_many([*(step.value for known, step in job["steps"] if known != name), operation.value]):
+        return "steps_full"
+    if not make_room(state, [], len(operation.value), only_concluded=job["status"] in FINISHED) and not awaited:
+        return "queue_full"
+    may_go_on = bool(awaited) or steps.step_of(job, name) is not None
+    enter_again(state, job)
+    steps.put(job, name, Step(operation.value, state.now_ms, kind="answer" if state.rules >= V0_6 else ""))
+    job["waits"] = tuple(wait for wait in job["waits"] if awaited.isdisjoint(wait.names))
+    if may_go_on and job["waits_for"]:
         job["waits_for"] = ""
-        update(state, job, Changes(delay_ms=0))
-    return code
+        if job["status"] in WAITING:
+            change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")
+    return None
 
 
 def cancel(state: State, job: Record, _item: Cancel) -> str | None:
@@ -308,9 +363,10 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
         return "not_dead"
     if state.rules >= V0_3 and not state.may_take_key(job):
         return "unique_key_taken"
-    if not has_step(job, operation.from_step):
+    if not steps.has_step(job, operation.from_step):
         return "step_not_found"
-    forget_steps(job, operation.from_step)
+    if operation.from_step:
+        steps.forget_steps(job, operation.from_step, state.rules)
     if job["status"] in FINISHED:
         state.revive(job, "QUEUED" if job["status"] == "DEAD" else "BLOCKED")
     if ended:
@@ -348,6 +404,6 @@ OPERATIONS: Final[dict[type, Callable[[State, Record, Any], str | None]]] = {
     Cancel: cancel,
     Redrive: redrive,
     Purge: purge,
-    Update: update,
+    Update: lambda state, job, operation: update(state, job, operation.changes, operation.which_wait),
 }
 """Each applies an operation to one job, and returns an error code or None."""

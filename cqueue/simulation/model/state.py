@@ -9,9 +9,8 @@ from msgspec.structs import asdict
 from cqueue.core import limits
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import CHANGE_BYTES, ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
-from cqueue.core.jobs import Step
 from cqueue.core.settings import QueueSettings
-from cqueue.simulation.model import jobs, own_values
+from cqueue.simulation.model import jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
     FINISHED,
     UNFINISHED,
@@ -131,11 +130,10 @@ class State:
         """Change the status of a job, and record it in the job's history and the queue's events."""
         job["status"] = status
         self.remember(job, event, error)
-        if event not in {"request_cancel", "update"}:
+        if event not in {"answer", "request_cancel", "update"}:
             self.queue(job["queue"])["events"].append((self.now_ms, event))
             if status == "QUEUED":
-                if job["waits_for"]:
-                    job.update(steps=[*job["steps"], (job["waits_for"], Step(b"null", self.now_ms))], waits_for="")
+                steps.time_out(job, self.now_ms, self.rules)
                 job["ready_ms"] = self.now_ms
                 self.set_late(job)
             self.update_turns(job["queue"])
@@ -201,7 +199,7 @@ class State:
         """
         if job["cancel_requested_ms"]:
             self.finish(job, "cancel", "CANCELLED")
-        elif job["attempt"] >= own_values.value(self, job, "max_attempts"):
+        elif jobs.counted_attempts(job) >= own_values.value(self, job, "max_attempts"):
             self.end_attempts(job, "lose_last_lease")
         else:
             self.wait_again(job, "lose_lease", "QUEUED")
@@ -276,7 +274,7 @@ class State:
         """Let the attempts of a job count from 0 again; how often it was handed out is still known."""
         if self.rules >= V0_4:
             job["receives_before"] += job["attempt"]
-        job.update(attempt=0, is_taken=False)
+        job.update(attempt=0, uncounted_attempts=0, is_taken=False)
 
     def change_queue(self, job: Record, name: str, dead_letter_source: str = "") -> None:
         """Move a job to another queue, as a dead letter if it has a source."""

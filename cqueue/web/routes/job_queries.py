@@ -140,6 +140,8 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         show="all" if given.payload else "summary",
         dead_letter_source=parameters.queue(given.dead_letter_source, "dead_letter_source"),
         has_died=given.died,
+        waiting_for=parameters.printable(given.waiting_for, "waiting_for") or "",
+        unique_key=parameters.printable(given.unique_key, "unique_key") or "",
     )
 
 

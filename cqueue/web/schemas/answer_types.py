@@ -115,7 +115,10 @@ _TYPES: Final[dict[str, Any]] = {
     "SeriesAnswer.type": fields.TypeName | None | UnsetType,
     "SkippedAnswer.why": Annotated[str, fields.one_of(("missed", "overlap"))],
     "StatsAnswer.jobs": _BY_STATUS,
-    "StepAnswer.name": fields.StepName,
+    "StepAnswer.name": _like(str, "the name of a step, from its second outcome on with `#` and a number", "approval"),
+    "StepErrorAnswer.error": fields.StepValue,
+    "StepErrorAnswer.name": fields.StepName,
+    "WaitAnswer.names": fields.StepName,
     "StepAnswer.value": fields.StepValue,
     "StatsAnswer.queues": _like(dict[str, dict[Status, int]], "the same by queue", {"mail": {"QUEUED": 1}}),
 }

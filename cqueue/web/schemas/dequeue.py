@@ -122,7 +122,9 @@ def read(environ: dict[str, Any], data: bytes, *, is_next: bool = False) -> Want
     """Read a request. data: its body; or its field `next`, and then errors point into that field."""
     consumer, preferred = environ.get("HTTP_CONSUMER_ID"), environ.get("HTTP_PREFER")
     is_small = len(data) + len(preferred or "") <= _KNOWN_BYTES_MAX
-    wanted = (known if is_small else _read)(data, consumer, preferred, is_next=is_next)
+    wanted = (known if is_small else _read)(
+        data, consumer, preferred, is_next=is_next, knows_step_errors=parameters.knows_step_errors(environ)
+    )
     key, count = parameters.dequeue_key(environ), wanted.operation.count
     if key is not None:
         operation = replace(wanted.operation, key=key)
@@ -133,13 +135,16 @@ def read(environ: dict[str, Any], data: bytes, *, is_next: bool = False) -> Want
     return wanted
 
 
-def _read(data: bytes, consumer: str | None, preferred: str | None, *, is_next: bool) -> Wanted:
+def _read(
+    data: bytes, consumer: str | None, preferred: str | None, *, is_next: bool, knows_step_errors: bool
+) -> Wanted:
     name = parameters.consumer_name(consumer)
     if is_next:
         body, at = request_body.decode(_decode_with_next, b'{"next":%b}' % data).next, "/next"
     else:
         body, at = request_body.decode(_decode_body, data), ""
     operation = wish(body, 1 if body.count is UNSET else body.count, name, at)
+    operation = replace(operation, knows_step_errors=knows_step_errors)
     preference = parameters.preferred_wait(preferred or "") if body.wait is UNSET else (fields.ms(body.wait), ())
     return Wanted(operation, encode(operation), body.count is not UNSET, *preference)
 

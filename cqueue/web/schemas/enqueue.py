@@ -52,7 +52,7 @@ TYPES: Final[dict[str, Any]] = {
     "lease_seconds": fields.LeaseSeconds,
     "max_attempts": fields.Attempts,
     "backoff": fields.BackoffBody,
-    "unique_key": Annotated[str, printable(limits.UNIQUE_KEY_CHARS_MAX, "printable", "receipt-1017")],
+    "unique_key": fields.UniqueKey,
     "unique_seconds": fields.SecondsAboveZero,
     "tags": fields.Tags,
     "fairness_key": Annotated[

@@ -1,6 +1,6 @@
 """Filters that select jobs by their properties, and the changes that an update makes to waiting jobs.
 
-Cancel, redrive, purge and update accept a filter instead of ids.
+Answer, cancel, redrive, purge and update accept a filter instead of ids.
 """
 
 from __future__ import annotations
@@ -13,17 +13,29 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from cqueue.core import limits
-from cqueue.core.jobs import BLOCKED, CANCELLED, DEAD, EXPIRED, FINISHED, IN_PROGRESS, STATUSES, WAITING, Status
-from cqueue.core.operations import Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
+from cqueue.core.jobs import (
+    BLOCKED,
+    CANCELLED,
+    CONCLUDED,
+    DEAD,
+    EXPIRED,
+    FINISHED,
+    IN_PROGRESS,
+    STATUSES,
+    WAITING,
+    Status,
+)
+from cqueue.core.operations import Answer, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
 from cqueue.core.queries import ListJobs
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import fields
 
 ByIds = type[Cancel] | type[Redrive] | type[Purge]
-Filterable = ByIds | type[Update]
+Filterable = ByIds | type[Answer] | type[Update]
 
 STATUSES_OF: Final[dict[Filterable, tuple[Status, ...]]] = {
+    Answer: tuple(status for status in STATUSES if status != CONCLUDED),
     Cancel: tuple(status for status in STATUSES if status not in FINISHED),
     Redrive: (DEAD, CANCELLED, EXPIRED, BLOCKED),
     Purge: tuple(status for status in STATUSES if status != IN_PROGRESS),
@@ -54,6 +66,8 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     tag_value: fields.TagValue | UnsetType = UNSET
     failure: fields.FailureId | UnsetType = UNSET
     dead_letter_source: fields.QueueName | UnsetType = UNSET
+    waiting_for: fields.StepName | UnsetType = UNSET
+    unique_key: fields.UniqueKey | UnsetType = UNSET
 
 
 SomeFilter = Annotated[
@@ -87,10 +101,13 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         raise request_body.invalid_field(pointer, "it is empty; for all jobs, name a queue or statuses")
     queue, source, since, before = body.queue, body.dead_letter_source, body.created_from, body.created_before
     statuses = fields.one_or_many(body.status, body.statuses, "status", "statuses", pointer)
+    key = "" if body.unique_key is UNSET else fields.check_printable(body.unique_key, f"{pointer}/unique_key")
+    # An answer by key also reaches a concluded job, so that its sender learns whether the job has this answer.
+    is_for_answer = verb is Answer and bool(key)
     return ListJobs(
         after,
         queue=None if queue is UNSET else fields.check_queue(queue, f"{pointer}/queue"),
-        statuses=statuses_of(verb, statuses, force=force) if statuses or verb is not Redrive else (),
+        statuses=statuses_of(verb, statuses, force=force) if statuses or not (verb is Redrive or is_for_answer) else (),
         has_died=verb is Redrive and not statuses,
         types=fields.types_of(body.type, body.types, pointer),
         tags=fields.tags_of(body.tags, f"{pointer}/tags"),
@@ -101,6 +118,11 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         tag_value=None if body.tag_value is UNSET else fields.check_printable(body.tag_value, f"{pointer}/tag_value"),
         failure="" if body.failure is UNSET else body.failure,
         dead_letter_source=None if source is UNSET else fields.check_queue(source, f"{pointer}/dead_letter_source"),
+        waiting_for=""
+        if body.waiting_for is UNSET
+        else fields.check_printable(body.waiting_for, f"{pointer}/waiting_for"),
+        unique_key=key,
+        is_for_answer=is_for_answer,
     )
 
 
@@ -151,7 +173,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
 class ChangesBody(Struct, forbid_unknown_fields=True):
     """At least one field. Others keep their value. expires_in_seconds: 0: never. queue: the job moves there.
 
-    from_step: the job forgets this step and all that were stored after it, and waits for none any more.
+    from_step: the job forgets this step, the later ones that are no answers, and its waits.
 
     null: the job has no value of its own any more, so that its queue decides.
     """
@@ -226,7 +248,10 @@ def of_many(data: bytes) -> Update | Filter:
     if body.ids is not UNSET:
         raise request_body.invalid_field("/filter", "`ids` is set, too; send only one of them")
     after = 0 if body.after is UNSET else body.after
-    return Filter(partial(Update, changes=changes), jobs_of(Update, body.filter, "/filter", after))
+    jobs = jobs_of(Update, body.filter, "/filter", after)
+    # A move takes the jobs that sleep along: the later jobs of their order keys must not overtake them.
+    which_wait = None if changes == Changes(queue=changes.queue) else jobs.waiting_for
+    return Filter(partial(Update, changes=changes, which_wait=which_wait), jobs)
 
 
 def _changes(body: ChangesBody, pointer: str) -> Changes:

@@ -9,7 +9,18 @@ from msgspec import UNSET, Raw, Struct
 
 from cqueue.client import job_fields, models
 from cqueue.core.job_history import errors_of
-from cqueue.core.jobs import BLOCKED, FINISHED, IN_PROGRESS, SCHEDULED, TEXTS, Details, GroupKeys, Job, JobLog, Step
+from cqueue.core.jobs import (
+    BLOCKED,
+    CONCLUDED,
+    FINISHED,
+    IN_PROGRESS,
+    SCHEDULED,
+    TEXTS,
+    Details,
+    GroupKeys,
+    Job,
+    JobLog,
+)
 from cqueue.core.results import Explanation, Found, Graph, History, Page, Refusal, Stats
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
@@ -26,6 +37,8 @@ class JobAnswer(job_fields.Job, frozen=False, gc=False, omit_defaults=True):  # 
 ProgressAnswer = answer_of(job_fields.Progress)
 ErrorAnswer = answer_of(job_fields.FailedAttempt, "ErrorAnswer")
 StepAnswer = answer_of(job_fields.Step)
+StepErrorAnswer = answer_of(job_fields.StepError)
+WaitAnswer = answer_of(job_fields.Wait)
 PageAnswer = answer_of(models.Page)
 ChangeAnswer = answer_of(models.Change)
 LineAnswer = answer_of(models.LogLine, "LineAnswer")
@@ -143,8 +156,9 @@ def _show_details(answer: Any, details: Details) -> None:
     answer.dead_letter_source = details.dead_letter_source or UNSET
     if details.progress_ms:
         answer.progress = ProgressAnswer(shown_time(details.progress_ms), details.percent, details.note)
-    if details.steps:
-        answer.steps = _shown_steps(details.steps)
+    if details.steps or details.waits:
+        _show_steps(answer, details)
+    answer.uncounted_attempts = details.uncounted_attempts
     answer.errors = tuple(
         [
             ErrorAnswer(each.attempt, each.event, shown_time(each.at_ms), each.error, each.consumer)
@@ -153,10 +167,18 @@ def _show_details(answer: Any, details: Details) -> None:
     )
 
 
-def _shown_steps(steps: dict[str, Step]) -> tuple[Any, ...]:
-    return tuple(
-        [StepAnswer(name, Raw(step.value), shown_time(step.at_ms), step.attempt) for name, step in steps.items()]
-    )
+def _show_steps(answer: Any, details: Details) -> None:
+    """Errors are no entries of `steps`, because consumers of version 0.5 take each of those for a success."""
+    steps, errors = [], []
+    for name, step in (details.steps or {}).items():
+        stored = name, Raw(step.value), shown_time(step.at_ms), step.attempt
+        if step.is_error:
+            errors.append(StepErrorAnswer(*stored, will_retry=step.kind == "retry"))
+        else:
+            steps.append(StepAnswer(*stored, timed_out=step.is_timeout, with_errors=step.kind == "result"))
+    answer.steps, answer.step_errors = tuple(steps), tuple(errors)
+    if answer.status != CONCLUDED:
+        answer.waits = tuple([WaitAnswer(wait.names, shown_time(wait.ends_ms)) for wait in details.waits])
 
 
 def show_group_keys(answer: Any, keys: GroupKeys) -> None:

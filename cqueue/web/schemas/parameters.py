@@ -106,6 +106,8 @@ class JobsParameters(PageParameters):
     tag_value: fields.TagValue | UnsetType = UNSET
     failure: fields.FailureId | UnsetType = UNSET
     dead_letter_source: fields.QueueName | UnsetType = UNSET
+    waiting_for: fields.StepName | UnsetType = UNSET
+    unique_key: fields.UniqueKey | UnsetType = UNSET
     died: Annotated[bool, about("only `DEAD` jobs and waiting dead letters", True)] = False
     payload: Annotated[bool, about("false: `null` instead of payloads, no results and attributes", False)] = True
 
@@ -341,6 +343,9 @@ DequeueKeyHeader = Annotated[
     ),
 ]
 Preference = Annotated[str, about("`wait=` and seconds, unless the body has them (RFC 7240)", "wait=20")]
+Knowledge = Annotated[
+    str, about("`step-errors`: the consumer also gets jobs with errors of steps", "step-errors", pattern="^[^\r\n]*$")
+]
 _WITH_NEXT: Final = "with `next`: as for a dequeue"
 _ANY: Final = "^[^\r\n]*$"
 Awaited = Annotated[
@@ -361,6 +366,7 @@ class StreamHeaders(Struct):
 
     consumer: ConsumerName | UnsetType = field(default=UNSET, name="Consumer-Id")
     dequeue_key: DequeueKeyHeader | UnsetType = field(default=UNSET, name="Dequeue-Key")
+    knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
 
 
 class DequeueHeaders(KeyHeaders):
@@ -369,6 +375,7 @@ class DequeueHeaders(KeyHeaders):
     dequeue_key: DequeueKeyHeader | UnsetType = field(default=UNSET, name="Dequeue-Key")
     consumer: ConsumerName | UnsetType = field(default=UNSET, name="Consumer-Id")
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
+    knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
 
 
 class SettleHeaders(KeyHeaders):
@@ -381,12 +388,19 @@ class SettleHeaders(KeyHeaders):
         default=UNSET, name="Consumer-Id"
     )
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
+    knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
 
 
 class EventsHeaders(Struct):
     """Headers of `GET /events`."""
 
     last: fields.EventId | UnsetType = field(default=UNSET, name="Last-Event-ID")
+
+
+def knows_step_errors(environ: dict[str, Any]) -> bool:
+    """Whether the header `Consumer-Knows` lists `step-errors`. Later versions may know other words."""
+    known = environ.get("HTTP_CONSUMER_KNOWS")
+    return known is not None and "step-errors" in known.replace(",", " ").split()
 
 
 def consumer(environ: dict[str, Any]) -> str | None:

@@ -16,7 +16,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from cqueue.client import models
 from cqueue.core import limits
 from cqueue.core.job_history import tail
-from cqueue.core.jobs import Job
+from cqueue.core.jobs import DEFAULT_QUEUE, Job
 from cqueue.core.operations import (
     Answer,
     Cancel,
@@ -29,12 +29,14 @@ from cqueue.core.operations import (
     Fail,
     FailedAttempt,
     Held,
+    NewWait,
     PerJob,
     Progress,
     Purge,
     Redrive,
     Release,
     Report,
+    StepError,
 )
 from cqueue.core.results import Outcome, Refusal, Settled
 from cqueue.web.http import request_body
@@ -70,14 +72,29 @@ class FailBody(HeldBody):
     retry_in_seconds: fields.Seconds | UnsetType = UNSET
 
 
+class WaitBody(Struct, forbid_unknown_fields=True, gc=False):
+    """A wait for the first answer under one of `names`, for `seconds` at most, by default 366 days.
+
+    answers_seen: how many answers under these names the consumer has used already. number: a wait with a higher one
+    replaces the wait for the same names that has begun.
+    """
+
+    names: Annotated[list[fields.StepName], Meta(min_length=1, max_length=limits.STEPS_MAX)]
+    seconds: fields.Seconds | UnsetType = UNSET
+    answers_seen: Annotated[int, Meta(ge=0, le=limits.STEPS_MAX, examples=[0])] = 0
+    number: Annotated[int, Meta(ge=0, le=limits.STEPS_MAX, examples=[0])] = 0
+
+
 class ReleaseBody(HeldBody):
     """The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
 
     wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
+    waits: instead of those two fields: the job sleeps until the first of these waits ends.
     """
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
     wait_for: fields.StepName | UnsetType = UNSET
+    waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
 
 
 class ExtendBody(HeldBody):
@@ -99,8 +116,19 @@ class StepBody(Struct, forbid_unknown_fields=True, gc=False):
     value: fields.StepValue
 
 
+class StepErrorBody(Struct, forbid_unknown_fields=True, gc=False):
+    """The error of a step; null removes it. will_retry: the step runs again after a wait for its name."""
+
+    name: fields.StepName
+    error: fields.StepValue
+    will_retry: fields.Flag = False
+
+
 class ProgressBody(HeldBody):
-    """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log."""
+    """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
+
+    step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+    """
 
     percent: fields.Percent | UnsetType = UNSET
     note: fields.Note | UnsetType = UNSET
@@ -108,6 +136,7 @@ class ProgressBody(HeldBody):
         UNSET
     )
     steps: Annotated[list[StepBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
+    step_errors: Annotated[list[StepErrorBody], Meta(max_length=limits.STEPS_MAX)] | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -135,10 +164,22 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     """The item for a job that is released."""
     delay_ms = fields.ms(body.delay_seconds)
+    if body.waits is not UNSET:
+        pointer = f"{place(position, array)}/waits"
+        if body.wait_for is not UNSET or body.delay_seconds is not UNSET:
+            raise request_body.invalid_field(pointer, "send it without `wait_for` and `delay_seconds`")
+        waits = [_wait(wait, place(at, pointer)) for at, wait in enumerate(body.waits)]
+        return Held(job_id, _token(body), waits=tuple(waits))
     if body.wait_for is UNSET:
         return Held(job_id, _token(body), delay_ms)
     step = fields.check_printable(body.wait_for, f"{place(position, array)}/wait_for")
     return Held(job_id, _token(body), limits.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step)
+
+
+def _wait(body: WaitBody, pointer: str) -> NewWait:
+    names = [fields.check_printable(name, f"{pointer}/names/{at}") for at, name in enumerate(body.names)]
+    delay_ms = limits.DELAY_MS_MAX if body.seconds is UNSET else fields.ms(body.seconds)
+    return NewWait(tuple(dict.fromkeys(names)), delay_ms, body.answers_seen, body.number)
 
 
 def extension(job_id: int, body: ExtendBody, _array: str | None, _position: int) -> Extension:
@@ -155,26 +196,36 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     """The item for the progress of a job."""
     percent, note = None if body.percent is UNSET else body.percent, None if body.note is UNSET else body.note
     log = () if body.log is UNSET else tuple([line[: limits.LOG_LINE_CHARS_MAX] for line in body.log])
-    steps = () if body.steps is UNSET else _steps(body.steps, f"{place(position, array)}/steps")
-    return Report(job_id, _token(body), percent, note, log, steps)
+    if body.steps is UNSET and body.step_errors is UNSET:
+        return Report(job_id, _token(body), percent, note, log)
+    return Report(job_id, _token(body), percent, note, log, *_steps(body, place(position, array)))
 
 
-def _steps(bodies: list[StepBody], pointer: str) -> tuple[tuple[str, bytes], ...]:
-    steps: dict[str, bytes] = {}
-    for position, body in enumerate(bodies):
-        name, value = _step(body, place(position, pointer))
-        if name in steps:
-            raise request_body.invalid_field(f"{place(position, pointer)}/name", "an earlier step has this name")
-        steps[name] = value
-    return tuple(steps.items())
+def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], ...], tuple[StepError, ...] | None]:
+    """The results and the errors of steps in a report. No name may be there twice."""
+    names: set[str] = set()
+
+    def checked(name: str, value: Raw, at: str, field: str) -> tuple[str, bytes]:
+        if name in names:
+            raise request_body.invalid_field(f"{at}/name", "an earlier step has this name")
+        names.add(name)
+        return _step(name, value, at, field)
+
+    steps, errors = [], []
+    for position, step in enumerate(body.steps or ()):
+        steps.append(checked(step.name, step.value, f"{pointer}/steps/{position}", "value"))
+    for position, failure in enumerate(body.step_errors or ()):
+        name, value = checked(failure.name, failure.error, f"{pointer}/step_errors/{position}", "error")
+        errors.append(StepError(name, None if value == b"null" else value, failure.will_retry))
+    return tuple(steps), None if body.step_errors is UNSET else tuple(errors)
 
 
-def _step(body: StepBody | AnswerManyBody, pointer: str = "") -> tuple[str, bytes]:
-    """The name and the value of the object at `pointer`."""
-    value = bytes(body.value)
+def _step(name: str, raw: Raw, pointer: str = "", field: str = "value") -> tuple[str, bytes]:
+    """Check the name and the value of the object at `pointer`. field: the one that has the value."""
+    value = bytes(raw)
     if len(value) > SHALLOW_BYTES:
-        request_body.check_nesting(value, pointer, "value")
-    return fields.check_printable(body.name, f"{pointer}/name"), value
+        request_body.check_nesting(value, pointer, field)
+    return fields.check_printable(name, f"{pointer}/name"), value
 
 
 S = TypeVar("S", bound=HeldBody)
@@ -204,7 +255,7 @@ class PurgeBody(NothingBody):
 
 
 class RedriveBody(NothingBody):
-    """from_step: the job forgets this step and all that were stored after it."""
+    """from_step: the job forgets this step, and the later ones that are no answers."""
 
     from_step: fields.StepName | UnsetType = UNSET
 
@@ -224,11 +275,28 @@ class ManyOrFilterBody(ManyBody):
 
 
 class AnswerManyBody(Struct, forbid_unknown_fields=True):
-    """A step for each of these jobs."""
+    """An answer for the jobs with these ids, for the job of a queue with a unique key, or for all that match a filter.
 
-    ids: Annotated[list[fields.Id], _MANY]
+    after: only jobs with a higher id match.
+    """
+
     name: fields.StepName
     value: fields.StepValue
+    ids: Annotated[list[fields.Id], _MANY] | UnsetType = UNSET
+    queue: fields.QueueName | UnsetType = UNSET
+    unique_key: fields.UniqueKey | UnsetType = UNSET
+    filter: SomeFilter | UnsetType = UNSET
+    after: fields.Id | UnsetType = UNSET
+
+
+_IDS_KEY_OR_FILTER: Final = Meta(
+    examples=[{"queue": "orders", "unique_key": "order-4711", "name": "paid", "value": True}],
+    extra_json_schema={
+        "oneOf": [{"required": [name]} for name in ("ids", "unique_key", "filter")],
+        "dependentRequired": {"queue": ["unique_key"]},
+        "not": {"required": ["ids", "after"]},
+    },
+)
 
 
 # -- the table of verbs ----------------------------------------------------------------------------
@@ -366,7 +434,7 @@ class AnswerVerb:
     """The action `answer`, of producers and operators: it stores a step of jobs that another consumer may hold."""
 
     body_of_one: Final = StepBody
-    body_of_many: Final = AnswerManyBody
+    body_of_many: Final[Any] = Annotated[AnswerManyBody, _IDS_KEY_OR_FILTER]
     _decode_one = msgspec.json.Decoder(StepBody).decode
     _decode_many = msgspec.json.Decoder(AnswerManyBody).decode
 
@@ -375,12 +443,29 @@ class AnswerVerb:
 
     def of_one(self, data: bytes, job_id: int) -> Settling:
         """The request for the job `job_id`."""
-        return Settling([job_id], Answer([job_id], *_step(request_body.decode(self._decode_one, data))))
+        body = request_body.decode(self._decode_one, data)
+        return Settling([job_id], Answer([job_id], *_step(body.name, body.value)))
 
-    def of_many(self, data: bytes) -> Settling:
-        """The request for the jobs in the body."""
+    def of_many(self, data: bytes) -> Settling | Filter:
+        """The request for the jobs in the body, or the filter, for which a queue and a unique key are short."""
         body = request_body.decode(self._decode_many, data)
-        return Settling(body.ids, Answer(body.ids, *_step(body)))
+        name, value = _step(body.name, body.value)
+        if [body.ids, body.unique_key, body.filter].count(UNSET) != 2:  # noqa: PLR2004
+            raise request_body.invalid_field(
+                "", "exactly one of the fields `ids`, `unique_key` and `filter` is required"
+            )
+        if body.queue is not UNSET and body.unique_key is UNSET:
+            raise request_body.invalid_field("/queue", "it requires `unique_key`")
+        if body.ids is not UNSET:
+            if body.after is not UNSET:
+                raise request_body.invalid_field("/after", "it requires `filter` or `unique_key`")
+            return Settling(body.ids, Answer(body.ids, name, value))
+        if body.filter is UNSET:
+            by_key = filters.FilterBody(queue=body.queue or DEFAULT_QUEUE, unique_key=body.unique_key)
+            jobs = jobs_of(Answer, by_key, "", body.after or 0)
+        else:
+            jobs = jobs_of(Answer, body.filter, "/filter", body.after or 0)
+        return Filter(partial(Answer, name=name, value=value), jobs)
 
 
 B = TypeVar("B", bound=ManyBody)

@@ -200,6 +200,7 @@ PREFLIGHT_S: Final = 7_200
 REQUEST_HEADERS: Final = (
     "Authorization",
     "Consumer-Id",
+    "Consumer-Knows",
     "Content-Type",
     "Dequeue-Key",
     "Idempotency-Awaited",

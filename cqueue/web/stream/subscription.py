@@ -133,7 +133,7 @@ class Subscription:
             items: Sequence[operations.Conclusion | operations.FailedAttempt | operations.Held] = operation.jobs
             self._has_seen(items[-1].lease_token or 0)
             if isinstance(operation, operations.Release):  # a job that cannot wait for its step stays leased
-                items = [each for each in operation.jobs if not each.wait_for]
+                items = [each for each in operation.jobs if not (each.wait_for or each.waits)]
             self._ending[message] = {
                 each.id: held.pop(each.id) for each in items if each.id in held and held[each.id][0] == each.lease_token
             }

@@ -10,13 +10,24 @@ export interface AddBody {
   wait?: number;
 }
 
-/** A step for each of these jobs. */
+/**
+ * An answer for the jobs with these ids, for the job of a queue with a unique key, or for all that match a filter.
+ *
+ * after: only jobs with a higher id match.
+ */
 export interface AnswerManyBody {
-  ids: number[];
   /** the name of a step */
   name: string;
   /** any JSON value */
   value: Json;
+  ids?: number[];
+  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  queue?: string;
+  /** printable */
+  unique_key?: string;
+  filter?: FilterBody;
+  /** a job's id */
+  after?: number;
 }
 
 /**
@@ -124,7 +135,7 @@ export interface ChangeAnswer {
 /**
  * At least one field. Others keep their value. expires_in_seconds: 0: never. queue: the job moves there.
  *
- * from_step: the job forgets this step and all that were stored after it, and waits for none any more.
+ * from_step: the job forgets this step, the later ones that are no answers, and its waits.
  *
  * null: the job has no value of its own any more, so that its queue decides.
  */
@@ -584,6 +595,10 @@ export interface FilterBody {
   failure?: string;
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   dead_letter_source?: string;
+  /** the name of a step */
+  waiting_for?: string;
+  /** printable */
+  unique_key?: string;
 }
 
 /**
@@ -703,6 +718,10 @@ export interface JobAnswer {
   last_error?: string;
   /** how many other jobs are cancelled because they depend on it */
   cancelled_dependents?: number;
+  step_errors?: StepErrorAnswer[];
+  waits?: WaitAnswer[];
+  /** how many */
+  uncounted_attempts?: number;
 }
 
 /** The jobs handed out. */
@@ -881,7 +900,11 @@ export interface ProgressAnswer {
   note?: string | null;
 }
 
-/** The job's progress. Omitted fields keep their last value. log: lines to add to the job's log. */
+/**
+ * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
+ *
+ * step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+ */
 export interface ProgressBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
@@ -890,9 +913,14 @@ export interface ProgressBody {
   note?: string;
   log?: string[];
   steps?: StepBody[];
+  step_errors?: StepErrorBody[];
 }
 
-/** The job's progress. Omitted fields keep their last value. log: lines to add to the job's log. */
+/**
+ * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
+ *
+ * step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+ */
 export interface ProgressBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
@@ -901,6 +929,7 @@ export interface ProgressBodyOfMany {
   note?: string;
   log?: string[];
   steps?: StepBody[];
+  step_errors?: StepErrorBody[];
   /** a job's id */
   id: number;
 }
@@ -1031,13 +1060,13 @@ export interface QueuesAnswer {
   next: string | null;
 }
 
-/** from_step: the job forgets this step and all that were stored after it. */
+/** from_step: the job forgets this step, and the later ones that are no answers. */
 export interface RedriveBody {
   /** the name of a step */
   from_step?: string;
 }
 
-/** Ids, jobs, or a filter. from_step: the job forgets this step and all that were stored after it. */
+/** Ids, jobs, or a filter. from_step: the job forgets this step, and the later ones that are no answers. */
 export interface RedriveManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1052,6 +1081,7 @@ export interface RedriveManyBody {
  * The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
  *
  * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
+ * waits: instead of those two fields: the job sleeps until the first of these waits ends.
  */
 export interface ReleaseBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -1059,6 +1089,7 @@ export interface ReleaseBody {
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
+  waits?: WaitBody[];
   next?: DequeueBody;
 }
 
@@ -1066,6 +1097,7 @@ export interface ReleaseBody {
  * The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
  *
  * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
+ * waits: instead of those two fields: the job sleeps until the first of these waits ends.
  */
 export interface ReleaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1073,6 +1105,7 @@ export interface ReleaseBodyOfMany {
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
+  waits?: WaitBody[];
   /** a job's id */
   id: number;
 }
@@ -1275,7 +1308,7 @@ export interface StatusAnswer {
 
 /** A named value that a job keeps, so that its next consumer goes on from there. */
 export interface StepAnswer {
-  /** the name of a step */
+  /** the name of a step, from its second outcome on with `#` and a number */
   name: string;
   /** any JSON value */
   value: Json;
@@ -1283,6 +1316,8 @@ export interface StepAnswer {
   at: string;
   /** how many */
   attempt?: number;
+  timed_out?: boolean;
+  with_errors?: boolean;
 }
 
 /** A value that the job keeps under a name. The first value of a name stays. */
@@ -1291,6 +1326,28 @@ export interface StepBody {
   name: string;
   /** any JSON value */
   value: Json;
+}
+
+/** The error of a step, after which the consumer went on. */
+export interface StepErrorAnswer {
+  /** the name of a step */
+  name: string;
+  /** any JSON value */
+  error: Json;
+  /** RFC 3339 */
+  at: string;
+  /** how many */
+  attempt: number;
+  will_retry?: boolean;
+}
+
+/** The error of a step; null removes it. will_retry: the step runs again after a wait for its name. */
+export interface StepErrorBody {
+  /** the name of a step */
+  name: string;
+  /** any JSON value */
+  error: Json;
+  will_retry?: boolean;
 }
 
 /** The job that is enqueued for each slot. Omitted fields follow the settings of its queue. */
@@ -1416,6 +1473,26 @@ export interface VerifyBody {
   wait?: number;
 }
 
+/** A sleep, or a wait for an answer, that has begun and not ended. */
+export interface WaitAnswer {
+  names: string[];
+  /** RFC 3339 */
+  until: string;
+}
+
+/**
+ * A wait for the first answer under one of `names`, for `seconds` at most, by default 366 days.
+ *
+ * answers_seen: how many answers under these names the consumer has used already. number: a wait with a higher one
+ * replaces the wait for the same names that has begun.
+ */
+export interface WaitBody {
+  names: string[];
+  seconds?: number;
+  answers_seen?: number;
+  number?: number;
+}
+
 /** The caller. queues: patterns of the queues it may use; null: all queues. routes: the routes it may call. */
 export interface WhoAnswer {
   name: string;
@@ -1518,7 +1595,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; died?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; payload?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -1634,7 +1711,7 @@ export interface Routes {
   "POST /jobs/answer": {
     parameters: Record<string, never>;
     body: AnswerManyBody;
-    answer: ResultsAnswer;
+    answer: ResultsAnswer | FilteredAnswer;
   };
   /** Cancels a job, or asks its consumer to stop. Of many jobs. */
   "POST /jobs/cancel": {
@@ -1656,7 +1733,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; died?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; payload?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };

@@ -107,6 +107,21 @@ export class Client {
     return jobIn(await this.#call("POST /jobs/{id}/answer", { id: idOf(job) }, { name, value }, options));
   }
 
+  /** Answer all jobs that match, such as `{ queue, unique_key }`. `matched` is 0 if no job has taken the answer. */
+  async answerWhere(filter: api.FilterBody, name: string, value: Json): Promise<api.FilteredAnswer> {
+    const total = { matched: 0, done: false, refused: {} as Record<string, number> };
+    for (let after: number | undefined; !total.done;) {
+      const part = (await this.#call("POST /jobs/answer", {}, { filter, name, value, after }))
+        .value as api.FilteredAnswer;
+      for (const [code, jobs] of Object.entries(part.refused ?? {}))
+        total.refused[code] = (total.refused[code] ?? 0) + jobs;
+      total.matched += part.matched;
+      total.done = part.done;
+      after = part.after;
+    }
+    return total;
+  }
+
   /** Mark a job as done, and take the next one with the same request; null: there is none. */
   readonly concludeAndNext = this.#reporterAndNext<api.ConcludeBody>("conclude");
   /** Report that this attempt failed, and take the next job with the same request. */

@@ -1,9 +1,9 @@
 /** `Context`, which a handler receives with its job. */
 import type { Json } from "./api.js";
-import { Cancelled, Dead } from "./errors.js";
+import { Cancelled } from "./errors.js";
 import type { Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
-import { type StepHost, Steps } from "./steps.js";
+import { type Answered, type Outcome, type Retries, type StepHost, Steps } from "./steps.js";
 
 /** Why a handler has to stop. */
 export type Reason = "cancelled" | "lease_lost" | "timed_out" | "stopping";
@@ -21,6 +21,7 @@ export interface Host extends StepHost {
 }
 
 const UNITS = { days: 86_400, hours: 3_600, minutes: 60, seconds: 1 };
+const WAIT_OPTIONS = new Set(["timeoutSeconds", "parse"]);
 const NOTE_CHARS_MAX = 1_024;
 const LOG_LINES_MAX = 100; // in one report
 const LOG_LINE_CHARS_MAX = 1_000;
@@ -35,8 +36,6 @@ export class Context {
   #progress: Progress | undefined;
   #lines: string[] = [];
   #steps: Steps | undefined;
-  /** The error of a step or wait that ends the attempt, even if the handler catches it. */
-  #left: Error | undefined;
 
   constructor(job: Job, host: Host) {
     this.#job = job;
@@ -61,31 +60,43 @@ export class Context {
     if (this.#reason) throw new Cancelled(this.#reason);
   }
 
+  /** Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. */
+  get isLastAttempt(): boolean {
+    const { attempt, uncounted_attempts = 0, max_attempts } = this.#job;
+    return (this.#steps?.hasAdvanced ? 1 : attempt - uncounted_attempts) >= max_attempts;
+  }
+
   /**
-   * Call a function once in the life of the job: later attempts get its stored result. The result is JSON, so a `Date`
-   * comes back as a string; `parse` converts it, at the first call and at later ones.
+   * Call a function once in the life of the job: later calls of the handler get its stored result. The result is JSON,
+   * so a `Date` comes back as a string; `parse` converts it, at the first call and at later ones. If the function
+   * throws and the handler goes on, later calls get that error.
    *
-   * Throws `Dead` if the result cannot be stored or parsed, or the program does not fit the steps that the job has.
+   * Throws `Dead` if the result cannot be stored or parsed, or another step has this name.
    */
-  async step<Value = Json>(name: string, run: () => unknown, options: { parse?: Parse<Value> } = {}): Promise<Value> {
-    return this.#parsed(name, await this.#use((steps) => steps.run(name, run)), options.parse);
+  async step<Value = Json>(
+    name: string,
+    run: () => unknown,
+    options: Retries & { parse?: Parse<Value> } = {},
+  ): Promise<Value> {
+    return this.#parsed(name, await this.#ownSteps.run(name, run, options), options.parse);
   }
 
   /** Let the job wait without a worker: the handler goes no further, and is called again after this time. */
   async sleep(name: string, duration: Duration): Promise<void> {
-    const parts = Object.entries(duration).map(([unit, count]) => count * UNITS[unit as keyof Duration]);
+    const parts = Object.entries(duration).map(([unit, count]) => numberOf(count) * UNITS[unit as keyof Duration]);
     const seconds = parts.reduce((sum, part) => sum + part, parts.length > 0 ? 0 : NaN);
     if (Number.isNaN(seconds)) throw new TypeError("duration: expected such as { days: 3 }");
-    await this.#use((steps) => steps.waitFor(name, seconds));
+    await this.#ownSteps.waitFor([name], seconds, { isSleep: true });
   }
 
   /** Like `sleep`, until a time. If the time has passed, the job goes on at once. */
   async sleepUntil(name: string, time: Date): Promise<void> {
-    await this.#use((steps) => steps.waitFor(name, (time.getTime() - Date.now()) / 1000));
+    if (!(time instanceof Date)) throw new TypeError("time: expected a Date");
+    await this.#ownSteps.waitFor([name], (time.getTime() - Date.now()) / 1000, { isSleep: true });
   }
 
   /**
-   * The answer that the job gets under this name; null: it got none in time. timeoutSeconds: 366 days by default.
+   * The next answer that the job gets under this name; null: it got none in time. timeoutSeconds: 366 days by default.
    *
    * Until then the job waits without a worker: the handler goes no further, and is called again.
    */
@@ -93,8 +104,18 @@ export class Context {
     name: string,
     options: { timeoutSeconds?: number; parse?: Parse<Answer> } = {},
   ): Promise<Answer | null> {
-    const value = await this.#use((steps) => steps.waitFor(name, options.timeoutSeconds));
+    const value = (await this.waitForAny([name], options))?.value ?? null;
     return value === null ? null : this.#parsed(name, value, options.parse);
+  }
+
+  /** Like `waitFor`, but gives the name and the value of the first answer under any of these names. */
+  waitForAny(names: readonly string[], options: { timeoutSeconds?: number } = {}): Promise<Answered | null> {
+    const { timeoutSeconds } = options;
+    const isKnown = typeof options === "object" && Object.keys(options).every((name) => WAIT_OPTIONS.has(name));
+    if (!isKnown || (timeoutSeconds !== undefined && Number.isNaN(numberOf(timeoutSeconds)))) {
+      throw new TypeError("options: expected such as { timeoutSeconds: 60 }");
+    }
+    return this.#ownSteps.waitFor(names, timeoutSeconds);
   }
 
   /** Report progress, within 0.1 s. percent: 0 to 100. Throws if the handler has to stop. */
@@ -116,36 +137,21 @@ export class Context {
     return this.#host.parents(this.#job);
   }
 
-  /** Surrounds a step or a wait. If a stop interrupts it, the handler cannot conclude the job. */
-  async #use(act: (steps: Steps) => Promise<Json>): Promise<Json> {
-    const steps = (this.#steps ??= new Steps(this.#job, this.#host));
-    try {
-      if (this.#left) throw this.#left;
-      this.check();
-      return await act(steps);
-    } catch (error) {
-      if (this.#reason && (error as Error | undefined)?.name === "AbortError") this.#left ??= error as Error;
-      throw error;
-    }
+  get #ownSteps(): Steps {
+    return (this.#steps ??= new Steps(this.#job, this.#host, this));
   }
 
   #parsed<Value>(name: string, value: Json, parse: Parse<Value> | undefined): Value {
     try {
       return parse ? parse(value) : value;
     } catch (error) {
-      throw (this.#left ??= new Dead(`the value of the step ${name} does not fit its type: ${String(error)}`));
+      return this.#ownSteps.die(`the value of the step ${name} does not fit its type: ${String(error)}`);
     }
   }
 
-  /** For the worker: whether the handler has used a step or a wait. */
-  get hasSteps(): boolean {
-    return this.#steps !== undefined;
-  }
-
-  /** For the worker: wait until the running steps are stored, and throw what the handler must not catch. */
-  async endSteps(): Promise<void> {
-    await this.#steps?.end(() => this.#reason === undefined || this.#reason === "stopping");
-    if (this.#left) throw this.#left;
+  /** For the worker, after the handler has ended: see `Steps.end`. undefined: the handler has used no step. */
+  endSteps(outcome: Outcome): Promise<void> | undefined {
+    return this.#steps?.end(outcome);
   }
 
   /** For the worker: ask the handler to stop. */
@@ -162,4 +168,9 @@ export class Context {
     this.#progress = undefined;
     return reports;
   }
+}
+
+/** A number, also from a text. A setting that is null or empty is NaN, because 0 would end a wait at once. */
+function numberOf(value: unknown): number {
+  return value === null || value === "" ? NaN : Number(value);
 }

@@ -5,4 +5,6 @@ export type { Context, Duration, Parse, Reason } from "./context.js";
 export * from "./errors.js";
 export type { Job } from "./jobs.js";
 export type { CallOptions, Log, Settings } from "./retry.js";
+export type { ErrorClass } from "./step-errors.js";
+export type { Answered, Retries } from "./steps.js";
 export { type Handler, type HandlerOptions, Worker, type WorkerSettings } from "./worker.js";

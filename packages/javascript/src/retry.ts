@@ -34,6 +34,8 @@ export interface Settings extends Tls {
   answerSeconds?: number;
   /** Whether to send idempotency keys, so that repeats take effect once; default true. */
   keys?: boolean;
+  /** Whether it also takes jobs with errors of steps, as workers do; default false. */
+  knowsStepErrors?: boolean;
   /** Default: `console.warn`. */
   log?: Log;
 }
@@ -57,6 +59,8 @@ export interface Call extends CallOptions {
   /** How long a node may hold it back. */
   waitSeconds?: number | undefined;
   timeoutSeconds?: number;
+  /** The code of an error after which it is not tried again. */
+  finalCode?: string | undefined;
   /** Which jobs it takes, if any. */
   takes?: DequeueBody;
 }
@@ -191,7 +195,7 @@ export class RetryPolicy {
       }
       signal?.throwIfAborted();
       if (error instanceof OutcomeUnknown && mayRepeat) doubt = error;
-      else if (!(error instanceof Unavailable)) throw error;
+      else if (!(error instanceof Unavailable) || error.code === call.finalCode) throw error;
       else if (error.code !== "unreachable") pauseMs = Math.min(pauseMs, error.retryAfterSeconds * 1000);
       if (performance.now() >= untilMs) throw doubt ?? error;
       if (this.#preferred === at) this.#preferred = (at + 1) % this.nodes.length; // else another call has moved on
@@ -216,6 +220,7 @@ export class RetryPolicy {
     if (token !== undefined) headers["Authorization"] = `Bearer ${token}`;
     // Headers are sent as Latin-1; names of consumers are UTF-8.
     if (consumer !== undefined) headers["Consumer-Id"] = Buffer.from(consumer).toString("latin1");
+    if (call.takes && this.#settings.knowsStepErrors) headers["Consumer-Knows"] = "step-errors";
     if (call.key !== undefined) headers["Idempotency-Key"] = `"${call.key.replaceAll(/["\\]/g, "\\$&")}"`;
     return headers;
   }

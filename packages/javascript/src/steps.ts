@@ -1,25 +1,70 @@
-/** `Steps`: what a job keeps for the next attempt, and what it waits for. See `Context.step`. */
+/**
+ * `Steps`: the rules of steps and waits, for one call of a handler. What the handler has seen, later calls see again.
+ *
+ *     result    is stored before the handler gets it
+ *     error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
+ *     wait      has a number under its name; the n-th wait gets the n-th outcome
+ *
+ * `Context` has the methods for handlers. cqueue/worker/steps.py has the same rules.
+ */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { setTimeout as sleep } from "node:timers/promises";
-import type { Json } from "./api.js";
-import { Dead } from "./errors.js";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import type { BackoffBody, Json, ProgressBody, StepAnswer, WaitBody } from "./api.js";
+import { Cancelled, Dead, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
 import { checkRange, SECONDS_MAX } from "./ranges.js";
+import {
+  beforeOf,
+  ofCall,
+  causesOf,
+  type ErrorClass,
+  type ErrorRecord,
+  readRecord,
+  rebuild,
+  recordOf,
+} from "./step-errors.js";
 
 /** What steps need of their worker. */
 export interface StepHost {
-  /** Resolves when the queue has the step: with false if a client has answered it meanwhile. */
-  store(job: Job, name: string, value: unknown): Promise<boolean>;
-  /** Ends the attempt: the job goes on later. */
-  release(job: Job, fields: object): void;
+  /** The classes of errors that the program has listed. */
+  errors: readonly ErrorClass[];
+  /** Resolves when the queue has the result or error of a step: with false if a client has answered it meanwhile. */
+  store(job: Job, name: string, report: ProgressBody): Promise<boolean>;
+  /** Ends the attempt: the job goes on when the first of these waits ends; without any, at once. */
+  release(job: Job, waits: readonly WaitBody[]): void;
+}
+
+/** What steps need of the context of their handler. */
+interface Owner {
+  readonly reason: string | undefined;
+  log(text: string): void;
+}
+
+/** The retries of one step. During a backoff, the job holds no worker. */
+export interface Retries {
+  /** How often the function runs before the handler gets its error; default 1. */
+  maxAttempts?: number;
+  /** As for a job; by default 1 s, doubled each time. */
+  backoff?: BackoffBody;
+  /** Which errors to retry; default: all. `Retry` always is retried, and `Dead` never. */
+  retryIf?: (error: unknown) => boolean;
+}
+
+/** The first answer of a wait. */
+export interface Answered {
+  name: string;
+  value: Json;
 }
 
 const STEPS_MAX = 1_000;
+const NAME_CHARS_MAX = 128;
 const NAMES = /^( |[^\p{C}\p{Z}]){1,128}$/u;
 const POLL_MS = 20;
-/** How long steps that run side by side have to ask for what earlier attempts have stored. */
+/** How long steps that run side by side have to ask for what a worker of version 0.5 has stored. */
 const ASKED_MS = 1_000;
-const NAMED_MAX = 10; // in an error
+/** How long a wait from an earlier call lets the handler read between two steps. It may have lost a race. */
+const LOST_RACE_MS = 1_000;
+const NAMED_MAX = 10; // in a message
 
 /** Set while the function of a step runs. */
 const inside = new AsyncLocalStorage<Steps>();
@@ -27,102 +72,381 @@ const inside = new AsyncLocalStorage<Steps>();
 export class Steps {
   readonly #job: Job;
   readonly #host: StepHost;
-  readonly #values: Map<string, Json>;
-  /** What earlier attempts have stored, and this one has not asked for. Dead letters may have another handler. */
+  readonly #owner: Owner;
+  /** The steps that the job had when it was handed out, with their order. */
+  readonly #stored: Map<string, StepAnswer & { position: number }>;
+  /** The last error of each step; under `errorsName` if the step has a result by now. */
+  readonly #errors: Map<string, ErrorRecord>;
+  /** The results, errors and answers that this call has not asked for. */
   readonly #unasked: Set<string>;
+  /** All names that count for `STEPS_MAX`. */
+  readonly #names: Set<string>;
+  /** The steps that run, or have returned. */
   readonly #asked = new Set<string>();
+  /** How many waits under each name have returned. */
+  readonly #waited = new Map<string, number>();
+  /** The waits that have not returned, oldest first. outcomes: `#outcomes` when each was called. */
+  readonly #open = new Set<{ numbers: Map<string, number>; outcomes: number; givenUp: number }>();
+  /** How many outcomes the handler has got. */
+  #outcomes = 0;
+  /** The errors that the handler got. */
+  readonly #raised: { name: string; error: unknown; isStandIn: boolean }[] = [];
+  /** The steps with errors that the handler may still end with. */
+  readonly #unsent = new Set<string>();
+  #sent: Promise<unknown> = Promise.resolve();
+  readonly #waits: WaitBody[] = [];
+  /** Stored outcomes that the handler has asked for, and not got yet. */
+  readonly #replays: { position: number; resolve: () => void }[] = [];
+  /** The step that was stored last. */
+  #newest: string;
   #running = 0;
+  /** When a branch last got an outcome, after which it may begin another step. */
+  #outcomeMs = 0;
+  /** Whether a client has answered a step while it ran. */
+  #isAnswered = false;
   /** Whether the handler has ended or was left, so that no step may begin. */
   #isOver = false;
+  /** The error that ends the attempt, even if the handler catches it. */
+  #left: Error | undefined;
+  /** Whether a result was stored, so that the queue no longer counts the earlier attempts. */
+  hasAdvanced = false;
 
-  constructor(job: Job, host: StepHost) {
-    const steps = job.steps ?? [];
+  constructor(job: Job, host: StepHost, owner: Owner) {
+    const { steps = [], step_errors: errors = [] } = job;
     this.#job = job;
     this.#host = host;
-    this.#values = new Map(steps.map(({ name, value }) => [name, value]));
-    const ofProgram = job.dead_letter_source ? [] : steps.filter(({ attempt }) => attempt);
+    this.#owner = owner;
+    this.#stored = new Map(steps.map((step, position) => [step.name, { ...step, position }]));
+    this.#newest = steps.at(-1)?.name ?? "";
+    this.#errors = new Map(errors.map(({ name, error }) => [name, readRecord(error)]));
+    this.#names = new Set([...this.#stored.keys(), ...this.#errors.keys()]);
+    // Dead letters may have another handler.
+    const ofProgram = job.dead_letter_source ? [] : [...steps.filter((step) => !step.timed_out), ...errors];
     this.#unasked = new Set(ofProgram.map(({ name }) => name));
   }
 
-  /** The stored value of a step, or what the function returns. If an answer replaces the step, the handler is left. */
-  run(name: string, act: () => unknown): Promise<Json> {
-    return this.#get(name, async () => {
-      this.#running++;
-      try {
-        await this.#checkNew(name, this.#running);
-        const result = (await inside.run(this, act)) ?? null;
-        const value = JSON.parse(jsonOf(name, result)) as Json;
-        if (await this.#host.store(this.#job, name, result)) {
-          this.#values.set(name, value);
-          return value;
-        }
-      } finally {
-        this.#running--;
-      }
-      return this.#leave(name, 0);
-    });
-  }
+  // -- steps
 
-  /** The answer that the job has. Without one, the handler is left. seconds: negative ones are over at once. */
-  waitFor(name: string, seconds = SECONDS_MAX): Promise<Json> {
-    checkRange("seconds", Math.max(seconds, 0), 0, SECONDS_MAX);
-    return this.#get(name, async () => {
-      await this.#checkNew(name, this.#running + 1);
-      return this.#leave(name, Math.max(seconds, 0));
-    });
-  }
-
-  /** After the handler has ended: resolves when the steps that still run are stored, or `mayStore` says false. */
-  async end(mayStore: () => boolean): Promise<void> {
-    this.#isOver = true;
-    while (this.#running > 0 && mayStore()) await sleep(POLL_MS, undefined, { ref: false });
-  }
-
-  /** When no step runs beside it, let the job wait for a step. This never settles. */
-  async #leave(name: string, seconds: number): Promise<never> {
-    do await sleep(POLL_MS);
-    while (this.#running > 0);
-    if (!this.#isOver) this.#host.release(this.#job, { wait_for: name, delay_seconds: seconds });
-    this.#isOver = true;
-    return new Promise(() => {});
-  }
-
-  async #get(name: string, make: () => Promise<Json>): Promise<Json> {
+  /** The stored outcome of a step, or else that of its function. */
+  async run(name: string, act: () => unknown, retries: Retries): Promise<Json> {
+    checkRange("maxAttempts", retries.maxAttempts ?? 1, 1, Infinity);
     if (this.#isOver) return new Promise(() => {});
-    if (!NAMES.test(name)) throw new RangeError("name: expected 1 to 128 printable characters");
-    if (inside.getStore() === this) throw new Dead(`the step ${name} is within another step`);
-    if (this.#asked.has(name)) throw new Dead(`the handler has two steps with the name ${name}`);
+    this.#begin([name]);
+    if (this.#asked.has(name) || this.#waited.has(name)) this.die(`the handler has two steps with the name ${name}`);
     this.#asked.add(name);
     this.#unasked.delete(name);
-    if (this.#values.has(name)) return this.#values.get(name);
+    this.#unasked.delete(errorsName(name));
     try {
-      return await make();
+      const record = this.#lastError(name);
+      const call = this.#failures(name) + 1;
+      if (record && call <= (record.calls ?? 1)) throw await this.#replayError(name, ofCall(record, call));
+      const stored = this.#stored.get(name);
+      if (!stored) return await this.#runNew(name, act, retries);
+      await this.#inTurn(stored.position);
+      return stored.value;
     } catch (error) {
-      this.#asked.delete(name); // the handler may try again
+      this.#asked.delete(name); // the handler may call it again
       throw error;
     }
   }
 
-  /** Throw if a new step would not fit the program that has stored the others. added: with those that run. */
-  async #checkNew(name: string, added: number): Promise<void> {
-    if (this.#values.size + added > STEPS_MAX) {
-      throw new Dead(`the step ${name} is one too many: a job has up to ${STEPS_MAX}`);
+  async #runNew(name: string, act: () => unknown, retries: Retries): Promise<Json> {
+    let seconds = 0; // the queue knows when a backoff ends that has begun
+    this.#running++;
+    try {
+      await this.#checkNew([name]);
+      const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
+      if (!isBackingOff && (await this.#storeErrors())) {
+        const outcome = await inside.run(this, outcomeOf, act);
+        if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
+        else if (await this.#storeResult(name, outcome.result)) return JSON.parse(encode(outcome.result)) as Json;
+      }
+    } finally {
+      this.#running--;
+      this.#noteOutcome();
     }
-    for (let ms = 0; this.#unasked.size > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);
-    if (this.#unasked.size === 0) return;
-    const names = [...this.#unasked];
-    const more = names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "";
-    throw new Dead(
-      `the program no longer fits the steps of this job: ${name} would be a new one, but the handler has not` +
-        ` asked for ${names.slice(0, NAMED_MAX).join(", ")}${more}, which an earlier attempt has stored`,
+    return this.#leave({ names: [name], seconds, answers_seen: 0 });
+  }
+
+  async #storeResult(name: string, value: unknown): Promise<boolean> {
+    try {
+      encode(value);
+    } catch (error) {
+      this.die(`the result of the step ${name} cannot be stored: ${String(error)}`);
+    }
+    // Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
+    // queue keeps an error by itself, but not the record of a retry.
+    const last = this.#errors.get(name);
+    const error = last?.tries ? last.before : undefined;
+    if (last?.calls) this.#names.add(errorsName(name));
+    const errors = error ? [{ name: errorsName(name), error }] : [];
+    const isStored = await this.#store(name, { steps: [{ name, value }], step_errors: errors });
+    this.#newest = name;
+    this.#errors.delete(name);
+    this.hasAdvanced ||= isStored;
+    return isStored;
+  }
+
+  async #store(name: string, report: ProgressBody): Promise<boolean> {
+    try {
+      const isStored = await this.#host.store(this.#job, name, report);
+      this.#isAnswered ||= !isStored;
+      return isStored;
+    } catch (error) {
+      throw (this.#left ??= error as Error);
+    }
+  }
+
+  /** Stored outcomes settle in the order in which they were stored, so that `Promise.race` has the same winner. */
+  async #inTurn(position: number): Promise<void> {
+    await new Promise<void>((resolve) => {
+      this.#replays.push({ position, resolve });
+      void nextTurn().then(() =>
+        this.#replays
+          .sort((one, other) => one.position - other.position)
+          .shift()!
+          .resolve(),
+      );
+    });
+    this.#noteOutcome();
+  }
+
+  #noteOutcome(): void {
+    this.#outcomes++;
+    this.#outcomeMs = performance.now();
+  }
+
+  // -- errors of steps
+
+  /** Note that the function of a step has thrown. Returns the backoff, or throws the error for the handler. */
+  #noteFailure(name: string, error: unknown, retries: Retries): number {
+    const { reason } = this.#owner;
+    if (reason) this.#left ??= new Cancelled(reason); // The stop may have caused the error, so the step runs again.
+    if (this.#left) throw this.#left;
+    const tries = 1 + (this.#errors.get(name)?.tries ?? 0);
+    const seconds = backoffSeconds(retries, error, tries);
+    if (seconds === undefined) this.#raised.push({ name, error, isStandIn: false });
+    const place = { calls: this.#failures(name), after: this.#newest, number: this.#errors.size };
+    const record = { ...recordOf(error), ...place, tries: seconds === undefined ? 0 : tries };
+    this.#errors.set(name, { ...record, before: beforeOf(record, this.#lastError(name)) });
+    this.#unsent.add(name);
+    if (seconds === undefined) throw error;
+    this.#owner.log(
+      `the step ${name} runs again in ${seconds.toPrecision(3)} s, after ${record.name}: ${record.message}`,
     );
+    return seconds;
+  }
+
+  /** The error of a record, when it is its turn. */
+  async #replayError(name: string, record: ErrorRecord): Promise<unknown> {
+    const after = this.#stored.get(record.after ?? "")?.position ?? -1;
+    await this.#inTurn(after + ((record.number ?? 0) + 1) / (STEPS_MAX + 2));
+    const rebuilt = rebuild(record, this.#host.errors, (property) =>
+      this.die(
+        `the handler reads the property ${property} of the error of the step ${name}, which could not be stored.` +
+          " Read it within the step, and throw an error of your own",
+      ),
+    );
+    if (rebuilt.isStandIn) {
+      this.#owner.log(
+        `the error ${record.class} of the step ${name} may not be recognized: list it in the worker's errors`,
+      );
+    }
+    this.#raised.push({ name, ...rebuilt });
+    return rebuilt.error;
+  }
+
+  #lastError(name: string): ErrorRecord | undefined {
+    return this.#errors.get(name) ?? this.#errors.get(errorsName(name));
+  }
+
+  /** How many calls of a step have thrown. */
+  #failures(name: string): number {
+    return this.#raised.filter((each) => each.name === name).length;
+  }
+
+  /** Store all errors so far: what the handler does next may depend on them. Returns whether it may go on. */
+  async #storeErrors(): Promise<boolean> {
+    const sent = [...this.#unsent].map((name) => {
+      const error = this.#errors.get(name)!;
+      return this.#store(name, { step_errors: [{ name, error, will_retry: Boolean(error.tries) }] });
+    });
+    this.#unsent.clear();
+    await (this.#sent = Promise.all([this.#sent, ...sent]).then(() => undefined));
+    return !this.#isAnswered;
+  }
+
+  // -- waits
+
+  /** The first answer under these names; null: the time was over. seconds: negative ones are over at once. */
+  async waitFor(names: readonly string[], seconds = SECONDS_MAX, { isSleep = false } = {}): Promise<Answered | null> {
+    checkRange("seconds", Math.max(seconds, 0), 0, SECONDS_MAX);
+    if (this.#isOver) return new Promise(() => {});
+    this.#begin(names);
+    const used = names.find((name) => this.#asked.has(name) || this.#errors.has(name));
+    if (used) this.die(`the handler has two steps with the name ${used}`);
+    const call = this.#numberWait(names, isSleep);
+    const next = [...call.numbers].map(([name, number]) => ({ name, number }));
+    const ended = next.flatMap((each) => {
+      const step = this.#stored.get(numbered(each.name, each.number));
+      return step ? [{ ...each, step }] : [];
+    });
+    const [first] = ended.sort((one, other) => one.step.position - other.step.position);
+    if (first) {
+      await this.#inTurn(first.step.position);
+      this.#open.delete(call);
+      // An answer uses up only its own name, so that the other names can be waited for later.
+      for (const { name, number, step } of first.step.timed_out
+        ? ended.filter(({ step }) => step.timed_out)
+        : [first]) {
+        this.#waited.set(name, Math.max(number, this.#waited.get(name) ?? 0));
+        this.#unasked.delete(step.name);
+      }
+      return first.step.timed_out ? null : { name: first.name, value: first.step.value };
+    }
+    await this.#checkNew(next.map(({ name, number }) => numbered(name, number)));
+    const earlier = next.flatMap(({ name, number }) =>
+      Array.from({ length: number - 1 }, (_, at) => numbered(name, at + 1)),
+    );
+    const answers = earlier.filter((name) => this.#stored.has(name) && !this.#stored.get(name)!.timed_out);
+    const seen = earlier.length > 0 ? { answers_seen: answers.length } : {};
+    return this.#leave({
+      names: next.map(({ name }) => name),
+      seconds: Math.max(seconds, 0),
+      ...seen,
+      ...(call.givenUp > 0 && { number: Math.min(call.givenUp, STEPS_MAX) }),
+    });
+  }
+
+  /** Number a wait in the order of the calls. cqueue/worker/wait_numbers.py says when it takes over an open wait. */
+  #numberWait(names: readonly string[], isSleep: boolean) {
+    const call = { numbers: new Map<string, number>(), outcomes: this.#outcomes, givenUp: 0 };
+    for (const name of names) {
+      const last = [...this.#open].findLast(({ numbers }) => numbers.has(name));
+      const isTakenOver = last && !isSleep && last.outcomes < call.outcomes;
+      const before = last ? last.numbers.get(name)! - (isTakenOver ? 1 : 0) : 0;
+      call.numbers.set(name, Math.max(before, this.#waited.get(name) ?? 0) + 1);
+      if (isTakenOver) call.givenUp = Math.max(call.givenUp, last.givenUp + 1);
+    }
+    this.#open.add(call);
+    return call;
+  }
+
+  /** Leave the handler as soon as no step runs. The job then has the waits of all branches. This never resolves. */
+  async #leave(wait: WaitBody): Promise<never> {
+    this.#waits.push(wait);
+    const hasBegun = !wait.number && this.#job.waits?.some(({ names }) => names.join("\n") === wait.names.join("\n"));
+    const calledMs = performance.now();
+    const isQuiet = () => !hasBegun || performance.now() - Math.max(calledMs, this.#outcomeMs) >= LOST_RACE_MS;
+    do {
+      await sleep(POLL_MS);
+      if (this.#running === 0 && !this.#isOver) await this.#storeErrors();
+    } while (!this.#isOver && (this.#running + this.#replays.length + this.#unsent.size > 0 || !isQuiet()));
+    if (!this.#isOver && this.#left) throw this.#left;
+    if (!this.#isOver) this.#host.release(this.#job, this.#isAnswered ? [] : this.#waits);
+    this.#isOver = true;
+    return new Promise(() => {});
+  }
+
+  // -- what steps and waits have in common
+
+  /** Make the job DEAD, whatever the handler catches. */
+  die(why: string): never {
+    throw (this.#left ??= new Dead(why));
+  }
+
+  #begin(names: readonly string[]): void {
+    if (names.length === 0 || !names.every((name) => NAMES.test(name))) {
+      throw new RangeError("name: expected 1 to 128 printable characters");
+    }
+    if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
+    if (this.#left) throw this.#left;
+    if (inside.getStore() === this) this.die(`the step ${names[0]} is within another step`);
+  }
+
+  /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
+  async #checkNew(names: readonly string[]): Promise<void> {
+    for (const name of names) this.#names.add(name);
+    if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} is one too many: a job has up to ${STEPS_MAX}`);
+    // Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
+    const unasked = () =>
+      [...this.#unasked].filter((name) => this.#stored.get(name)?.attempt && !this.#stored.get(name)!.with_errors);
+    for (let ms = 0; unasked().length > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);
+    if (unasked().length === 0) return;
+    this.die(
+      `the program no longer fits the steps of this job: ${names[0]} would be a new one, but the handler has not` +
+        ` asked for ${listed(unasked())}, which an earlier attempt has stored`,
+    );
+  }
+
+  // -- the end of the attempt
+
+  /** After the handler has ended: wait until the running steps are stored, and throw what it must not catch. */
+  async end(outcome: Outcome): Promise<void> {
+    this.#isOver = true;
+    const mayStore = () => this.#owner.reason === undefined || this.#owner.reason === "stopping";
+    while (this.#running > 0 && mayStore()) await sleep(POLL_MS, undefined, { ref: false });
+    if (!("error" in outcome) || (this.#owner.reason && (outcome.error as Error | undefined)?.name === "AbortError")) {
+      if (mayStore()) await this.#storeErrors().catch(() => undefined);
+    } else if (!this.#left) {
+      await this.#removePassed(outcome.error);
+    }
+    if (this.#left) throw this.#left;
+    if ("result" in outcome && this.#unasked.size > 0) {
+      this.#owner.log(`the handler did not ask for these stored steps: ${listed([...this.#unasked])}`);
+    }
+  }
+
+  /** Remove the errors that have ended the attempt, so that their steps run again. */
+  async #removePassed(ending: unknown): Promise<void> {
+    const causes = causesOf(ending);
+    const passed = this.#raised.filter(({ error }) => causes.has(error));
+    for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
+      const record = this.#lastError(name)!;
+      this.die(
+        `the step ${name} has failed earlier with ${record.class} (${record.message}), and the handler went on. That` +
+          " error cannot be rebuilt: its class is not among the `errors` of the worker. List it there, and redrive" +
+          " the job. To run the step again, redrive the job from this step",
+      );
+    }
+    const names = new Set(passed.map(({ name }) => name).filter((name) => this.#errors.has(name)));
+    await Promise.allSettled([...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })));
   }
 }
 
-function jsonOf(name: string, result: unknown): string {
+/** How a function has ended. */
+export type Outcome = { result: unknown } | { error: unknown };
+
+async function outcomeOf(act: () => unknown): Promise<Outcome> {
   try {
-    return encode(result);
+    return { result: (await act()) ?? null };
   } catch (error) {
-    throw new Dead(`the result of the step ${name} cannot be stored: ${String(error)}`);
+    return { error };
   }
+}
+
+/** How long to wait after the function of a step has failed so many times; undefined: the handler gets the error. */
+function backoffSeconds({ maxAttempts = 1, backoff = {}, retryIf }: Retries, error: unknown, tries: number) {
+  if (tries >= maxAttempts || error instanceof Dead) return undefined;
+  if (!(error instanceof Retry) && retryIf && !retryIf(error)) return undefined;
+  const { kind = "exponential", seconds = 1, cap_seconds = 3_600, jitter = 10 } = backoff;
+  const factor = kind === "fixed" ? 1 : kind === "linear" ? tries : 2 ** Math.min(tries - 1, 62);
+  const usual = Math.min(seconds * factor, cap_seconds, SECONDS_MAX) * (1 - (Math.random() * jitter) / 100);
+  return (error instanceof Retry ? error.inSeconds : undefined) ?? usual;
+}
+
+/** The name of an outcome of a wait. Source: docs/api/jobs.md#steps. */
+function numbered(name: string, number: number): string {
+  return number === 1 ? name : `${name}#${number}`;
+}
+
+/** The name under which a step that has a result keeps the errors of its earlier calls. */
+function errorsName(name: string): string {
+  return [...`${name}#errors`].slice(-NAME_CHARS_MAX).join("");
+}
+
+function listed(names: readonly string[]): string {
+  return (
+    names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "")
+  );
 }

@@ -4,7 +4,7 @@ import { EventEmitter, once } from "node:events";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
-import type { DequeueBody, Json, ResultAnswer } from "./api.js";
+import type { DequeueBody, Json, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
 import { Batcher } from "./batcher.js";
 import { Client } from "./client.js";
 import { Context, type Host } from "./context.js";
@@ -12,6 +12,8 @@ import { Cancelled, type CqueueError, Dead, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
 import { isFinal, logDefault, type Settings } from "./retry.js";
+import type { ErrorClass } from "./step-errors.js";
+import type { Outcome } from "./steps.js";
 
 /** Runs a job. What it returns is the result of the job; `undefined`: there is none. */
 export type Handler<Payload = Json> = (job: Job<Payload>, context: Context) => unknown;
@@ -22,7 +24,10 @@ export interface HandlerOptions {
 }
 
 /** The settings of a worker, and those of its client. */
-export interface WorkerSettings extends Omit<Settings, "timeoutSeconds" | "answerSeconds" | "keys"> {
+export interface WorkerSettings extends Omit<
+  Settings,
+  "timeoutSeconds" | "answerSeconds" | "keys" | "knowsStepErrors"
+> {
   /** One queue, several in order of preference, or weights such as `{ urgent: 5, mail: 1 }`; default: `default`. */
   queues?: string | string[] | Record<string, number>;
   /** Take only jobs with all of these tags. */
@@ -39,6 +44,8 @@ export interface WorkerSettings extends Omit<Settings, "timeoutSeconds" | "answe
   graceSeconds?: number;
   /** How long they may take after they were asked to stop; default 2. */
   cleanupSeconds?: number;
+  /** The classes of errors that steps throw and handlers catch, so that `instanceof` works when a job goes on. */
+  errors?: readonly ErrorClass[];
 }
 
 /** A job that the worker has leased. */
@@ -80,6 +87,11 @@ const STALLED_MS = 5_000;
 /** When stopping: time to return the jobs whose handlers did not end. */
 const LAST_WORD_MS = 1_500;
 const TURN_MS_MAX = 10;
+const NOT_UPGRADED = "not_upgraded";
+/** Marks reports with fields of version 0.6. Until all nodes know those, the worker does without them. */
+const NEWER = " newer";
+/** When to try a wait again that older nodes do not know. */
+const UPGRADE_SECONDS = 300;
 /** Process managers signal a process and then its group. */
 const SAME_SIGNAL_MS = 1_000;
 
@@ -89,8 +101,10 @@ export class Worker {
   readonly #client: Client;
   readonly #log;
   readonly #host: Host;
-  /** Groups: the verb, and the cluster of the jobs. */
-  readonly #reports = new Batcher((group, reports) => this.#report(group.split(" ")[0]!, reports));
+  /** Groups: the verb, the cluster of the jobs, and perhaps `NEWER`. */
+  readonly #reports = new Batcher((group, reports) =>
+    this.#report(group.split(" ")[0]!, reports, group.endsWith(NEWER)),
+  );
   readonly #handlers = new Map<string | undefined, { handler: Handler; timeoutSeconds: number | undefined }>();
   /** All attempts, oldest first. */
   readonly #held = new Map<Job, Attempt>();
@@ -114,7 +128,7 @@ export class Worker {
   /** nodes: as for `Client`. */
   constructor(nodes?: string | readonly string[], settings: WorkerSettings = {}) {
     const { queues = "default", tags, concurrency = 8, prefetch, leaseSeconds = 30, ...others } = settings;
-    const { timeoutSeconds, graceSeconds = 20, cleanupSeconds = 2, ...connection } = others;
+    const { timeoutSeconds, graceSeconds = 20, cleanupSeconds = 2, errors = [], ...connection } = others;
     checkRange("concurrency", concurrency, 1, 1_000);
     checkRange("prefetch", prefetch ?? 0, 0, 10_000);
     checkRange("leaseSeconds", leaseSeconds, 1, 86_400);
@@ -124,14 +138,16 @@ export class Worker {
       consumer: `${hostname()}:${process.pid}:${randomBytes(4).toString("hex")}`,
       answerSeconds: Math.min(15, Math.max(3, leaseSeconds / 3)), // to report elsewhere before the lease expires
       ...connection,
+      knowsStepErrors: true,
     });
     this.#log = settings.log ?? logDefault;
     this.#host = {
       parents: (job) => this.#client.parents(job),
-      store: (job, name, value) => this.#store(this.#held.get(job), name, value),
-      release: (job, fields) => {
+      errors,
+      store: (job, name, report) => this.#store(this.#held.get(job), name, report),
+      release: (job, waits) => {
         const attempt = this.#held.get(job);
-        if (attempt) void this.#end(attempt, "release", fields);
+        if (attempt) void this.#end(attempt, "release", waiting(waits));
       },
     };
   }
@@ -293,13 +309,16 @@ export class Worker {
       }, timeoutSeconds * 1000);
     }
     try {
-      let result: unknown;
+      let outcome: Outcome;
       try {
-        result = await handler(job, context);
-      } finally {
-        if (context.hasSteps) await context.endSteps();
+        outcome = { result: await handler(job, context) };
+      } catch (error) {
+        outcome = { error };
       }
-      void this.#end(attempt, "conclude", { result });
+      const ending = context.endSteps(outcome);
+      if (ending) await ending;
+      if ("error" in outcome) throw outcome.error;
+      void this.#end(attempt, "conclude", outcome);
     } catch (error) {
       // The queue makes a cancelled job CANCELLED, whatever is reported.
       if (context.reason && (error as Error | undefined)?.name === "AbortError") void this.#end(attempt, "release");
@@ -331,6 +350,11 @@ export class Worker {
       const { code } = await this.#send(attempt, verb, fields); // takes the next jobs, too
       if (code && verb !== "release") this.#log("job_not_settled", { id: attempt.job.id, code });
     } catch (error) {
+      if ("waits" in fields && codeOf(error) === NOT_UPGRADED) {
+        attempt.hasEnded = false;
+        const simple = (fields.waits as WaitBody[]).find(isSimple);
+        return this.#end(attempt, "release", simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS });
+      }
       if (verb !== "fail" && !signal.aborted) {
         attempt.hasEnded = false;
         const what = verb === "conclude" ? "the result" : "the release";
@@ -346,7 +370,8 @@ export class Worker {
   /** Send a report on an attempt together with others. */
   #send({ job }: Attempt, verb: string, fields: object): Promise<ResultAnswer> {
     const { id, lease_token } = job;
-    return this.#reports.add(`${verb} ${Math.floor(id / IDS_EACH)}`, encode({ id, lease_token, ...fields }));
+    const group = `${verb} ${Math.floor(id / IDS_EACH)}${"waits" in fields || "step_errors" in fields ? NEWER : ""}`;
+    return this.#reports.add(group, encode({ id, lease_token, ...fields }));
   }
 
   /** Send a report on a job that the worker keeps. Returns whether the queue has answered. */
@@ -373,10 +398,13 @@ export class Worker {
   }
 
   /** See `StepHost.store`. */
-  async #store(attempt: Attempt | undefined, name: string, value: unknown): Promise<boolean> {
+  async #store(attempt: Attempt | undefined, name: string, report: ProgressBody): Promise<boolean> {
     while (attempt && !attempt.hasEnded) {
       try {
-        const { code, cancel_requested } = await this.#send(attempt, "progress", { steps: [{ name, value }] });
+        const { code, cancel_requested } = await this.#send(attempt, "progress", report).catch((error: unknown) => {
+          if (codeOf(error) !== NOT_UPGRADED) throw error;
+          return this.#send(attempt, "progress", { steps: report.steps });
+        });
         if (cancel_requested) attempt.context.stop("cancelled");
         if (!code || code === "step_exists") return !code;
         if (code === "steps_full") throw new Dead(`the job has no room for the step ${name}`);
@@ -392,21 +420,22 @@ export class Worker {
   }
 
   /** Send some reports, outcomes until a node has answered. Those of concluded jobs take the next ones, too. */
-  async #report(verb: string, reports: string[]): Promise<ResultAnswer[]> {
+  async #report(verb: string, reports: string[], areNewer: boolean): Promise<ResultAnswer[]> {
     const { signal } = this.#closing;
     const isKept = verb === "extend" || verb === "progress";
     // Without a key, repeated log lines may be there twice. Keys of busy workers could use up the limit.
     const again = isKept || verb === "conclude" ? "always" : "with key";
+    const finalCode = areNewer ? NOT_UPGRADED : undefined;
     for (let mayTake = verb === "conclude"; ; mayTake = false) {
       const takes = mayTake ? this.#takes() : undefined;
       const timeoutSeconds = isKept || takes ? SHORT_SECONDS : undefined;
       let next: Job[] = [];
       try {
-        const answer = await this.#client.settle(verb, reports, { again, signal, takes, timeoutSeconds });
+        const answer = await this.#client.settle(verb, reports, { again, signal, takes, timeoutSeconds, finalCode });
         next = answer.next;
         return answer.results;
       } catch (error) {
-        if (signal.aborted) throw error;
+        if (signal.aborted || (areNewer && codeOf(error) === NOT_UPGRADED)) throw error;
         if (takes) continue; // the jobs to take may be the reason
         if (!isRefused(error)) this.#log(`${verb}_failed`, { jobs: reports.length, code: codeOf(error) });
         if (isKept || isRefused(error)) throw error;
@@ -482,12 +511,23 @@ export class Worker {
 /** The code of an error. Older nodes refuse fields that they do not know, and workers send no other unknown ones. */
 function codeOf(error: unknown): string {
   const { code, message } = error as CqueueError;
-  return message.endsWith(": unknown field") ? "not_upgraded" : code;
+  return message.endsWith(": unknown field") ? NOT_UPGRADED : code;
 }
 
 /** Whether a report will never be taken: a node that is not upgraded takes it later. */
 function isRefused(error: unknown): boolean {
-  return isFinal(error) && codeOf(error) !== "not_upgraded";
+  return isFinal(error) && codeOf(error) !== NOT_UPGRADED;
+}
+
+/** The fields of a release with these waits. A single first wait has the form that nodes of version 0.5 know, too. */
+function waiting(waits: readonly WaitBody[]): object {
+  const [first] = waits;
+  if (!first) return {};
+  return waits.length === 1 && isSimple(first) ? { wait_for: first.names[0], delay_seconds: first.seconds } : { waits };
+}
+
+function isSimple(wait: WaitBody): boolean {
+  return wait.names.length === 1 && wait.answers_seen === undefined && !wait.number;
 }
 
 /** The stack trace of an error, with its causes and without frames of this package. */

@@ -22,7 +22,7 @@ export function actions(job, why, text, path, refresh) {
     may("POST /jobs/{id}/answer") && job.waiting_for && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
     may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} has no delay any more`)),
     may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, path, refresh)),
-    may("POST /jobs/{id}/redrive") && canRestart && (job.steps ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
+    may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
     may("POST /jobs/{id}/end-lease") && job.status === "IN_PROGRESS" && button("End lease…", () => endLease(job, path, refresh)),
     may("POST /jobs/{id}/cancel") && (isWaiting || job.status === "IN_PROGRESS") && !job.cancel_requested && button("Cancel…", () => cancel(job, path, refresh), { kind: "danger-quiet" }),
     enqueueButton("Enqueue another", optionsOf(job), payload),
@@ -30,6 +30,14 @@ export function actions(job, why, text, path, refresh) {
       copyButton("Copy as curl", () => curl("PUT", "/jobs/enqueue", { body: joined(optionsOf(job), "payload", member(text, "payload", 0)) }), { kind: "", title: "a command that enqueues such a job" }),
     may("POST /jobs/{id}/purge") && button("Purge…", () => purge(job, path), { kind: "danger-quiet" }),
   ];
+}
+
+/** The name of the answer to the present wait. With its number, it counts even if it equals an earlier answer. */
+function nextOutcome({ waiting_for: name, steps = [] }) {
+  const names = new Set(steps.map((step) => step.name));
+  let next = name;
+  for (let number = 2; names.has(next); number++) next = `${name}#${number}`;
+  return next;
 }
 
 /** The form to give a job the value that it waits for. */
@@ -41,16 +49,19 @@ function answer(job, path, refresh) {
     fields: [field("Value", value, 'any JSON value, such as true, 3 or "a text"')],
     submit: "Answer",
     onSubmit: async () => {
-      await change("POST", `${path}/answer`, joined({ name: job.waiting_for }, "value", value.value));
+      await change("POST", `${path}/answer`, joined({ name: nextOutcome(job) }, "value", value.value));
       toast(`Job ${job.id} has its answer`);
       refresh();
     },
   });
 }
 
+/** The steps of a job and their errors, oldest first. */
+export const stepsOf = (job) => [...(job.steps ?? []), ...(job.step_errors ?? [])].sort((one, other) => Date.parse(one.at) - Date.parse(other.at));
+
 /** A field to choose the step at which a job begins again, the newest first. */
-const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it was"), job.steps.map(({ name }) => h("option", { value: name }, name)).toReversed());
-const FORGETS = "this step and all later ones are forgotten, and run again";
+const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it was"), stepsOf(job).map(({ name }) => h("option", { value: name }, name)).toReversed());
+const FORGETS = "this step and all later ones are forgotten, and run again; later answers stay";
 
 function redrive(job, path, refresh) {
   const from = firstStep(job);
@@ -74,7 +85,7 @@ function edit(job, path, refresh) {
   const delay = h("input", { type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "unchanged" });
   const queue = h("input", { value: job.queue, maxlength: 128, required: true, spellcheck: "false" });
   const tags = h("textarea", { rows: 3, spellcheck: "false" }, tagged);
-  const from = job.steps && firstStep(job);
+  const from = stepsOf(job).length > 0 && firstStep(job);
   openDialog({
     title: `Change job ${job.id}`,
     fields: [

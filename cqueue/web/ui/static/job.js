@@ -12,7 +12,7 @@ import { reason } from "./schedules.js";
 import { may } from "./session.js";
 import { badge, block, complain, empty, facts, head, moment } from "./widgets.js";
 import { errors } from "./errors.js";
-import { actions } from "./job-actions.js";
+import { actions, stepsOf } from "./job-actions.js";
 
 const LINKS_MAX = 5;
 /** Longer values of steps are folded. */
@@ -35,6 +35,7 @@ const REASONS = {
   shared_rate_limit: ({ until }) => `Its shared limit has enough units again ${ago(until)}.`,
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
+  step_errors: () => "It has errors of steps, so only workers of version 0.6 or later get it.",
   backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
@@ -88,7 +89,7 @@ function view({ json: job, text }, { history, why, log }, dependencies, path, re
         "div",
         { class: "column" },
         job.errors && errors(job),
-        job.steps && steps(parsed(text).steps, history.changes),
+        (job.steps || job.step_errors) && steps(stepsOf(parsed(text)), history.changes),
         block("Payload", member(text, "payload")),
         "result" in job && block("Result", member(text, "result")),
         job.attributes && attributes(job),
@@ -125,14 +126,14 @@ function steps(stored, changes) {
 }
 
 /** beganMs: when something happened to the job before. */
-function stepped({ name, value, at, attempt: by }, beganMs) {
-  const line = JSON.stringify(value);
+function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut }, beganMs) {
+  const line = timedOut ? "the time was over" : JSON.stringify(value);
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
   return h(
     "li",
-    { "data-key": name, "data-status": by ? "CONCLUDED" : "SCHEDULED" },
+    { "data-key": name, "data-status": error !== undefined ? "DEAD" : by ? "CONCLUDED" : "SCHEDULED" },
     h("b", {}, name),
-    h("div", { class: "hint" }, h("time", { datetime: at }, clock(at)), took && ` · ${by ? "took" : "after"} ${took}`, by && ` · attempt ${by}`),
+    h("div", { class: "hint" }, h("time", { datetime: at }, clock(at)), took && ` · ${error !== undefined ? "failed after" : by ? "took" : "after"} ${took}`, by && ` · attempt ${by}`),
     line.length > VALUE_LENGTH_MAX
       ? h("details", {}, h("summary", { class: "code" }, `${line.slice(0, VALUE_LENGTH_MAX)}…`), h("pre", { class: "code", tabindex: "0", "aria-label": `Value of ${name}` }, JSON.stringify(value, null, 2)))
       : h("div", { class: "code" }, line),

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 from django.db import transaction
@@ -124,6 +125,16 @@ def sell_in_a_transaction():
     """Sleep where that would undo a step."""
     job_context().step("charge", charge, 1)
     job_context().sleep("night", 3600)
+
+
+@task
+def sell_in_threads():
+    """Run steps in a pool and in a thread, which ask for the context themselves."""
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lambda: job_context().step("in a pool", charge, 1)).result()
+    thread = threading.Thread(target=lambda: job_context().step("in a thread", charge, 2))
+    thread.start()
+    thread.join()
 
 
 def charge(number):

@@ -506,6 +506,12 @@ class OptionTests(CqueueTestCase):
         assert self.client.get(int(waiting.id)).waiting_for == "approval"
         assert "transaction.atomic would roll back" in self.client.get(int(failed.id)).errors[0].error
 
+    def test_steps_in_threads_of_a_task_are_stored(self):
+        """Although Python passes no context variables to threads."""
+        added = tasks.sell_in_threads.enqueue()
+        work()
+        assert [step.name for step in self.client.get(int(added.id)).steps] == ["in a pool", "in a thread"]
+
     def test_a_task_reports_progress_and_notices_that_it_is_cancelled(self):
         """Its other end is no end of a task."""
         added = tasks.report.enqueue()

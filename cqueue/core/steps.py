@@ -1,0 +1,101 @@
+"""Reads the steps and waits of a job, and ends the waits whose time is over. `handlers.steps` has the operations.
+
+A name can be waited for several times. Each wait that ends leaves one step, its outcome: an answer or a timeout. The
+first outcome has the name itself, and later ones have a number: `approval`, `approval#2`, `approval#3`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import count, takewhile
+from typing import Final
+
+from cqueue.core import limits
+from cqueue.core.feature_level import V0_6
+from cqueue.core.job_history import size
+from cqueue.core.jobs import Details, Job, Step, Wait
+from cqueue.core.state import State
+
+NULL: Final = b"null"
+"""The value of a timeout."""
+
+Steps = Mapping[str, Step]
+
+
+def steps_of(job: Job) -> Steps:
+    """The steps and the errors of steps that a job has, in the order in which they were stored."""
+    return (job.details and job.details.steps) or {}
+
+
+def numbered(name: str, number: int) -> str:
+    """The name of an outcome of `name`. number: from 1."""
+    return name if number == 1 else f"{name}#{number}"
+
+
+def outcomes_of(steps: Steps, name: str) -> list[str]:
+    """The names of the outcomes of `name`, oldest first. An error is no outcome, because a value can replace it."""
+    names = (numbered(name, number) for number in count(1))
+    return list(takewhile(lambda each: each in steps and not steps[each].is_error, names))
+
+
+def next_outcome(steps: Steps, name: str) -> str:
+    """The name under which the next answer or timeout of `name` is stored."""
+    return numbered(name, len(outcomes_of(steps, name)) + 1)
+
+
+def errors_name(name: str) -> str:
+    """The name under which a step that has a result keeps the error of its earlier calls."""
+    return f"{name}#errors"[-limits.STEP_CHARS_MAX :]
+
+
+def waits_of(job: Job) -> tuple[Wait, ...]:
+    """The waits that have begun and not ended. Of a wait that began before feature level 6, only the name is stored."""
+    details = job.details
+    if details is None:
+        return ()
+    return details.waits or ((Wait((details.waits_for,), job.due_ms),) if details.waits_for else ())
+
+
+def awaited_names(job: Job) -> set[str]:
+    """The names of all answers that would end a wait of the job."""
+    return {name for wait in waits_of(job) for name in wait.names}
+
+
+def with_step(steps: Steps, name: str, step: Step) -> dict[str, Step]:
+    """The steps with one more as the newest, which replaces an error of that name."""
+    others = dict(steps)
+    others.pop(name, None)
+    return others | {name: step}
+
+
+def set_steps(details: Details, steps: Steps, waits: tuple[Wait, ...]) -> None:
+    """Replace the steps and waits of a job. The caller counts the memory."""
+    details.steps, details.waits = dict(steps) or None, waits
+    details.has_step_errors = any(step.is_error for step in steps.values())
+
+
+def replace_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
+    """Replace the steps and waits of a job that is not among the ready jobs, and count the memory."""
+    state.usage.add(job, -1)
+    state.bytes -= size(job)
+    set_steps(job.with_details(), steps, waits)
+    state.usage.add(job)
+    state.bytes += size(job)
+
+
+def end_waits(state: State, job: Job) -> None:
+    """Store a timeout for each wait whose time is over, as the job becomes ready.
+
+    The wait before the retry of a step leaves no timeout, because that step is about to run again.
+    """
+    steps, left = steps_of(job), []
+    timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules >= V0_6 else "")
+    for wait in waits_of(job):
+        if wait.ends_ms > state.now_ms:
+            left.append(wait)
+            continue
+        for name in wait.names:
+            if name not in steps or steps[name].kind != "retry":
+                steps = with_step(steps, next_outcome(steps, name), timeout)
+    job.with_details().waits_for = ""
+    replace_steps(state, job, steps, tuple(left))

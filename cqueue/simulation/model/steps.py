@@ -1,0 +1,93 @@
+"""The steps and waits of one job. Steps are a list of (name, step), oldest first."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+
+from cqueue.core import limits
+from cqueue.core.feature_level import V0_6
+from cqueue.core.jobs import Step, Wait
+from cqueue.simulation.model.jobs import Record
+
+
+def step_of(job: Record, name: str) -> Step | None:
+    """The step or the error with this name."""
+    return next((step for known, step in job["steps"] if known == name), None)
+
+
+def outcomes(job: Record, name: str) -> tuple[list[tuple[str, Step]], str]:
+    """The results, answers and timeouts of a name, and what the next one will be called."""
+    found: list[tuple[str, Step]] = []
+    called = name
+    while (step := step_of(job, called)) is not None and not step.is_error:
+        found.append((called, step))
+        called = f"{name}#{len(found) + 1}"
+    return found, called
+
+
+def awaited(job: Record) -> list[str]:
+    """The names that the job waits for."""
+    return [name for wait in job["waits"] for name in wait.names] or [name for name in [job["waits_for"]] if name]
+
+
+def put(job: Record, name: str, step: Step | None) -> None:
+    """Make a step the newest one, instead of another with its name. None: only remove that other step."""
+    job["steps"] = [each for each in job["steps"] if each[0] != name] + ([(name, step)] if step else [])
+
+
+def put_in_place(job: Record, name: str, new_name: str, step: Step) -> None:
+    """Let a step take the place of the one with `name`, if there is one."""
+    steps = [(new_name, step) if known == name else (known, other) for known, other in job["steps"]]
+    job["steps"] = [*dict([*steps, (new_name, step)]).items()]
+
+
+def are_too_many(values: list[bytes]) -> bool:
+    """Whether these are more steps than a job may have."""
+    return len(values) > limits.STEPS_MAX or sum(map(len, values)) > limits.STEPS_BYTES_MAX
+
+
+def is_same(one: bytes, other: bytes, rules: int) -> bool:
+    """Whether two values count as the same. No simulated value has white space within a string."""
+    return one == other or (rules >= V0_6 and re.sub(rb"\s", b"", one) == re.sub(rb"\s", b"", other))
+
+
+def time_out(job: Record, now_ms: int, rules: int) -> None:
+    """End the waits whose time is over. A step that is about to run again gets no timeout."""
+    waits = job["waits"] or [Wait((name,), 0) for name in awaited(job)]
+    for name in [name for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
+        known = step_of(job, name)
+        if known is None or known.kind != "retry":
+            put(job, outcomes(job, name)[1], Step(b"null", now_ms, kind="timeout" if rules >= V0_6 else ""))
+    job.update(waits=tuple(wait for wait in waits if wait.ends_ms > now_ms), waits_for="")
+
+
+def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
+    """Move the end of a wait, by default of the one for which the job sleeps. Returns when the job is due."""
+    moved = [wait for wait in job["waits"] if (name or job["waits_for"]) in wait.names]
+    job["waits"] = tuple(replace(wait, ends_ms=ends_ms) if wait in moved else wait for wait in job["waits"])
+    for first in sorted(job["waits"], key=lambda wait: wait.ends_ms) if job["waits_for"] else ():
+        job["waits_for"] = first.names[0]
+        return int(first.ends_ms)
+    return ends_ms
+
+
+def has_step(job: Record, name: str) -> bool:
+    """Whether the job can start again from this step; "": from where it is."""
+    return name in {"", *awaited(job), *(known for known, _ in job["steps"])}
+
+
+def forget_steps(job: Record, first: str, rules: int) -> None:
+    """Forget this step, all waits, and the later steps but for the answers. Numbers that become free are used again."""
+    before = {"steps": job["steps"]}
+    names = [name for name, _ in job["steps"]]
+    at = min([at for at, name in enumerate(names) if name in {first, f"{first}#errors"}], default=len(names))
+    answers = [(name, step) for name, step in job["steps"][at:] if step.is_answer and name != first and rules >= V0_6]
+    kept = [*job["steps"][:at], *answers]
+    new_names = {name: name for name, _ in kept}
+    for name in names:
+        old = [called for called, _ in outcomes(before, name)[0]]
+        left = [called for called in old if called in new_names]
+        new_names.update(zip(left, old, strict=False) if left != old else ())
+    job.update(steps=[(new_names[name], step) for name, step in kept], waits=(), waits_for="")

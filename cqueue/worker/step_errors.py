@@ -1,0 +1,286 @@
+"""Turns the error of a step into JSON, and rebuilds it from that for later calls of the handler.
+
+Stored data never causes an import, and no `__init__` of an exception runs: only classes that are loaded are used.
+
+A value that JSON has no type for is stored as an object with the key `$`:
+
+    {"$": "value", "class": …, "value": …}    converts back to an equal value, as a `Decimal` or an enum does
+    {"$": "tuple", "value": […]}
+    {"$": "error", "value": record}           another error; without a value, the error itself
+    {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from types import MemberDescriptorType
+from typing import Any, Final, NoReturn
+
+import msgspec
+from msgspec import Struct, field
+
+from cqueue.worker.outcomes import decode_as, encode, summary_of, text_of
+
+MESSAGE_CHARS_MAX: Final = 2_000
+VALUES_BYTES_MAX: Final = 8_192
+"""For all arguments and attributes of an error. The errors share the room of a job with the results of its steps."""
+DEPTH_MAX: Final = 3
+"""Of errors within errors, such as causes."""
+_MAIN: Final = frozenset(("__main__", "__mp_main__"))
+"""The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
+_NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
+
+OnMissing = Callable[[str], NoReturn]
+"""Is called with the name of an attribute that the handler reads, but that could not be stored."""
+
+
+class StoredError(Exception):
+    """Stands in for the stored error of a step that cannot be rebuilt, for example because its class was renamed."""
+
+
+class ErrorRecord(Struct, omit_defaults=True):
+    """The JSON of an error; docs/api/jobs.md#errors-of-steps describes it for workers in other languages.
+
+    missing: the attributes that could not be stored.
+
+    calls: how many calls of the step had ended with an error for the handler, including this one. before: the record of
+    the earlier calls, if their error had another class. tries: how often the function has failed since the last call,
+    if the step has retries left. seconds: after how long the handler cancelled the step.
+
+    after, number: place the error among the outcomes of parallel steps: the newest step at the time, and how many
+    errors the job had.
+    """
+
+    kind: str = field(name="class")
+    message: str = ""
+    args: list[Any] = []
+    attributes: dict[str, Any] = {}
+    missing: list[str] = []
+    calls: int = 1
+    before: ErrorRecord | None = None
+    tries: int = 0
+    seconds: float | None = None
+    after: str = ""
+    number: int = 0
+
+    def of_call(self, call: int) -> ErrorRecord:
+        """The record of a call of the step, counted from 1."""
+        return self.before.of_call(call) if self.before is not None and call <= self.before.calls else self
+
+    def follow(self, earlier: ErrorRecord | None) -> None:
+        """Keep what is known of earlier calls: the last error of each run of one class, for up to `DEPTH_MAX` runs."""
+        if earlier is not None and (earlier.tries or (earlier.kind == self.kind and not self.tries)):
+            earlier = earlier.before
+        self.before = oldest = earlier
+        for _ in range(DEPTH_MAX - 1):
+            oldest = oldest and oldest.before
+        if oldest is not None:
+            oldest.before = None
+
+
+def read_record(value: Any) -> ErrorRecord:
+    """The record in a stored value. Another consumer may have stored any JSON."""
+    try:
+        return msgspec.convert(value, ErrorRecord)
+    except msgspec.ValidationError:
+        return ErrorRecord("an unknown class", encode(value).decode()[:MESSAGE_CHARS_MAX])
+
+
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """An error, those of its group, and those that it was raised `from`, each once.
+
+    Not `__context__`: Python sets that for any error within an `except` block, such as that of the next step. Only
+    `asyncio.timeout` is known to mean the cause by it, up to Python 3.11.2.
+    """
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        each = pending.pop()
+        if each is not None and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            pending += [each.__cause__, *(each.exceptions if isinstance(each, BaseExceptionGroup) else ())]
+            if isinstance(each, TimeoutError) and not isinstance(each.__context__, Exception):
+                pending.append(each.__context__)
+
+
+# -- to JSON ---------------------------------------------------------------------------------------
+
+
+def record_of(error: BaseException, depth: int = 0) -> ErrorRecord:
+    """The record of an error. Arguments that cannot be stored become text."""
+    args = error.args
+    if hasattr(error, "from_exception_data"):  # pydantic's ValidationError, which has no arguments
+        with suppress(Exception):
+            args = (error.title, msgspec.json.decode(error.json(include_url=False)))  # type: ignore[attr-defined]
+    named = [*((str(at), value) for at, value in enumerate(args)), *_attributes_of(error)]
+    record = _record_of(error, named, lambda value: _attribute(value, error, depth))
+    record.message = _message_of(error)
+    record.args = [record.attributes.pop(str(at), _message_of(value)) for at, value in enumerate(args)]
+    record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"]
+    return record
+
+
+def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callable[[Any], Any]) -> ErrorRecord:
+    """A record with as many of these values as fit, the smallest first."""
+    record = ErrorRecord(_name_of(type(owner)))
+    encoded: dict[str, bytes] = {}
+    values = dict(named)
+    for name, value in values.items():
+        with suppress(Exception):  # Encoding and comparing run code of the value.
+            encoded[name] = encode(to_json(value))
+    room_bytes = VALUES_BYTES_MAX
+    for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
+        room_bytes -= len(name) + len(data)
+        if room_bytes >= 0:
+            record.attributes[name] = msgspec.json.decode(data)
+    record.missing = [name for name in values if name not in record.attributes]
+    return record
+
+
+def _attribute(value: Any, error: BaseException, depth: int) -> Any:
+    """The JSON of an attribute. Of an object such as a response, that has its public attributes, such as the status."""
+    try:
+        return _to_json(value, error, depth)
+    except (TypeError, ValueError):
+        public = [(name, each) for name, each in vars(value).items() if not name.startswith("_")]
+        record = _record_of(value, public, lambda each: _to_json(each, error, DEPTH_MAX))
+        return {"$": "object", "value": record, "is_true": bool(value)}
+
+
+def _to_json(value: Any, error: BaseException, depth: int) -> Any:
+    """The JSON of a value within `error`, from which an equal value can be made. Raises if there is none."""
+    kind = type(value)
+    if value is None or kind in {str, int, bool} or (kind is float and math.isfinite(value)):
+        return value
+    if kind.__module__ == "django.utils.functional":  # a text that is translated when it is used
+        return str(value)
+    if kind in {list, tuple}:
+        items = [_to_json(each, error, depth) for each in value]
+        return items if kind is list else {"$": "tuple", "value": items}
+    if kind is dict and all(type(key) is str and key != "$" for key in value):
+        return {key: _to_json(each, error, depth) for key, each in value.items()}
+    if isinstance(value, Exception) and depth < DEPTH_MAX:
+        return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1)}
+    plain = msgspec.json.decode(encode(value))
+    if _class_in_module(_name_of(kind)) is not kind or decode_as(plain, kind) != value:
+        raise ValueError("it would not come back equal")
+    return {"$": "value", "class": _name_of(kind), "value": plain}
+
+
+def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
+    """All attributes, also those in slots, such as `errno`. An empty slot reads as None, but must stay empty."""
+    yield from ((name, value) for name, value in vars(error).items() if name not in _NOT_STORED)
+    kinds = [kind for kind in type(error).__mro__ if kind is not BaseExceptionGroup]  # its slots are its arguments
+    slots = [name for kind in kinds for name, member in vars(kind).items() if isinstance(member, MemberDescriptorType)]
+    for name in [*slots, "__cause__"]:
+        if name not in _NOT_STORED and (value := getattr(error, name, None)) is not None:
+            yield name, value
+
+
+# -- from JSON -------------------------------------------------------------------------------------
+
+
+def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
+    """The error of a record, and why a handler may fail to recognize it; None: it is of the stored class."""
+    kinds = [kind for kind in _loaded_classes(record.kind) if issubclass(kind, Exception)]
+    why = "its class is not loaded; define or import the class at the top of a module"
+    if kinds:
+        try:
+            error = _instance_of(kinds[-1], record, on_missing)
+        except Exception as failure:  # noqa: BLE001 - the class may raise anything
+            why = summary_of(failure)
+        else:
+            return error, None if len(kinds) == 1 else "several classes have its name; define it at the top of a module"
+    return StoredError(f"{record.kind}: {record.message}"), why
+
+
+def _instance_of(kind: type[Exception], record: ErrorRecord, on_missing: OnMissing) -> Exception:
+    def made_by(made: type[Exception]) -> Exception:
+        args = [_from_json(value, None, on_missing) for value in record.args]
+        if hasattr(made, "from_exception_data"):
+            lines = [line | {"loc": tuple(line["loc"])} for line in args[1]]
+            return made.from_exception_data(args[0], lines)  # type: ignore[no-any-return]
+        error = made.__new__(made, *args) if issubclass(made, BaseExceptionGroup) else made.__new__(made)
+        object.__setattr__(error, "args", tuple(args))
+        for name, value in record.attributes.items():
+            object.__setattr__(error, name, _from_json(value, error, on_missing))
+        return error
+
+    if not record.missing and _message_of(error := made_by(kind)) == record.message:
+        return error
+    # A subclass has the stored text, which may depend on what is missing.
+    members = {name: property(lambda _, name=name: on_missing(name)) for name in record.missing}  # type: ignore[misc]
+    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "_is_rebuilt": True}
+    return made_by(type(kind.__name__, (kind,), members | names | {"__str__": lambda _: record.message}))
+
+
+def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> Any:
+    """The inverse of `_attribute`. error: whose attribute it is."""
+    match value:
+        case {"$": "value", "class": name, "value": plain}:
+            kind = _class_in_module(name)
+            if kind is None:
+                raise TypeError(f"the class {name} of one of its values is not loaded")
+            return decode_as(plain, kind)
+        case {"$": "error"}:
+            return rebuild(read_record(value["value"]), on_missing)[0] if "value" in value else error
+        case {"$": "object", "value": record, "is_true": is_true}:
+            attributes = _from_json(read_record(record).attributes, error, on_missing)
+            return _StoredObject(attributes, on_missing, is_true=is_true)
+        case {"$": "tuple", "value": items} | [*items]:
+            return (list if isinstance(value, list) else tuple)(_from_json(each, error, on_missing) for each in items)
+        case dict():
+            return {key: _from_json(each, error, on_missing) for key, each in value.items()}
+    return value
+
+
+class _StoredObject:
+    """Stands in for an attribute of an error that JSON cannot hold, and has those of its attributes that JSON can."""
+
+    def __init__(self, attributes: dict[str, Any], on_missing: OnMissing, *, is_true: bool) -> None:
+        vars(self).update(attributes, _on_missing=on_missing, _is_true=is_true)
+
+    def __bool__(self) -> bool:
+        return bool(self._is_true)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # Python and libraries probe for such names
+            raise AttributeError(name)
+        return self._on_missing(name)
+
+
+# -- classes ---------------------------------------------------------------------------------------
+
+
+def _message_of(value: object) -> str:
+    try:
+        return text_of(str(value)[:MESSAGE_CHARS_MAX])
+    except Exception:  # noqa: BLE001 - `__str__` may raise anything
+        return type(value).__qualname__
+
+
+def _name_of(kind: type) -> str:
+    return f"{'__main__' if kind.__module__ in _MAIN else kind.__module__}:{kind.__qualname__}"
+
+
+def _class_in_module(name: str) -> type | None:
+    """The class with this name. `vars` is used because `getattr` lets some modules import others."""
+    module, _, path = name.partition(":")
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = vars(found).get(part) if hasattr(found, "__dict__") else None
+    return found if isinstance(found, type) else None
+
+
+def _loaded_classes(name: str) -> list[type]:
+    """The exception classes with this name, oldest first. A function makes its classes anew whenever it is called."""
+    if (found := _class_in_module(name)) is not None:
+        return [found]
+    kinds: list[type] = [Exception]
+    for kind in kinds:
+        kinds.extend(type.__subclasses__(kind))
+    return [kind for kind in dict.fromkeys(kinds) if _name_of(kind) == name and "_is_rebuilt" not in vars(kind)]

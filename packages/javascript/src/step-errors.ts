@@ -1,0 +1,159 @@
+/** Turns the error of a step into JSON, and rebuilds it for later calls of the handler, without its constructor. */
+import { isDeepStrictEqual } from "node:util";
+import type { Json } from "./api.js";
+import * as own from "./errors.js";
+
+/** A class of errors, which `instanceof` can test for. */
+export type ErrorClass = abstract new (...args: never[]) => Error;
+
+/** The JSON of an error; docs/api/jobs.md#steps describes it. */
+export interface ErrorRecord {
+  class: string;
+  message?: string;
+  name?: string;
+  attributes?: Record<string, Json>;
+  /** The properties that could not be stored, as paths such as `["response", "request"]`. */
+  missing?: string[][];
+  cause?: ErrorRecord;
+  /** Those of an `AggregateError`. */
+  errors?: ErrorRecord[];
+  /** Instead of these: what was thrown, if that is no `Error`. */
+  thrown?: Json;
+  /** How many calls of the step had ended with an error for the handler, including this one; default 1. */
+  calls?: number;
+  /** The record of the earlier calls, if their error had another class. */
+  before?: ErrorRecord | undefined;
+  /** How often the function has failed since the last call, if the step has retries left. */
+  tries?: number;
+  /** These place the error among the outcomes of parallel steps: the newest step, and how many errors the job had. */
+  after?: string;
+  number?: number;
+}
+
+const MESSAGE_CHARS_MAX = 2_000;
+/** For all properties of an error. The errors share the room of a job with the results of its steps. */
+const VALUES_CHARS_MAX = 8_192;
+/** Of errors within errors, such as causes. */
+const DEPTH_MAX = 3;
+const AGGREGATED_MAX = 10;
+const BUILT_IN = [Error, AggregateError, EvalError, RangeError, ReferenceError, SyntaxError, TypeError, URIError];
+
+/** The record of an error. Of a property such as a response, it has the parts that are JSON, such as the status. */
+export function recordOf(error: unknown, depth = 0): ErrorRecord {
+  if (!(error instanceof Error)) {
+    return jsonOf(error, VALUES_CHARS_MAX) ? { class: "", thrown: error } : { class: "a value that is no JSON" };
+  }
+  const missing: string[][] = [];
+  let roomChars = VALUES_CHARS_MAX;
+  const storable = (owner: object, path: string[]) => {
+    const kept: Record<string, Json> = {};
+    for (const [name, value] of [...Object.entries(owner), ...(owner === error ? gotten(error) : [])]) {
+      if (value === undefined || (name === "cause" && owner === error)) continue;
+      const json = jsonOf(value, roomChars - name.length);
+      roomChars -= json ? name.length + json.length : 0;
+      if (json) kept[name] = value;
+      else if (owner === error && Object.prototype.toString.call(value) === "[object Object]") {
+        kept[name] = storable(value as object, [name]);
+      } else missing.push([...path, name]);
+    }
+    return kept;
+  };
+  const message = String(error.message).slice(0, MESSAGE_CHARS_MAX).toWellFormed();
+  const attributes = storable(error, []);
+  const record: ErrorRecord = { class: error.constructor.name, name: String(error.name), message, attributes, missing };
+  if (depth < DEPTH_MAX && error.cause !== undefined) record.cause = recordOf(error.cause, depth + 1);
+  if (depth < DEPTH_MAX && error instanceof AggregateError && Array.isArray(error.errors)) {
+    record.errors = error.errors.slice(0, AGGREGATED_MAX).map((each) => recordOf(each, depth + 1));
+  }
+  return record;
+}
+
+/** What the getters of an error's class return. They may read private fields, which a rebuilt error does not have. */
+function* gotten(error: Error): Generator<[string, unknown]> {
+  let kind: unknown = error instanceof DOMException ? null : Object.getPrototypeOf(error);
+  for (; kind instanceof Error; kind = Object.getPrototypeOf(kind)) {
+    for (const [name, { get }] of Object.entries(Object.getOwnPropertyDescriptors(kind))) {
+      try {
+        if (get && name !== "name") yield [name, get.call(error)];
+      } catch {
+        // It throws in later calls, too.
+      }
+    }
+  }
+}
+
+/** The record of a call of the step, counted from 1. */
+export function ofCall(record: ErrorRecord, call: number): ErrorRecord {
+  return record.before && call <= (record.before.calls ?? 1) ? ofCall(record.before, call) : record;
+}
+
+/** What a new record keeps of earlier calls: the last error of each run of one class, for up to `DEPTH_MAX` runs. */
+export function beforeOf(record: ErrorRecord, earlier: ErrorRecord | undefined): ErrorRecord | undefined {
+  const isReplaced = earlier && (earlier.tries || (earlier.class === record.class && !record.tries));
+  const newest = (each: ErrorRecord | undefined, runs: number): ErrorRecord | undefined =>
+    each && runs > 0 ? { ...each, before: newest(each.before, runs - 1) } : undefined;
+  return newest(isReplaced ? earlier.before : earlier, DEPTH_MAX);
+}
+
+/** The record in a stored value. Another consumer may have stored any JSON. */
+export function readRecord(value: Json): ErrorRecord {
+  const isRecord = typeof (value as Partial<ErrorRecord> | null)?.class === "string";
+  return isRecord ? (value as ErrorRecord) : { class: "an unknown class", message: JSON.stringify(value) };
+}
+
+/**
+ * The error of a record. isStandIn: its class is not known, so it is a plain `Error`.
+ *
+ * onMissing: is called when the handler reads a property that could not be stored.
+ */
+export function rebuild(
+  record: ErrorRecord,
+  listed: readonly ErrorClass[],
+  onMissing: (name: string) => never,
+): { error: unknown; isStandIn: boolean } {
+  if ("thrown" in record) return { error: record.thrown, isStandIn: false };
+  const kinds: readonly ErrorClass[] = [...listed, ...BUILT_IN, DOMException, ...Object.values(own)];
+  const kind = kinds.find(({ name }) => name === record.class);
+  const error =
+    kind === DOMException
+      ? new DOMException(record.message, record.name)
+      : (Object.setPrototypeOf(new Error(record.message), (kind ?? Error).prototype as object) as Error);
+  const other = (each: ErrorRecord) => rebuild(readRecord(each), listed, onMissing).error;
+  const hidden = {
+    name: record.name ?? record.class,
+    cause: record.cause && other(record.cause),
+    errors: record.errors?.map(other),
+  };
+  // Defined, not assigned: the class may have a getter or a setter under the same name.
+  for (const [name, value] of Object.entries({ ...hidden, ...structuredClone(record.attributes) })) {
+    const enumerable = Object.hasOwn(record.attributes ?? {}, name);
+    if (value !== undefined)
+      Object.defineProperty(error, name, { value, enumerable, writable: true, configurable: true });
+  }
+  for (const [first, second] of (record.missing ?? []).filter(Array.isArray) as string[][]) {
+    const owner = second === undefined ? error : Object(Reflect.get(error, first!));
+    Object.defineProperty(owner, second ?? first!, { get: () => onMissing(second ?? first!), configurable: true });
+  }
+  return { error, isStandIn: kind === undefined };
+}
+
+/** An error, its `cause`, and those of an `AggregateError`, at any depth. */
+export function causesOf(error: unknown): Set<unknown> {
+  const causes = new Set([error]);
+  for (const each of causes) {
+    if (each instanceof Error && each.cause !== undefined) causes.add(each.cause);
+    if (each instanceof AggregateError && Array.isArray(each.errors)) for (const one of each.errors) causes.add(one);
+  }
+  return causes;
+}
+
+/** The JSON of a value, if that is short enough and gives the same value again. */
+function jsonOf(value: unknown, charsMax: number): string | undefined {
+  try {
+    const json = JSON.stringify(value);
+    const isStorable = json.length <= charsMax && !/\\ud[89a-f]/.test(json); // half of a surrogate pair is escaped
+    return isStorable && isDeepStrictEqual(JSON.parse(json), value) ? json : undefined;
+  } catch {
+    return undefined;
+  }
+}
