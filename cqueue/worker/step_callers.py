@@ -26,6 +26,8 @@ TURN_ITERATIONS: Final = 8
 """Iterations of the event loop in which a handler can react to one stored outcome before it gets the next one."""
 TURN_S: Final = 0.0002
 """The same for threads."""
+SPREAD_ITERATIONS: Final = 32
+"""Iterations of the event loop in which nested task groups cancel their tasks after a failure. Each takes up to 3."""
 
 T = TypeVar("T")
 
@@ -146,8 +148,8 @@ class Branches:
 
     def __init__(self, reason: Callable[[], str | None]) -> None:
         self.reason = reason
-        self.has_just_failed = False
-        """Whether a task has just ended with the error of a step. A `TaskGroup` then cancels its other tasks."""
+        self.spreading_failures = 0
+        """How many tasks have just ended because a step has failed. A `TaskGroup` then cancels its other tasks."""
         self._turns: dict[asyncio.AbstractEventLoop, list[tuple[Position, int, asyncio.Future[None]]]] = {}
         """For each event loop, a heap of the steps that wait for their turn."""
 
@@ -173,9 +175,13 @@ class Branches:
 
     def note_error(self) -> None:
         """Note that the current task gets the error of a step, which it may catch or end with."""
-        task = asyncio.current_task()
-        if task is not None:
+        if (task := asyncio.current_task()) is not None:
             task.add_done_callback(self._ended)
+
+    def note_cancellation(self) -> None:
+        """Note that a failure has cancelled the current task. Its group passes the error on when the task has ended."""
+        if (task := asyncio.current_task()) is not None:
+            task.add_done_callback(lambda _: self._spread())
 
     @contextmanager
     def quietly(self) -> Iterator[None]:
@@ -189,8 +195,16 @@ class Branches:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled() and task.exception() is not None:
-            self.has_just_failed = True
-            task.get_loop().call_later(POLL_S, setattr, self, "has_just_failed", False)
+            self._spread()
+
+    def _spread(self, iterations: int = 0) -> None:
+        """Count a failure as spreading for some iterations of the loop. A timer could end too early on a busy host."""
+        if iterations == 0:
+            self.spreading_failures += 1
+        if iterations < SPREAD_ITERATIONS:
+            asyncio.get_running_loop().call_soon(self._spread, iterations + 1)
+        else:
+            self.spreading_failures -= 1
 
 
 class TaskCaller:
@@ -227,8 +241,8 @@ class TaskCaller:
         try:
             await asyncio.wait([running])
         except asyncio.CancelledError as cancellation:
-            if running.done() or self._branches.has_just_failed:
-                self._cancellation = cancellation
+            if running.done() or self._branches.spreading_failures:
+                self._put_off(cancellation)
             try:
                 while self._cancellation and not running.done() and self._branches.reason() is None:
                     await asyncio.wait([running], timeout=POLL_S)
@@ -245,8 +259,13 @@ class TaskCaller:
         except asyncio.CancelledError as cancellation:
             if self._branches.reason() == "lease_lost":
                 raise
-            self._cancellation = cancellation
+            self._put_off(cancellation)
             return await asyncio.shield(stored)
+
+    def _put_off(self, cancellation: asyncio.CancelledError) -> None:
+        self._cancellation = cancellation
+        if self._branches.spreading_failures:
+            self._branches.note_cancellation()
 
     def check(self) -> None:
         """See `Caller`."""

@@ -276,6 +276,32 @@ def test_a_task_group_lets_the_step_beside_a_failed_one_finish(q: LocalQueue) ->
     assert (run(q, handler).status, effects) == ("CONCLUDED", ["hotel", "quote"])
 
 
+def test_a_failure_in_an_inner_task_group_lets_the_steps_of_the_outer_one_finish(q: LocalQueue) -> None:
+    """The outer group cancels its tasks only after the inner one has waited for its own steps."""
+    effects = Effects()
+
+    async def until_cancelled(task: asyncio.Task[Any]) -> None:
+        while not task.cancelling():  # noqa: ASYNC110 - no event says so
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(0.1)
+
+    async def handler(_job: Job, context: Context) -> None:
+        async def book(name: str) -> None:
+            await context.step_async(name, until_cancelled, asyncio.current_task())
+
+        async def travel() -> None:
+            async with asyncio.TaskGroup() as inner:
+                inner.create_task(book("flight"))
+                inner.create_task(context.step_async("hotel", failing, effects, "hotel", KeyError()))
+
+        async with asyncio.TaskGroup() as outer:
+            outer.create_task(book("car"))
+            outer.create_task(travel())
+
+    job = run(q, handler)
+    assert ([step.name for step in job.steps], len(job.errors)) == (["flight", "car"], 1)
+
+
 @pytest.mark.parametrize("is_raised", [False, True])
 def test_a_step_that_the_handler_has_cancelled_is_like_one_that_failed(q: LocalQueue, *, is_raised: bool) -> None:
     """It runs again only if the timeout ends the attempt."""
