@@ -240,7 +240,10 @@ class Policies:
             yield from self._limits(machine, leased, new)
         yield from self._shared_limits.check(machine, plain, leased, new)
         ready = [job for job in jobs if job.status == QUEUED and not job.limiter_key]
-        is_filtered = any(isinstance(each, Dequeue) and (each.types or each.tags) for each in plain)
+        dequeues = [each for each in plain if isinstance(each, Dequeue)]
+        if not all(each.knows_step_errors for each in dequeues):  # such a consumer must not get jobs with errors
+            ready = [job for job in ready if job.ready_type == job.type]
+        is_filtered = any(each.types or each.tags for each in dequeues)
         yield from self._turns(machine, ready, new, is_filtered=is_filtered)
 
     def _reset(self, queue: str) -> None:

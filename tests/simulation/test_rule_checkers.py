@@ -11,7 +11,20 @@ from msgspec.structs import replace
 from cqueue.core import limits, log_entry
 from cqueue.core.handlers import settle
 from cqueue.core.jobs import GroupKeys, OrderKey
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Idempotent, Purge, SetLimit, SetQueue
+from cqueue.core.operations import (
+    Conclude,
+    Conclusion,
+    Dequeue,
+    Held,
+    Idempotent,
+    Progress,
+    Purge,
+    Release,
+    Report,
+    SetLimit,
+    SetQueue,
+    StepError,
+)
 from cqueue.core.settings import LimitSettings
 from cqueue.core.state import State
 from cqueue.core.state_machine import Applied
@@ -91,6 +104,17 @@ def test_a_starved_fairness_key_is_detected() -> None:
     assert queue.violations == []
     queue.dequeue()
     assert queue.violations == ["'ann' was served again before 'bob' in the queue default"]
+
+
+def test_a_key_is_not_starved_by_consumers_that_must_not_get_its_job() -> None:
+    """The job has the error of a step, and the consumers do not know such errors."""
+    queue = Checked(Policies())
+    queue.enqueue("y", group_keys=GroupKeys("bob"))
+    queue.dequeue()
+    queue.settle(Progress([Report(1, step_errors=(StepError("card", b"{}"),))]))
+    queue.settle(Release([Held(1)]))
+    queue.enqueue(*["x"] * 5, group_keys=GroupKeys("ann"))
+    assert (queue.dequeue_ids(9), queue.violations) == ([2, 3, 4, 5, 6], [])
 
 
 def test_changed_settings_reset_the_counts() -> None:
