@@ -191,7 +191,13 @@ def test_the_model_finds_an_old_rule_in_a_few_steps(rule: str) -> None:
         tell(rule)
 
 
-FIRST_SEEDS: Final = {"duplicates-are-not-owned": 5, "found-anywhere": 14, "newest-request-counts": 5, "no-circles": 5}
+FIRST_SEEDS: Final = {
+    "ageing-since-ready": 20,
+    "duplicates-are-not-owned": 5,
+    "found-anywhere": 22,
+    "newest-request-counts": 34,
+    "no-circles": 5,
+}
 """For rules that few seeds reveal, the search begins at one that did. A stale entry only makes the search longer."""
 
 
