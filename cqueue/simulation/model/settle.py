@@ -272,8 +272,9 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
     for name, value in report.steps:
         known = steps.step_of(trial, name)
         if known is None or known.is_error:
-            new[name] = Step(value, state.now_ms, job["attempt"], "" if report.step_errors is None else "result")
-            store_result(trial, name, new[name])
+            result = Step(value, state.now_ms, job["attempt"], "" if report.step_errors is None else "result")
+            store_result(trial, name, result)
+            new[name] = result
         elif not steps.is_same(known.value, value, state.rules):
             return "step_exists"
     added = [step for step in new.values() if step]
