@@ -127,9 +127,11 @@ javascript: $(DEV) javascript-build ## build packages/javascript, and test it be
 
 javascript-build: packages/javascript/dist/index.js
 
+# The comments go only into the declarations, where editors show them. A second copy would add a fifth to the package.
+TSC = $(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types
 packages/javascript/dist/index.js: $(SDKS)/javascript/.ready $(wildcard packages/javascript/src/* packages/javascript/*.json)
-	$(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types \
-		|| { rm -f $@; exit 1; }
+	$(TSC) --emitDeclarationOnly
+	$(TSC) --declaration false --removeComments --noCheck
 
 frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
 	$(PYTEST) -m frameworks tests/frameworks
