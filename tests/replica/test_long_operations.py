@@ -8,7 +8,7 @@ from cqueue import ipc
 from cqueue.core.operations import Cancel, Enqueue, Idempotent, NewJob, Operation
 from cqueue.ipc import encode
 from cqueue.simulation.cluster import Cluster
-from cqueue.web.schemas import settle
+from cqueue.web.schemas import outcomes
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until
 
 COUNT = 600
@@ -27,7 +27,7 @@ def outcomes_of(asked: Asked) -> list[str]:
     """What became of each job."""
     outcome, _, body = asked.answer
     assert outcome == ipc.RESULT
-    return [getattr(each, "status", None) or each.code for each in settle.decode(body).outcomes]
+    return [getattr(each, "status", None) or each.code for each in outcomes.decode(body).outcomes]
 
 
 def test_other_requests_come_between_the_parts(cluster: Cluster, node_id: str) -> None:

@@ -17,7 +17,7 @@ from cqueue.core.results import QueueState
 from cqueue.errors import Refused, Unavailable
 from cqueue.web.http.problems import Problem
 from cqueue.web.schemas import job as job_queries
-from cqueue.web.schemas import parameters, queues, settle
+from cqueue.web.schemas import outcomes, parameters, queues
 from cqueue.web.schemas.parameters import QueryParameters
 from cqueue.web.schemas.queues import SQS_LABEL
 from cqueue.web.sqs import errors, queue_attributes
@@ -235,7 +235,7 @@ def _purge(call: Call, name: str, statuses: tuple[Status, ...], until_s: float) 
         query = ListJobs(after, newest, limits.PAGE_JOBS_MAX, name, statuses)
         page = call.query(job_queries.decode_page, query)
         if page.jobs:
-            call.operate(settle.decode, Purge([job.id for job in page.jobs], force=True))
+            call.operate(outcomes.decode, Purge([job.id for job in page.jobs], force=True))
         after, newest = page.next, newest or page.newest
 
 

@@ -27,7 +27,7 @@ from cqueue.errors import CqueueError, Refused
 from cqueue.web.auth.principal import PRINCIPAL, principal_of
 from cqueue.web.http.problems import Problem
 from cqueue.web.schemas import job as job_queries
-from cqueue.web.schemas import parameters, settle
+from cqueue.web.schemas import outcomes, parameters
 from cqueue.web.schemas.fields import now_ms
 from cqueue.web.schemas.queues import SQS_LABEL
 from cqueue.web.sqs import errors
@@ -292,7 +292,7 @@ class _Mover:
     def _move(self, target: str, ids: list[int]) -> int:
         """Move jobs to a queue, which must exist. Returns how many were moved."""
         self._call.state(target)  # another node may have deleted it just now
-        settled: Settled = self._call.operate(settle.decode, Update(ids, Changes(queue=target)))
+        settled: Settled = self._call.operate(outcomes.decode, Update(ids, Changes(queue=target)))
         return sum(isinstance(outcome, Done) for outcome in settled.outcomes)
 
     def _fail(self, reason: str) -> None:
