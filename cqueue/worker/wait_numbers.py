@@ -1,8 +1,8 @@
 """Numbers the waits of one call of a handler, so that the n-th wait under a name gets the n-th outcome of that name.
 
 Waits are numbered in the order of their calls. But a handler may go on without a wait that it has called, because that
-wait was cancelled or has lost a race. The next wait under the name then takes over its number: otherwise the wait that
-nobody reads would get the next answer. Nothing marks the loser of a race, so an open wait counts as given up if the
+wait was cancelled or has lost a race. The next wait under the name then takes over its number: otherwise the next
+answer would go to the abandoned wait. Nothing marks the loser of a race, so an open wait counts as given up if the
 handler has got another outcome since its call.
 """
 

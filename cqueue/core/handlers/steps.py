@@ -171,7 +171,7 @@ def check_step(job: Job, name: str) -> Refusal | None:
 def forget_steps(state: State, job: Job, first: str) -> None:
     """Let a job that is not leased forget the step `first`, the later steps that are no answers, and its waits.
 
-    Nobody would send those answers again. They move up to the numbers of the outcomes that are forgotten.
+    Answers stay, because their senders would not repeat them. They move up to the numbers of forgotten outcomes.
     """
     steps = steps_of(job)
     names = list(steps)
