@@ -50,12 +50,12 @@ class Queue:
 
     @cached_property
     def task(self) -> str:
-        """The handle of a task that moves a message a second to the source."""
+        """The handle of a task that moves a message a second to the source, for more than a minute."""
+        entries = [{"Id": str(number), "MessageBody": "x"} for number in range(10)]
+        for _ in range(6):
+            self.client.call("SendMessageBatch", {"QueueUrl": self.url, "Entries": entries})
         given = {"SourceArn": ARN + self.name, "DestinationArn": ARN + self.source.name}
-        handle: str = self.client.call("StartMessageMoveTask", given | {"MaxNumberOfMessagesPerSecond": 1})[
-            "TaskHandle"
-        ]
-        return handle
+        return self.client.call("StartMessageMoveTask", given | {"MaxNumberOfMessagesPerSecond": 1})["TaskHandle"]
 
     @cached_property
     def token(self) -> str:

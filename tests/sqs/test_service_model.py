@@ -204,7 +204,7 @@ def test_results_have_every_member_of_the_model(client: ModelClient) -> None:
         return result
 
     queue, other = Queue(client, ".fifo"), Queue(client, ".fifo")
-    url, arn, task = queue.url, ARN + queue.name, {"SourceArn": ARN + queue.name}
+    url, task = queue.url, {"SourceArn": ARN + queue.name}
     call("CreateQueue", QueueName=queue.name, Attributes={"FifoQueue": "true"})
     call("GetQueueUrl", QueueName=queue.name)
     call("GetQueueAttributes", QueueUrl=url, AttributeNames=["All"])
@@ -228,12 +228,19 @@ def test_results_have_every_member_of_the_model(client: ModelClient) -> None:
     client.call("SetQueueAttributes", {"QueueUrl": other.url} | policy)
     call("ListQueues", MaxResults=1)
     call("ListDeadLetterSourceQueues", QueueUrl=url, MaxResults=1)
-    rate = {"DestinationArn": ARN + other.name, "MaxNumberOfMessagesPerSecond": 1}
-    call("StartMessageMoveTask", SourceArn=arn, **rate)
-    call("ListMessageMoveTasks", **task)
+    moving = Queue(client)
+    assert moving.task
+    call("ListMessageMoveTasks", SourceArn=ARN + moving.name)
+    call("CancelMessageMoveTask", TaskHandle=moving.task)
+    # A task fails if the queue to which a dead letter should return has been deleted.
+    dead_letters = {"QueueUrl": url, "AttributeNames": ["ApproximateNumberOfMessages"]}
+    before = client.call("GetQueueAttributes", dead_letters)
+    client.call("SendMessage", {"QueueUrl": other.url, **message})
+    client.call("ReceiveMessage", {"QueueUrl": other.url, "VisibilityTimeout": 0})
+    eventually(lambda: client.call("GetQueueAttributes", dead_letters) != before)
     client.call("DeleteQueue", {"QueueUrl": other.url})
+    call("StartMessageMoveTask", **task)
     eventually(lambda: call("ListMessageMoveTasks", **task)["Results"][0].get("FailureReason"))
-    call("CancelMessageMoveTask", TaskHandle=Queue(client).task)
 
     every = {
         f"{operation} {path}"
