@@ -19,6 +19,8 @@ PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
 	javascript/test_calls.py javascript/test_package.py javascript/test_steps.py \
 	packages/test_installation.py packages/test_guides.py)
+# $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
+files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
 SEEDS ?= 1-2000
 SECONDS ?= 60
 FUZZ ?= 100000
@@ -90,10 +92,10 @@ unit: $(DEV)
 	exec $(PYTEST) -n 6 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
 
 realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
-	$(PYTEST) -m realtime tests
+	$(PYTEST) -m realtime $(call files_with,realtime)
 
 long: $(DEV) postgresql ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
-	$(PYTEST) -n 4 --dist worksteal -m long tests
+	$(PYTEST) -n 4 --dist worksteal -m long $(call files_with,long)
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
 	$(BIN)/python -m tests.contract.write

@@ -15,7 +15,8 @@ T = TypeVar("T")
 
 WITHIN_S = 60.0
 """Far above what anything here takes alone: other programs may use the processors."""
-_POLL_S = 0.02
+_POLL_S_MIN, _POLL_S_MAX = 0.02, 0.1
+"""A long wait asks less often, which leaves the processors to what it waits for."""
 
 
 def eventually(
@@ -32,7 +33,7 @@ def eventually(
     Raises:
         AssertionError: the result was still false after `within_s` seconds.
     """
-    deadline_s = time.monotonic() + within_s
+    deadline_s, poll_s = time.monotonic() + within_s, _POLL_S_MIN
     last: T | Exception | None = None
     while True:
         over = time.monotonic() > deadline_s
@@ -45,7 +46,8 @@ def eventually(
         if over:
             name = getattr(predicate, "__qualname__", repr(predicate))
             raise AssertionError(f"still not so after {within_s} s: {name} (last: {last!r})")
-        time.sleep(_POLL_S)
+        time.sleep(poll_s)
+        poll_s = min(1.1 * poll_s, _POLL_S_MAX)
 
 
 def do_without(what: str) -> NoReturn:
