@@ -141,7 +141,7 @@ class Histories(Elections):
         """Send a leader the reason why this node does not take its log."""
         self._send(leader, "other_history", why=f"{self._me.id} {why}")
 
-    def _is_committed_conflict(self, node: Peer, index: int) -> bool:
+    def _is_committed_conflict(self, node: Peer, message: Message, index: int) -> bool:
         """Handle a conflict with the leader's entry at `index`; True if the entry here is committed.
 
         A committed entry cannot be deleted, since the state would keep its effect. The leader is asked for a snapshot
@@ -162,6 +162,7 @@ class Histories(Elections):
             if not self._needs_replacement:
                 log.error("entries_lost", index=index, leader=node.id)
         self._needs_replacement = True
+        self._accept_leader(node, message)  # The leader would ignore an answer of an earlier term.
         self._answer_append_entries(node, reset=True, nextNodeIdx=0)
         return True
 

@@ -238,17 +238,17 @@ class LogReplication(Histories):
                 # The log of a forced cluster may end before the first entry held here, so that none can be compared.
                 base = self._journal[0][1]
                 is_before = message["prevLogIdx"] < base
-                return is_before and self._is_between_histories and self._is_committed_conflict(node, base)
+                return is_before and self._is_between_histories and self._is_committed_conflict(node, message, base)
             if held[2] != entries[known - 1][2]:
-                return self._is_committed_conflict(node, held[1])
+                return self._is_committed_conflict(node, message, held[1])
         elif held[2] != message["prevLogTerm"]:
-            return self._is_committed_conflict(node, held[1])
+            return self._is_committed_conflict(node, message, held[1])
         else:
             known = 0
         while known < len(entries):
             mine = self._journal.entry_at(entries[known][1])
             if mine is None or mine[2] != entries[known][2]:
-                if mine is not None and self._is_committed_conflict(node, mine[1]):
+                if mine is not None and self._is_committed_conflict(node, message, mine[1]):
                     return True
                 break
             held = mine
