@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from cqueue.client.sync_client import Client
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
     from cqueue.worker.context import Context
-    from cqueue.worker.outcomes import Cancelled, Dead, Retry, Suspended
+    from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended
     from cqueue.worker.step_errors import StoredError
     from cqueue.worker.worker import Worker
 
@@ -34,6 +34,7 @@ __all__ = [
     "JobFailed",
     "JobNotFinished",
     "OutcomeUnknown",
+    "ParentsGone",
     "Refused",
     "Retry",
     "StoredError",
@@ -52,7 +53,7 @@ _NAMES = {
     "cqueue.client.sync_client": ("Client",),
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
     "cqueue.worker.context": ("Context",),
-    "cqueue.worker.outcomes": ("Cancelled", "Dead", "Retry", "Suspended"),
+    "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended"),
     "cqueue.worker.step_errors": ("StoredError",),
     "cqueue.worker.worker": ("Worker",),
 }

@@ -178,6 +178,15 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     ),
     "waiting_for": click.option("--waiting-for", metavar="NAME", help="Only jobs that sleep or wait under this name."),
     "unique_key": click.option("--unique-key", metavar="KEY", help="Only jobs with this unique key."),
+    "asleep": click.option("--asleep", is_flag=True, help="Only jobs that sleep, or wait for an answer."),
+    "parent_failed": click.option(
+        "--parent-failed", is_flag=True, help="Only blocked jobs that wait for a job which has failed."
+    ),
+    "died_from": click.option(
+        "--died-from",
+        metavar="TIME",
+        help="Only dead jobs and dead letters that died at or after this time (RFC 3339).",
+    ),
     "created_from": click.option(
         "--created-from", metavar="TIME", help="Only jobs created at or after this time (RFC 3339)."
     ),

@@ -5,12 +5,14 @@ from __future__ import annotations
 import base64
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from difflib import get_close_matches
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from msgspec.structs import astuple
 
 from cqueue.cli import output
 from cqueue.cli.client import (
@@ -30,6 +32,7 @@ from cqueue.cli.field_options import field_options
 from cqueue.cli.job_selection import QUEUE, names_argument
 from cqueue.client import queries
 from cqueue.client import queues as calls
+from cqueue.errors import CqueueError
 
 if TYPE_CHECKING:
     from cqueue.cli.output import Pairs
@@ -129,6 +132,9 @@ def _warn_if_empty(client: Client, queue: Queue) -> None:
     """Name the queue that is probably meant, as every name is valid: a queue without jobs may not exist yet."""
     if any(queue.jobs.values()) or any(queue.totals.values()):
         return
+    with suppress(CqueueError):
+        if any(astuple(client.count_left(queue=queue.name))):  # Its jobs may be in another cluster.
+            return
     counts = client.run(queries.stats(consistency="stale")).queues
     others = [name for name, jobs in counts.items() if name != queue.name and any(jobs.values())]
     close = get_close_matches(queue.name, others, 1)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, ask, connect, items_of, pages, read_options, with_body
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 )
 @read_options
 def status(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """Show which queues fail now, which are paused, full or late, and which limits are near."""
+    """Show which queues fail now, which need attention, and which limits are near, in all clusters."""
     found = ask(nodes, queries.status(**freshness), as_json=as_json)
     if found is not None:
         output.echo("\n".join(_lines(found)))
@@ -39,19 +41,61 @@ def status(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
 def _lines(found: StatusReport) -> Iterator[str]:
     """The report in the words of the web page."""
     yield _title(found)
+    for cluster in found.clusters:
+        if cluster.problem:
+            yield f"  cluster {cluster.name}: {output.shown(cluster.problem)}"
     for near in found.limits:
-        yield f"  limit {near.limit}: {near.used:,} of {near.allowed:,} used"
+        yield f"  limit {_named(near.limit, near.cluster)}: {near.used:,} of {near.allowed:,} used"
     for failing in found.failing:
-        dead = f", {failing.dead:,} dead" if failing.dead else ""
-        yield f"  {output.shown(failing.queue)} {_about(failing)}{dead}"
-        yield f"    {output.shown(failing.error) or 'no error text'}"
-        if failing.failure:
-            yield f"    cqueue list --errors --failure {failing.failure}"
-    names = {failing.queue for failing in found.failing}
+        yield from _lines_of_failing(failing, is_partial=found.is_partial)
+    names = {(failing.queue, failing.cluster) for failing in found.failing}
     for one in found.attention:
-        if one.queue not in names:
-            reasons = "; ".join(_REASONS[reason](one) for reason in one.reasons if reason in _REASONS)
-            yield f"  {output.shown(one.queue)} {reasons}"
+        if (one.queue, one.cluster) not in names:
+            yield from _lines_of_attention(one)
+
+
+def _lines_of_failing(failing: Failing, *, is_partial: bool) -> Iterator[str]:
+    dead = f", {failing.dead:,}{'+' * is_partial} dead" if failing.dead else ""
+    yield f"  {_named(failing.queue, failing.cluster)} {_about(failing)}{dead}"
+    yield f"    {output.shown(failing.error) or 'no error text'}"
+    if failing.dead:
+        yield _list_errors(failing, "--died-from", _exact(failing.since))
+    elif failing.failure:
+        yield _list_errors(failing, "--failure", failing.failure)
+
+
+def _lines_of_attention(one: Attention) -> Iterator[str]:
+    reasons = "; ".join(_REASONS[reason](one) for reason in one.reasons if reason in _REASONS)
+    yield f"  {_named(one.queue, one.cluster)} {reasons}"
+    if one.dead and one.since:
+        yield _list_errors(one, "--died-from", _exact(one.since))
+    if one.expired:
+        yield f"    {_command(one.cluster, 'list', '--queue', one.queue, '--status', 'EXPIRED')}"
+    if one.parent_failed:
+        yield f"    {_command(one.cluster, 'list', '--queue', one.queue, '--parent-failed')}"
+
+
+def _list_errors(one: Failing | Attention, *selection: str) -> str:
+    """A line with the command that lists some jobs of a queue in trouble."""
+    return f"    {_command(one.cluster, 'list', '--errors', '--queue', one.queue, *selection)}"
+
+
+def _exact(time: datetime) -> str:
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _named(name: str, cluster: str | None) -> str:
+    return output.shown(name) + (f" ({cluster})" if cluster else "")
+
+
+def _command(cluster: str | None, *words: str) -> str:
+    """A command to suggest. It asks the nodes that the running command asks, and this cluster."""
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        is_given = context.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
+        if is_given and parameter.name in _TO_REACH_NODES:
+            words += (parameter.opts[0], str(context.params[parameter.name]))
+    return output.shown(shlex.join(["cqueue", *words, *(("--cluster", cluster) if cluster else ())]))
 
 
 def _title(found: StatusReport) -> str:
@@ -59,15 +103,23 @@ def _title(found: StatusReport) -> str:
         others = len(found.failing) - 1
         more = f" and {others} other{'s' * (others > 1)}" if others else ""
         return f"Failing now: {output.shown(found.failing[0].queue)}{more}"
+    if silent := [cluster.name for cluster in found.clusters if cluster.problem]:
+        return f"No status of the cluster {silent[0]}"
     if found.limits:
         fullest = found.limits[0]
         return f"{'Full' if fullest.used >= fullest.allowed else 'Nearly full'}: {fullest.limit.replace('_', ' ')}"
     if found.refused:
         return f"Requests were just refused: {found.refused}"
+    return _title_without_failures(found)
+
+
+def _title_without_failures(found: StatusReport) -> str:
     if not found.total:
         return "No queues yet"
     if found.attention:
         return "No queue fails now"
+    if found.clusters:
+        return f"All queues of {' and '.join(cluster.name for cluster in found.clusters)} are well"
     return "The queue is well" if found.total == 1 else f"All {found.total:,} queues are well"
 
 
@@ -103,12 +155,22 @@ def _died(one: Attention) -> str:
     return f"{_jobs(one.dead)} died{f' since {_clock(one.since)}' if one.since else ''}"
 
 
+def _expired(one: Attention) -> str:
+    last = f", the last at {_clock(one.expired_at)}" if one.expired_at else ""
+    return f"{_jobs(one.expired) if one.expired else 'jobs'} expired{last}"
+
+
+_TO_REACH_NODES: Final = frozenset(("urls", "token_file", "ca", "cert", "key"))
+"""The options that a suggested command needs, too."""
 _REASONS: Final[Mapping[str, Callable[[Attention], str]]] = {
     "dead": _died,
+    "expired": _expired,
+    "parent_failed": lambda one: f"{_jobs(one.parent_failed)} blocked by a parent that has failed",
     "full": lambda one: f"full: {_jobs(one.depth)} waiting",
     "nearly_full": lambda one: f"nearly full: {_jobs(one.depth)} waiting",
     "paused": lambda one: f"paused, {_jobs(one.depth)} waiting",
     "late": lambda one: f"the oldest job waits for {output.age(one.oldest_age_seconds or 0)}",
+    "no_consumer": lambda one: f"{_jobs(one.ready)} ready, and no consumer has taken one for a minute",
 }
 
 
@@ -195,7 +257,7 @@ def failures(
     with connect(nodes) as client:
         if output.for_person() and not as_json:
             found = [each for _, page in _groups(client, order, **given, **freshness) for each in page.failures]
-            _print(found if frequent else sorted(found, key=_failing_first), limit)
+            _print(found if frequent else sorted(found, key=_failing_first), limit, nodes.cluster, which["queue"])
             return
         for raw, page in pages(client, queries.failures, "failures", limit, order=order, **given, **freshness):
             rows = [
@@ -227,8 +289,8 @@ def _failing_first(group: Failure) -> tuple[float, ...]:
     return -sum(now.minutes[-_LATELY_MINUTES:]), -now.dead - now.dead_letters, -group.last_at.timestamp()
 
 
-def _print(groups: Sequence[Failure], limit: int) -> None:
-    """Print groups for a person: each error in full, with what a retry of its jobs needs."""
+def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: str | None) -> None:
+    """Print groups for a person: each error in full, with what a retry of its jobs needs. The others: as asked for."""
     now = datetime.now(UTC)
     for position, group in enumerate(groups[:limit]):
         if position:
@@ -243,10 +305,7 @@ def _print(groups: Sequence[Failure], limit: int) -> None:
         if group.now is not None and (common := _shared(group.now, group.now.jobs)):
             about.append(common)
         output.echo(f"  {', '.join(about)}")
-        retry = f"cqueue redrive --failure {group.id}"
-        if group.now is not None and group.now.dead_letters and not group.now.dead:
-            queue = output.shown(group.queues[0])
-            retry = f"cqueue update --failure {group.id} --dead-letter-source {queue} --to-queue {queue}"
+        retry = _command(cluster, "redrive", "--failure", group.id, *(("--queue", queue) if queue else ()))
         output.echo(f"  newest job {group.jobs[0]}; {retry}")
 
 

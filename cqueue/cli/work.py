@@ -47,7 +47,7 @@ from cqueue.worker.supervisor import RunningSessions, Supervisor
 @number_option(
     "--grace", "Time for running jobs to finish after SIGTERM, SIGHUP or Ctrl-C.", 18.0, 0, 86_400, metavar="SECONDS"
 )
-@click.option("--until-empty", is_flag=True, help="Exit when no jobs are left.")
+@click.option("--until-empty", is_flag=True, help="Exit when no job is ready; waits for those that a limit holds back.")
 @log_level_option("info")
 @nodes_option
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)

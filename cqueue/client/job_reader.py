@@ -105,6 +105,7 @@ class Jobs(Struct):
 class _RawJobs(Struct):
     jobs: tuple[RawJob, ...]
     next: str | None = None
+    gone: tuple[int, ...] = ()
 
 
 class _RawSchedule(Schedule, frozen=True):
@@ -197,7 +198,7 @@ def _value_of(raw: Raw) -> Any:
 
 read_job: Final = reader_of(Job, RawJob, _job_of)
 read_jobs: Final = reader_of(Jobs, _RawJobs, lambda raw: Jobs(list(jobs_of(raw.jobs))))
-read_page: Final = reader_of(Page, _RawJobs, lambda raw: Page(jobs_of(raw.jobs), raw.next))
+read_page: Final = reader_of(Page, _RawJobs, lambda raw: Page(jobs_of(raw.jobs), raw.next, raw.gone))
 read_schedule: Final = reader_of(Schedule, _RawSchedule, _schedule_of)
 read_schedules: Final = reader_of(
     SchedulePage, _RawSchedules, lambda raw: SchedulePage(tuple(map(_schedule_of, raw.schedules)), raw.next)

@@ -20,7 +20,7 @@ from msgspec import UNSET, Struct
 
 from cqueue.client.job_fields import BackoffOptions, JobOptions, NewJob
 from cqueue.client.job_reader import JobFailed, JobNotFinished, RawJob, jobs_of, read_job, read_jobs, reader_of
-from cqueue.client.models import Enqueued, Job, Outcome, Swept
+from cqueue.client.models import Enqueued, Job, Left, Outcome, Swept
 from cqueue.client.options import DequeueOptions, Filter, Settled, WhichJob, id_of
 from cqueue.client.request import (
     Request,
@@ -100,6 +100,11 @@ def dequeue_many(
     return Request("POST", "/jobs/dequeue", _jobs, body, key=key, consumer=consumer, wait_s=wait_s, leases=True)
 
 
+def count_left(**options: Unpack[DequeueOptions]) -> Request[Left]:
+    """Count the unfinished jobs in the queues of a dequeue, also those that a limit holds back."""
+    return Request("POST", "/jobs/left", reader(Left), encode_fields(options), again=RetryMode.ALWAYS)
+
+
 def _job_if_any(body: bytes) -> Job | None:
     return read_job(body) if body else None
 
@@ -157,14 +162,16 @@ def release(
     *,
     delay_seconds: Seconds | None = None,
     wait_for: str | None = None,
+    begun: bool | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
     """Return a job to the queue; the attempt does not count. delay_seconds: when it can be handed out again.
 
     wait_for: a step: the job is handed out again as soon as it has it. Without `delay_seconds`, it waits for 366 days.
+    begun: False: no work on the job has begun, so it has used up neither a rate limit nor the expiry of its queue.
     """
-    fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for})
+    fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
     return _settle(job, "release", fields, lease_token, key)
 
 
@@ -173,10 +180,12 @@ def release_many(
     *,
     delay_seconds: Seconds | None = None,
     wait_for: str | None = None,
+    begun: bool | None = None,
     key: str | None = None,
 ) -> Request[list[Outcome]]:
     """Return several jobs to the queue; the attempts do not count. The arguments are those of `release`."""
-    return _settle_many(jobs, "release", without_none({"delay_seconds": delay_seconds, "wait_for": wait_for}), key)
+    fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
+    return _settle_many(jobs, "release", fields, key)
 
 
 def extend(

@@ -57,10 +57,28 @@ class Swept(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """One page of jobs. next: the cursor of the next page; None: this is the last one."""
+    """One page of jobs. next: the cursor of the next page; None: this is the last one.
+
+    gone: in a list of parents, the ids of all that are no longer kept.
+    """
 
     jobs: tuple[Job, ...]
     next: str | None
+    gone: tuple[int, ...] = ()
+
+
+class Left(Struct, frozen=True):
+    """The unfinished jobs in the queues of a dequeue.
+
+    ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
+    queues. The other numbers are those of all jobs in the queues.
+    """
+
+    ready: int
+    paused: int
+    scheduled: int
+    blocked: int
+    in_progress: int
 
 
 class Change(Struct, frozen=True):
@@ -353,10 +371,15 @@ class Failing(Shared, frozen=True, kw_only=True):
     dead: int
     failure: str | None = None
     error: str | None = None
+    cluster: str | None = None
 
 
 class Attention(Struct, frozen=True, kw_only=True):
-    """Another queue that needs attention. dead: its jobs that died in the last hour; since: when the first did."""
+    """Another queue that needs attention. dead: its jobs that died in the last hour; since: when the first did.
+
+    ready, expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
+    parent_failed: its BLOCKED jobs that wait for a job which has failed.
+    """
 
     queue: str
     reasons: tuple[str, ...]
@@ -364,6 +387,11 @@ class Attention(Struct, frozen=True, kw_only=True):
     dead: int
     since: datetime | None = None
     oldest_age_seconds: float | None = None
+    ready: int = 0
+    expired: int = 0
+    expired_at: datetime | None = None
+    parent_failed: int = 0
+    cluster: str | None = None
 
 
 class NearLimit(Struct, frozen=True):
@@ -372,13 +400,22 @@ class NearLimit(Struct, frozen=True):
     limit: str
     used: int
     allowed: int
+    cluster: str | None = None
+
+
+class CoveredCluster(Struct, frozen=True):
+    """A cluster that a status is about. problem: why its queues are missing from the status."""
+
+    name: str
+    problem: str | None = None
 
 
 class StatusReport(Struct, frozen=True):
     """Queues that fail, the worst first, and others that need attention.
 
     total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
-    with which a limit has refused a request in the last ten seconds.
+    with which a limit has refused a request in the last ten seconds. clusters: with several, those that the report is
+    about. dead_letters: the waiting ones in the first of them. is_partial: there may be more dead jobs than counted.
     """
 
     failing: tuple[Failing, ...]
@@ -386,6 +423,9 @@ class StatusReport(Struct, frozen=True):
     total: int
     limits: tuple[NearLimit, ...] = ()
     refused: str | None = None
+    clusters: tuple[CoveredCluster, ...] = ()
+    dead_letters: int = 0
+    is_partial: bool = False
 
 
 class Failure(Struct, frozen=True):

@@ -121,6 +121,7 @@ class Operations(StreamOperations):
 
     dequeue = operation(jobs.dequeue)
     dequeue_many = operation(jobs.dequeue_many)
+    count_left = operation(jobs.count_left)
     conclude = operation(jobs.conclude)
     conclude_and_next = operation(jobs.conclude_and_next)
     fail = operation(jobs.fail)

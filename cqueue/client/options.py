@@ -83,6 +83,12 @@ class Criteria(TypedDict, total=False):
     """Only unfinished jobs that sleep or wait under this name."""
     unique_key: str
     """Only jobs with this unique key."""
+    died_from: datetime | str
+    """Only DEAD jobs and waiting dead letters that died then or later. `queue` is then the one in which they died."""
+    asleep: bool
+    """True: only jobs that sleep, or wait for an answer."""
+    parent_failed: bool
+    """True: only BLOCKED jobs that wait for a job which has ended without success, or was purged."""
 
 
 class Filter(Criteria, total=False):
@@ -136,5 +142,7 @@ class Settled(TypedDict, total=False):
     """For `release`: the step for which it waits."""
     delay_seconds: Seconds
     """For `release`: when it can be handed out again, at the latest."""
+    begun: bool
+    """For `release`: False says that no work on the job has begun."""
     in_seconds: Seconds
     """For `end_lease`: when it ends, from now."""

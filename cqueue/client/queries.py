@@ -95,7 +95,7 @@ def explain(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[Explanatio
 
 
 def parents(job: WhichJob, *, cursor: str | None = None, **freshness: Unpack[Freshness]) -> Request[Page]:
-    """List the parents of a job, with their results. cursor: `next` of the previous page."""
+    """List the parents of a job, with their results; `gone` names deleted ones. cursor: `next` of the previous page."""
     return Request("GET", query(path("jobs", id_of(job), "parents"), {**freshness, "cursor": cursor}), read_page)
 
 

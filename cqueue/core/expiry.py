@@ -12,9 +12,9 @@ from contextlib import contextmanager, nullcontext
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_5
+from cqueue.core.feature_level import V0_5, V0_6
 from cqueue.core.job_history import TIME_BYTES
-from cqueue.core.jobs import FINISHED, QUEUED, SCHEDULED, WAITING, Details, Job
+from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, Job
 from cqueue.core.queues import Queue
 from cqueue.core.state import State
 from cqueue.core.structures.containers import TimerWheel, grouped
@@ -80,6 +80,12 @@ def as_answer(state: State, job: Job) -> Job:
     return replace(job, attempts_allowed=state.queues[job.queue].settings.max_attempts, details=details)
 
 
+def with_expiry_of_queue(queue: Queue, job: Job) -> Job:
+    """A job that was just handed out, for the answer: its consumer must not begin it after its queue's expiry."""
+    expires_at_ms = ends_ms(queue, job.ready_ms) if queue.expiry_applies_to(job) else 0
+    return replace(job, details=replace(job.details or Details(), expires_ms=expires_at_ms)) if expires_at_ms else job
+
+
 def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
     """Record jobs that have become ready. Call this only if `queue.first_waits` is not None."""
     ids = [job.id for job in jobs if queue.expiry_applies_to(job)]
@@ -135,7 +141,9 @@ def follow_pauses(state: State, queue: Queue) -> None:
         pauses = [*pauses, (state.now_ms, 0)]
     elif was_paused and not queue.settings.paused:
         pauses = [*pauses[:-1], (pauses[-1][0], state.now_ms)]
-    oldest_ms = queue.ready_times.first or state.now_ms
+    # A leased job may come back with the wait that it had before.
+    may_return = queue.counts[IN_PROGRESS] and state.rules >= V0_6
+    oldest_ms = 0 if may_return else queue.ready_times.first or state.now_ms
     queue.pauses = pauses = [pause for pause in pauses if not pause[1] or pause[1] > oldest_ms]
     if len(pauses) > limits.PAUSES_MAX:
         pauses[:2] = [(pauses[0][0], pauses[1][1])]

@@ -12,7 +12,7 @@ describe the new level in docs/versions.md. A change of rules without new fields
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -21,6 +21,8 @@ from msgspec.structs import FieldInfo, astuple, fields, replace
 from cqueue.core import operations as ops
 from cqueue.core.jobs import GroupKeys, Options
 from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+
+S = TypeVar("S", bound=Struct)
 
 LEVEL_FIRST: Final = 1
 """The level of a new cluster, which every version can read."""
@@ -59,12 +61,13 @@ _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
 }
 """How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it.
 
-Level 5 reads all but `_LAST_FIELDS`.
+Level 5 reads all but `_ADDED_BY_6`.
 """
-_LAST_FIELDS: Final[dict[type, FieldInfo]] = {
-    kind: fields(kind)[-1] for kind in (ops.Dequeue, ops.Held, ops.Report, ops.Update)
+_ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
+    **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Report, ops.Update)},
+    ops.Held: fields(ops.Held)[-2:],
 }
-"""The fields that level 6 has added, one at the end of each of these."""
+"""The fields that level 6 has added at the end of these operations and parts."""
 _LATER: Final = [
     {
         kind: [(field.name, field.default) for field in fields(kind)[counts[at] :]]
@@ -95,15 +98,15 @@ def level_of(operation: ops.Operation) -> int:
             for part in (operation, *parts)
         ):
             return level
-    return V0_6 if any(map(_has_last_field, (operation, *parts))) else V0_5
+    return V0_6 if any(map(_needs_level_6, (operation, *parts))) else V0_5
 
 
-def _has_last_field(part: object) -> bool:
-    field = _LAST_FIELDS.get(type(part))
-    return field is not None and getattr(part, field.name) != field.default
+def _needs_level_6(part: object) -> bool:
+    return any(getattr(part, field.name) != field.default for field in _ADDED_BY_6.get(type(part), ()))
 
 
 _IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
+    ops.Held: ((V0_6, "is_unbegun", False),),
     ops.Dequeue: ((V0_4, "key", None), (V0_6, "knows_step_errors", False)),
     SetQueue: ((V0_4, "reach", None),),
     ops.Update: ((V0_6, "which_wait", None),),
@@ -116,9 +119,16 @@ def without_ignorable(operation: ops.Operation, level: int = LEVEL_FIRST) -> ops
     if isinstance(operation, ops.Idempotent | ops.Scoped):
         inner = without_ignorable(operation.operation, level)
         return operation if inner is operation.operation else replace(operation, operation=inner)
-    later = {name: default for since, name, default in _IGNORABLE.get(type(operation), ()) if level < since}
-    is_set = any(getattr(operation, name) != default for name, default in later.items())
-    return replace(operation, **later) if is_set else operation
+    if isinstance(operation, ops.Release):
+        held = [_without_later(each, level) for each in operation.jobs]
+        return operation if held == operation.jobs else ops.Release(held)
+    return _without_later(operation, level)
+
+
+def _without_later(part: S, level: int) -> S:
+    later = {name: default for since, name, default in _IGNORABLE.get(type(part), ()) if level < since}
+    is_set = any(getattr(part, name) != default for name, default in later.items())
+    return replace(part, **later) if is_set else part
 
 
 _FIRST: Final = {
@@ -179,4 +189,5 @@ def _first_fields(part: Struct) -> tuple[Any, ...]:
     values, count = astuple(part), _FIRST.get(type(part))
     if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
         return values[:count]
-    return values[:-1] if type(part) in _LAST_FIELDS and not _has_last_field(part) else values
+    added = _ADDED_BY_6.get(type(part))
+    return values[: -len(added)] if added and not _needs_level_6(part) else values

@@ -14,9 +14,9 @@ from cqueue.core import expiry
 from cqueue.core.expiry import expire_in, set_deadline
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import size
-from cqueue.core.jobs import CONCLUDED, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
+from cqueue.core.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
 from cqueue.core.queues import Finished, Queue
-from cqueue.core.retention import load_finished
+from cqueue.core.retention import load_finished, spare_parents
 from cqueue.core.settings import QueueSettings
 from cqueue.core.state import State
 from cqueue.core.structures.containers import TimeCounts
@@ -266,7 +266,9 @@ def change_rules(state: State, rules: int) -> None:
     the jobs, the rules do not go back for these entries.
     """
     if state.rules >= V0_5:
-        state.rules = max(state.rules, rules)
+        before, state.rules = state.rules, max(state.rules, rules)
+        if before < V0_6 <= rules:
+            spare_parents(state)
         return
     state.rules = rules
     if rules >= V0_5:
@@ -296,6 +298,8 @@ def _convert_all(state: State) -> None:
 
 
 def _convert(state: State, job: Job, queue: Queue) -> None:
+    if job.status == IN_PROGRESS and state.rules >= V0_6:
+        job.with_details()  # to record that a consumer has had it, even if that gives it back as not begun
     settings, details = queue.settings, job.details
     own = (details and details.own) or own_of(job, settings)
     job.attempts_allowed = job.max_attempts

@@ -45,6 +45,7 @@ EXPIRED: Final = "EXPIRED"
 
 STATUSES: Final[tuple[Status, ...]] = (SCHEDULED, BLOCKED, QUEUED, IN_PROGRESS, CONCLUDED, DEAD, CANCELLED, EXPIRED)
 FINISHED: Final[frozenset[Status]] = frozenset((CONCLUDED, DEAD, CANCELLED, EXPIRED))
+REDRIVABLE: Final[frozenset[Status]] = frozenset((DEAD, CANCELLED, EXPIRED))
 WAITING: Final[frozenset[Status]] = frozenset((SCHEDULED, BLOCKED, QUEUED))
 """Not handed out yet. These jobs count for a queue's depth, and can be cancelled, purged or expire."""
 
@@ -87,6 +88,11 @@ TRANSITIONS: Final[dict[tuple[Status, Event], Status]] = {
 
 FAILURES: Final[frozenset[str]] = frozenset(("retry", "retry_now", "give_up", "lose_lease", "lose_last_lease"))
 """Events that end an attempt without success."""
+
+BY_CONSUMERS: Final[frozenset[Event]] = frozenset(
+    ("hand_out", "conclude", "retry", "retry_now", "give_up", "release", "release_later")
+)
+"""Events that show that a queue has a consumer."""
 
 DEFAULT_QUEUE: Final = "default"
 
@@ -353,7 +359,7 @@ class Details(Struct, array_like=True, gc=False):
 
     Attributes:
         backoff: None: that of the queue.
-        run_at_ms: end of the initial delay; 0: none.
+        run_at_ms: end of the delay that its request or an update has set; 0: none.
         expires_ms: its own deadline, after which it is not handed out; 0: none.
         changes: up to `limits.CHANGES_KEPT_MAX` changes, oldest first, without those that the job's own fields
             record: enqueue, last lease and conclusion.
@@ -380,6 +386,8 @@ class Details(Struct, array_like=True, gc=False):
         waits: all waits that have begun and not ended, also while it runs or is finished.
         has_step_errors: whether one of `steps` is an error.
         uncounted_attempts: the attempts before the one that last stored a result of a step.
+        is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
+        is_debounced: whether its request would have replaced a waiting job with its unique key.
     """
 
     tags: dict[str, str] | None = None
@@ -412,6 +420,8 @@ class Details(Struct, array_like=True, gc=False):
     waits: tuple[Wait, ...] = ()
     has_step_errors: bool = False
     uncounted_attempts: int = 0
+    is_postponed: bool = False
+    is_debounced: bool = False
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""

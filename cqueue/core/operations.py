@@ -12,6 +12,7 @@ relies on: an entry with a value outside them cannot be decoded.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -19,7 +20,7 @@ from msgspec import Meta, Struct, defstruct
 from msgspec.structs import fields
 
 from cqueue.core import limits
-from cqueue.core.jobs import DEFAULT_QUEUE, Amount, Backoff, Options
+from cqueue.core.jobs import DEFAULT_QUEUE, Amount, Backoff, Job, Options
 from cqueue.core.settings import LimitSettings, PushState, QueueSettings, Weight
 
 Reach = tuple[str, ...]
@@ -258,6 +259,9 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
 
     wait_for: a name; with `delay_ms`, it is short for one of `waits`. "": none. waits: the job sleeps until the first
     of them ends.
+
+    is_unbegun: no handler has begun the job, so its hand-out is undone; see `transitions.undo_hand_out`. Such a job has
+    neither a delay nor waits. Below feature level 6, this is an ordinary release.
     """
 
     id: int
@@ -265,12 +269,18 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     delay_ms: Amount = 0
     wait_for: str = ""
     waits: tuple[NewWait, ...] = ()
+    is_unbegun: bool = False
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):
     """Each job waits again, and the attempt does not count."""
 
     jobs: list[Held]
+
+    @classmethod
+    def of_unbegun(cls, jobs: Iterable[Job]) -> Release:
+        """The release of leased jobs that have not reached a consumer."""
+        return cls([Held(job.id, job.lease_token, is_unbegun=True) for job in jobs])
 
 
 class Extension(Struct, array_like=True, frozen=True, gc=False):

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from cqueue.core import limits
 from cqueue.core.figures import Range
 from cqueue.core.jobs import Amount, Status
-from cqueue.core.operations import Reach
+from cqueue.core.operations import Dequeue, Reach
 
 Count = Annotated[int, Meta(ge=1, le=limits.PAGE_JOBS_MAX)]
 
@@ -46,6 +46,9 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     dead_letter_source: the queue whose dead letters they are. has_failed: only jobs with a failed attempt.
     has_died: only DEAD jobs and waiting dead letters; then `queue` also stands for the one that they came from.
     waiting_for: only unfinished jobs with a wait for this name. unique_key: only jobs with this key.
+    died_from_ms: only DEAD jobs and waiting dead letters that died at this time or later; then `queue` stands for the
+    one in which they died. is_asleep: only jobs that sleep, or wait for an answer. has_failed_parent: only BLOCKED
+    jobs that wait for a job which has ended without success, or was purged.
 
     is_for_answer: if a job of `queue` holds `unique_key`, only that job, which takes no search. Otherwise `queue` also
     stands for the one that waiting dead letters came from.
@@ -78,6 +81,9 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     waiting_for: str = ""
     unique_key: str = ""
     is_for_answer: bool = False
+    died_from_ms: Amount | None = None
+    is_asleep: bool = False
+    has_failed_parent: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):
@@ -106,13 +112,13 @@ class ListQueues(Struct, array_like=True, frozen=True, tag=71):
 
 
 class ListNamesInUse(Struct, array_like=True, frozen=True, tag=87):
-    """The names of all queues with ready jobs, also of paused ones, and of all schedules. Answer: `NamesInUse`."""
+    """The names of all queues with jobs that may still run, and of all schedules. Answer: `NamesInUse`."""
 
 
 class GetParents(Struct, array_like=True, frozen=True, tag=76):
     """The jobs that a job depends on, in the order of its request. Answer: `Page`, or `Refusal` not_found or gone.
 
-    after: continue after this id; 0: from the first. Purged parents are left out.
+    after: continue after this id; 0: from the first. Deleted parents are in `Page.gone`.
     """
 
     id: int
@@ -206,6 +212,12 @@ class ListFailures(Struct, array_like=True, frozen=True, tag=85):
     reach: Reach | None = None
 
 
+class CountLeft(Struct, array_like=True, frozen=True, tag=88):
+    """What a consumer leaves that ends after this dequeue has found nothing. Answer: `Left`."""
+
+    dequeue: Dequeue
+
+
 class ListConsumers(Struct, array_like=True, frozen=True, tag=86):
     """The consumers, those that hold jobs first. Answer: `ConsumersFound`.
 
@@ -230,4 +242,5 @@ Query = (
     | GetFigures
     | ListFailures
     | ListConsumers
+    | CountLeft
 )

@@ -62,6 +62,20 @@ def take(state: State, queue: Queue, group_keys: GroupKeys) -> None:
         update_key(state, queue, group_keys.limit, partial(KeyLimiter.hand_out, now_ms=state.now_ms))
 
 
+def refund(state: State, queue: Queue, group_keys: GroupKeys | None) -> None:
+    """Give back what a job that is still leased has used of all rate limits, up to their bursts."""
+    if queue.bucket is not None:
+        queue.bucket.refund(1, state.now_ms)
+        plan_refill(state, queue)
+    if group_keys is not None and group_keys.shared:
+        limit = state.shared_limits[group_keys.shared]
+        if limit.bucket is not None:
+            limit.bucket.refund(group_keys.weight, state.now_ms)
+            update_limit(state, limit)
+    elif group_keys is not None and group_keys.limit:
+        update_key(state, queue, group_keys.limit, partial(KeyLimiter.refund, now_ms=state.now_ms))
+
+
 def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     """Record a leased job without charging the rate limit."""
     if group_keys.shared:

@@ -36,7 +36,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     """A queue in a snapshot, without what can be derived from its jobs.
 
     finished: ids, in the order in which they finished. bucket: `limiters.content_of` it. turns: of its fairness and
-    limit keys, if any. push: state of its push target, if reported. pauses, unreached: see `Queue`.
+    limit keys, if any. push: state of its push target, if reported. The others: see `Queue`.
     """
 
     name: str
@@ -51,6 +51,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     push: PushNote | None = None
     pauses: list[tuple[int, int]] = []
     unreached: list[tuple[Switch, int, int]] = []
+    expired_ms: int = 0
 
 
 class Queue:
@@ -65,6 +66,7 @@ class Queue:
         ready_times: how many of these became ready at each time.
         with_step_errors: how many of the ready jobs have errors of steps.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
+        spared: instead, the successes and the failures on which a job depends that can be redriven.
         retention_due_ms: when to check them next; 0: no check is scheduled.
         bucket: token bucket, if there is a rate limit.
         refill_due_ms: when the rate limit allows the next job; 0: now, or there is none.
@@ -73,6 +75,7 @@ class Queue:
         first_waits: ready jobs that the queue's expiry applies to, by the time since which they are; None: it has none.
         first_waiting: their number.
         expiry_due_ms: when the first of them expires; 0: there is none, or the queue is paused.
+        expired_ms: when a job last expired; 0: never.
         unreached: {switch: the ids of the jobs that it has yet to reach}.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
@@ -86,10 +89,11 @@ class Queue:
         self.ready_times = TimeCounts()
         self.with_step_errors = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
+        self.spared = (Finished([]), Finished([]))
         self.pauses: list[tuple[int, int]] = []
         self.first_waits: TimerWheel[int] | None = None
         self.first_waiting = 0
-        self.expiry_due_ms = 0
+        self.expiry_due_ms = self.expired_ms = 0
         self.unreached: dict[Switch, range] = {}
         self.retention_due_ms = 0
         self.bucket: TokenBucket | None = None
@@ -122,6 +126,15 @@ class Queue:
     def kept(self) -> int:
         """Number of jobs in `finished`."""
         return sum(map(len, self.finished))
+
+    @property
+    def by_importance(self) -> tuple[Finished, ...]:
+        """The finished jobs in the order in which they make room. Spared failures go only after their children."""
+        return self.finished[0], self.spared[0], *self.finished[1:]
+
+    def finished_ids(self) -> list[int]:
+        """The ids of all finished jobs on which no unfinished job depends."""
+        return [job_id for line in (*self.finished, *self.spared) for job_id in line]
 
     def attempts_max(self, job: Job) -> int:
         """How often one of its jobs may be handed out."""
@@ -202,12 +215,13 @@ class Queue:
             self._totals_before,
             self._totals_before_that,
             self.retention_due_ms,
-            [job_id for line in self.finished for job_id in line],
+            self.finished_ids(),
             content_of(self.bucket),
             self.ready.keys.dump() if isinstance(self.ready, FairQueue) else None,
             self.push,
             self.pauses,
             [(switch, ids.start, ids.stop) for switch, ids in sorted(self.unreached.items())],
+            self.expired_ms,
         )
 
     @classmethod
@@ -221,7 +235,7 @@ class Queue:
             {**queue.totals, **totals} for totals in (record.totals, record.totals_before, record.totals_before_that)
         )
         queue.retention_due_ms = record.retention_due_ms
-        queue.push, queue.pauses = record.push, record.pauses
+        queue.push, queue.pauses, queue.expired_ms = record.push, record.pauses, record.expired_ms
         queue.unreached = {switch: range(start, stop) for switch, start, stop in record.unreached}
         if record.bucket is not None:
             queue.bucket = TokenBucket(record.settings.rate_milli, record.settings.rate_burst, *record.bucket)

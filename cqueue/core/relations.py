@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue.core.job_history import ORDER_KEY_BYTES, UNIQUE_KEY_BYTES, Usage
-from cqueue.core.jobs import FINISHED, QUEUED, Job, Parents, Status, Unique
+from cqueue.core.jobs import DEAD, FINISHED, QUEUED, REDRIVABLE, Job, Parents, Status, Unique
 from cqueue.core.structures.containers import (
     ById,
     Few,
@@ -43,21 +43,26 @@ class Ended(Struct, array_like=True, frozen=True, gc=False):
 
 
 class _Children(Struct, gc=False):
-    """The jobs that depend on one job. unfinished: how many of them are not finished."""
+    """The jobs that depend on one job. unfinished, redrivable: how many are not finished, and ended without success."""
 
     ids: Ids
     unfinished: int = 0
+    redrivable: int = 0
 
     @property
     def last(self) -> int:
         """The id of the newest child."""
-        return self.ids.last if isinstance(self.ids, SortedList) else ids_of(self.ids)[-1]
+        return _last(self.ids)
 
     def after(self, job_id: int) -> int | None:
         """The lowest id above `job_id`, or None."""
         if isinstance(self.ids, SortedList):
             return self.ids.after(job_id)
         return next((other for other in ids_of(self.ids) if other > job_id), None)
+
+
+def _last(ids: Ids) -> int:
+    return ids.last if isinstance(ids, SortedList) else ids_of(ids)[-1]
 
 
 class Dependencies:
@@ -76,11 +81,11 @@ class Dependencies:
         """Add a job from a snapshot. Jobs must be added in order of id."""
         if job.parents is not None:
             self.add(job.id, job.parents)
-            for parent_id in job.parents.ids if job.status not in FINISHED else ():
-                self.need(parent_id)
+            for parent_id in job.parents.ids:
+                self.count(parent_id, job.status not in FINISHED, job.status in REDRIVABLE)
 
     def add(self, job_id: int, parents: Parents) -> None:
-        """Register a job with its parents. Jobs must be added in order of id; call `need` for unfinished ones."""
+        """Register a job with its parents. Jobs must be added in order of id, and then be counted."""
         for parent_id in parents.ids:
             children = self._children.get(parent_id)
             if children is None:
@@ -98,18 +103,25 @@ class Dependencies:
             else:
                 children.ids = left
 
-    def need(self, parent_id: int) -> None:
-        """Record one more unfinished child."""
-        self._children[parent_id].unfinished += 1
-
-    def release(self, parent_id: int) -> None:
-        """Record one unfinished child less."""
-        self._children[parent_id].unfinished -= 1
+    def count(self, parent_id: int, unfinished: int, redrivable: int) -> None:
+        """Add to the numbers of a job's unfinished and redrivable children, or subtract from them."""
+        children = self._children[parent_id]
+        children.unfinished += unfinished
+        children.redrivable += redrivable
 
     def is_needed(self, job_id: int) -> bool:
         """Whether an unfinished job depends on it."""
         children = self._children.get(job_id)
         return children is not None and children.unfinished > 0
+
+    def redrivable(self, job_id: int) -> int:
+        """How many of the jobs that depend on it have ended without success."""
+        children = self._children.get(job_id)
+        return 0 if children is None else children.redrivable
+
+    def with_redrivable(self) -> set[int]:
+        """The ids of all jobs that have such children."""
+        return {job_id for job_id, children in self._children if children.redrivable}
 
     def children(self, job_id: int) -> list[int]:
         """The ids of the jobs that depend on it, ascending."""
@@ -376,6 +388,45 @@ class UniqueKeys:
             self.take(each.queue, each.key, each.job_id, each.until_ms)
             if each.is_left:
                 self.leave(each.queue, each.key, each.job_id)
+
+
+class DeadDebounced:
+    """The debounced jobs that are DEAD or dead letters, by their key and the queue in which they died.
+
+    A redrive starts only the newest job of each key, because that job has the payload that was asked for last.
+    """
+
+    __slots__ = ("_ids",)
+
+    def __init__(self) -> None:
+        self._ids: Sharded[str, Ids] = Sharded()
+
+    def add(self, job: Job) -> None:
+        """Add a job if it is such a job now."""
+        if name := self._name_of(job):
+            self._ids.put(name, with_id(self._ids.get(name), job.id))
+
+    def discard(self, job: Job) -> None:
+        """Undo `add`, before the job is deleted or changes in a way that matters here."""
+        if name := self._name_of(job):
+            left = without_id(self._ids[name], job.id)
+            if left is None:
+                self._ids.remove(name)
+            else:
+                self._ids.put(name, left)
+
+    def newer_than(self, job: Job) -> int | None:
+        """The id of the newest job with the key of this one, if that is another job."""
+        newest = _last(self._ids[name]) if (name := self._name_of(job)) else job.id
+        return None if newest == job.id else newest
+
+    @staticmethod
+    def _name_of(job: Job) -> str:
+        details = job.details
+        if details is None or details.unique is None or not details.is_debounced:
+            return ""
+        died_in = details.dead_letter_source or (job.queue if job.status == DEAD else "")
+        return died_in and name_of(died_in, details.unique.key)
 
 
 def name_of(queue: str, key: str) -> str:

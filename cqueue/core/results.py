@@ -92,13 +92,15 @@ class Page(Struct, array_like=True, frozen=True, tag=7):
 
     next: continue `after` this id; None: this is the last page. newest: the newest id given so far.
     The size of a page is limited like that of a dequeue answer
-    (`limits.DEQUEUE_PAYLOAD_BYTES_MAX`). matched: number of jobs, if only that was asked for.
+    (`limits.DEQUEUE_PAYLOAD_BYTES_MAX`). matched: number of jobs, if only that was asked for. gone: in a list of
+    parents, the ids of all that are no longer kept.
     """
 
     jobs: list[Job]
     next: int | None
     newest: int = 0
     matched: int = 0
+    gone: list[int] = []
 
 
 class History(Struct, array_like=True, frozen=True, tag=8):
@@ -133,6 +135,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     `recent_ms`, which cover the current minute and the one before. oldest_ms: creation time of the
     oldest QUEUED job; 0: none. now_ms: the log's time now. push: state of the push target; None: no target,
     or nothing reported yet. ready_ms: since when that job is ready which became so first; 0: none.
+    expired_ms: when a job last expired; 0: never.
     """
 
     queue: str
@@ -145,6 +148,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     now_ms: int
     push: PushNote | None = None
     ready_ms: int = 0
+    expired_ms: int = 0
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):
@@ -155,9 +159,10 @@ class Queues(Struct, array_like=True, frozen=True, tag=11):
 
 
 class NamesInUse(Struct, array_like=True, frozen=True, tag=27):
-    """The names of queues with ready jobs."""
+    """names: of queues with ready jobs, and of schedules. later: of other queues with jobs that may still run."""
 
     names: list[str]
+    later: list[str]
 
 
 class LimitState(Struct, array_like=True, frozen=True, tag=20):
@@ -259,6 +264,20 @@ class ConsumersFound(Struct, array_like=True, frozen=True, tag=26):
     consumers: list[ConsumerState]
 
 
+class Left(Struct, array_like=True, frozen=True, tag=28):
+    """The unfinished jobs in the queues of a dequeue.
+
+    ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
+    queues. The other numbers are those of all jobs in the queues.
+    """
+
+    ready: int
+    paused: int
+    scheduled: int
+    blocked: int
+    in_progress: int
+
+
 StatisticsResult = FiguresFound | FailuresFound | ConsumersFound
 QueryResult = (
     Found
@@ -268,6 +287,7 @@ QueryResult = (
     | Explanation
     | Queues
     | NamesInUse
+    | Left
     | Graph
     | SchedulesFound
     | Limits

@@ -1,7 +1,7 @@
 """Whether there is room for jobs, and which finished ones are deleted.
 
-A queue keeps as many finished jobs, and as long, as its settings say. The parents of unfinished jobs are kept
-regardless, since those jobs may read their results.
+A queue keeps as many finished jobs, and as long, as its settings say. Parents are kept regardless, because their
+children may read their results: those of unfinished jobs always, and those of redrivable jobs while there is memory.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Final
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, carried, labels_bytes, memory_of, options_needed
-from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, WAITING, Job, Parents, Status
+from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, REDRIVABLE, WAITING, Job, Parents, Status
 from cqueue.core.operations import NewJob, Reach, reaches
 from cqueue.core.queues import Finished, Queue
 from cqueue.core.results import Refusal
@@ -28,8 +28,11 @@ _LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD
 
 
 def _line_of(state: State, job: Job) -> Finished:
-    """Those of `Queue.finished` among which a finished job is."""
-    return state.queues[job.queue].finished[_LINES[job.status] if state.rules >= V0_5 else 0]
+    """The list in which a finished job stands, unless an unfinished job depends on it."""
+    queue = state.queues[job.queue]
+    if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
+        return queue.spared[job.status != CONCLUDED]
+    return queue.finished[_LINES[job.status] if state.rules >= V0_5 else 0]
 
 
 def make_deletable(state: State, job: Job) -> None:
@@ -49,8 +52,7 @@ def resized(state: State, job: Job) -> Iterator[None]:
     """While the size of a job changes, which may be a deletable one."""
     before_bytes = memory_of([job])
     yield
-    is_deletable = job.status in FINISHED and not state.dependencies.is_needed(job.id)
-    state.deletable_bytes += memory_of([job]) - before_bytes if is_deletable else 0
+    state.deletable_bytes += memory_of([job]) - before_bytes if _is_listed(state, job) else 0
 
 
 def load_finished(state: State, job_ids: list[int]) -> None:
@@ -74,13 +76,13 @@ def plan_check(state: State, queue: Queue) -> None:
 def check(state: State, queue: Queue) -> None:
     """Delete the finished jobs that are too old or too many, up to `limits.SWEEP_JOBS_MAX`."""
     settings = queue.settings
-    left = limits.SWEEP_JOBS_MAX
-    for line in queue.finished:
-        for job in state.jobs.some(list(islice(line, left))):
-            if queue.kept <= settings.retention_jobs and job.finished_ms + settings.retention_ms > state.now_ms:
-                break
-            delete_job(state, job)
-            left -= 1
+    for _ in range(limits.SWEEP_JOBS_MAX):
+        are_too_many = queue.kept > settings.retention_jobs
+        firsts = [state.jobs[line.first] for line in queue.finished if line]
+        over = [job for job in firsts if are_too_many or job.finished_ms + settings.retention_ms <= state.now_ms]
+        if not over:
+            break
+        delete_job(state, over[0])
     if queue.name in state.queues:
         plan_check(state, queue)
 
@@ -110,36 +112,38 @@ def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -
         return True
     if len(state.jobs) == state.live:
         return False
-    deleted = 0
-    queues, lines = state.queues.values(), 1 if only_concluded else None
-    fullest = sorted(
-        [
-            (-at, len(line), queue.name)
-            for queue in queues
-            for at, line in enumerate(list(queue.finished)[:lines])
-            if line
-        ]
-    )
+    deleted, lines = 0, 1 if only_concluded else None
+    fullest = sorted([place for queue in state.queues.values() for place in _places(queue, lines)])
     while state.taken_bytes + added_bytes > state.max_bytes and deleted < limits.ROOM_JOBS_MAX and fullest:
-        at, _, name = fullest.pop()
-        line = state.queues[name].finished[-at]
-        for job_id in list(islice(line, limits.SWEEP_JOBS_MAX)):
+        at, length, name = fullest.pop()
+        if name not in state.queues or len(line := state.queues[name].by_importance[-at]) != length:
+            continue  # The list has changed, and has got another place.
+        jobs = state.jobs.some(list(islice(line, limits.SWEEP_JOBS_MAX)))
+        parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
+        for job in jobs:
             if state.taken_bytes + added_bytes <= state.max_bytes:
                 break
-            delete_job(state, state.jobs[job_id])
+            delete_job(state, job)
             deleted += 1
-        if line:
-            insort(fullest, (at, len(line), name))
+        # Parents that are no longer spared have joined the lists of their queues.
+        for changed in {name, *(parent.queue for parent in parents if parent)} & state.queues.keys():
+            for place in _places(state.queues[changed], lines):
+                insort(fullest, place)
     return state.taken_bytes + added_bytes <= state.max_bytes
 
 
-def keep_parents(state: State, parents: Parents) -> None:
-    """Exempt the parents of an unfinished job from retention."""
+def _places(queue: Queue, lines: int | None) -> list[tuple[int, int, str]]:
+    """The sort keys of the first `lines` lists of a queue; None: of all. The list with the highest key goes first."""
+    return [(-at, len(line), queue.name) for at, line in enumerate(queue.by_importance[:lines]) if line]
+
+
+def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False) -> None:
+    """Exempt the parents of an unfinished job from retention. was_redrivable: the job had ended without success."""
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
-        if parent is not None and parent.status in FINISHED and not state.dependencies.is_needed(parent_id):
+        if parent is not None and _is_listed(state, parent):
             exempt(state, parent)
-        state.dependencies.need(parent_id)
+        state.dependencies.count(parent_id, 1, -was_redrivable)
         if parent is not None and (parent.details is None or not parent.details.is_parent):
             state.writable(parent).with_details().is_parent = True
 
@@ -147,17 +151,47 @@ def keep_parents(state: State, parents: Parents) -> None:
 def release_parents(state: State, job: Job) -> None:
     """After `job` ended, subject its parents to retention again, unless other unfinished jobs depend on them."""
     for parent_id in job.parents.ids if job.parents else ():
-        state.dependencies.release(parent_id)
+        state.dependencies.count(parent_id, -1, job.status in REDRIVABLE)
         parent = state.jobs.get(parent_id)
-        if parent is not None and parent.status in FINISHED and not state.dependencies.is_needed(parent_id):
+        if parent is not None and _is_listed(state, parent):
             make_deletable(state, parent)
             keep_newest(state, state.queues[parent.queue], 1)
+
+
+def _stop_sparing(state: State, parents: Parents) -> None:
+    """After a redrivable job was deleted, let retention have the parents that were spared only for that job."""
+    for parent_id in parents.ids:
+        parent = state.jobs.get(parent_id)
+        is_last = state.rules >= V0_6 and state.dependencies.redrivable(parent_id) == 1
+        if parent is None or not is_last or not _is_listed(state, parent):
+            state.dependencies.count(parent_id, 0, -1)
+            continue
+        exempt(state, parent)
+        state.dependencies.count(parent_id, 0, -1)
+        make_deletable(state, parent)
+        # The check deletes it later. Deleting it here could go on through a chain of any length.
+        plan_check(state, state.queues[parent.queue])
+
+
+def spare_parents(state: State) -> None:
+    """With the first entry of feature level 6, begin to spare the parents of the jobs that can be redriven."""
+    parents = state.dependencies.with_redrivable()
+    for queue in state.queues.values() if parents else ():
+        for line in queue.finished:
+            for job in state.jobs.some([job_id for job_id in line if job_id in parents]):
+                line.discard(job.id)
+                _line_of(state, job).add([job.id])
+
+
+def _is_listed(state: State, job: Job) -> bool:
+    """Whether a job stands in one of the lists of `_line_of`."""
+    return job.status in FINISHED and not state.dependencies.is_needed(job.id)
 
 
 def delete_job(state: State, job: Job) -> None:
     """Delete a finished job, or one that `transitions.purge` ended, and its queue if that is no longer of use."""
     queue = state.queues[job.queue]
-    if job.status in FINISHED and not state.dependencies.is_needed(job.id):
+    if _is_listed(state, job):
         exempt(state, job)
     _delete(state, [job.id], queue)
     if queue.is_forgettable:
@@ -195,7 +229,10 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
             if job.details.unique is not None and state.rules >= V0_5:
                 state.uniques.leave(job.queue, job.details.unique.key, job.id)
             state.bytes -= carried(job) - len(job.payload) - len(job.result or b"")
+            state.dead_debounced.discard(job)
             if job.parents is not None:
+                if job.status in REDRIVABLE:
+                    _stop_sparing(state, job.parents)
                 state.dependencies.forget(job.id, job.parents)
 
 

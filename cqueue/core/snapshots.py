@@ -279,6 +279,7 @@ def _load_details(state: State, job: Job, details: Details) -> None:
     if job.status == IN_PROGRESS and details.unique is not None:
         state.uniques.lease(job, details.unique)
     state.dependencies.load(job)
+    state.dead_debounced.add(job)
 
 
 def _load_group_keys(state: State, queue: Queue, job: Job, group_keys: GroupKeys) -> None:

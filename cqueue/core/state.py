@@ -20,7 +20,7 @@ from cqueue.core.id_ranges import token_at
 from cqueue.core.job_history import CHANGE_BYTES, Usage, add_change, change_of
 from cqueue.core.jobs import ChangeEvent, Job
 from cqueue.core.queues import Queue
-from cqueue.core.relations import Dependencies, OrderKeys, UniqueKeys
+from cqueue.core.relations import DeadDebounced, Dependencies, OrderKeys, UniqueKeys
 from cqueue.core.results import Refusal
 from cqueue.core.schedules import Schedules
 from cqueue.core.settings import QueueSettings
@@ -47,7 +47,7 @@ class State:
         live: number of unfinished jobs.
         bytes: sum of `size` over all jobs.
         usage: memory taken beyond `bytes`.
-        deletable_bytes: memory of the jobs in `Queue.finished`; it decides nothing.
+        deletable_bytes: memory of the jobs in `Queue.finished` and `Queue.spared`; it decides nothing.
         max_jobs, max_bytes: limits of the cluster. memory_bytes: see `operations.SetBounds`.
         due: when leases end and SCHEDULED jobs become ready.
         expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
@@ -87,6 +87,7 @@ class State:
     schedules: Schedules = field(default_factory=Schedules)
     uniques: UniqueKeys = field(init=False)
     dependencies: Dependencies = field(default_factory=Dependencies)
+    dead_debounced: DeadDebounced = field(default_factory=DeadDebounced)
     order_keys: OrderKeys = field(init=False)
     shared_limits: SharedLimits = field(default_factory=SharedLimits)
     deliveries: Deliveries = field(default_factory=Deliveries)

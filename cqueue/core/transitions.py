@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
@@ -217,16 +217,31 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
         details.progress_ms = 0
 
 
-def requeue(state: State, job: Job, event: Event, wait_ms: int = 0, error: str | None = None) -> None:
+def undo_hand_out(state: State, job: Job) -> None:
+    """Release a job that no handler has begun, so that the job has used up nothing.
+
+    Its rate limits get back what it took, and its wait for a first consumer goes on from the original start.
+    """
+    queue_limits.refund(state, state.queues[job.queue], job.group_keys)
+    if job.cancel_requested:
+        finish(state, job, "cancel")
+    else:
+        requeue(state, job, "release", keeps_wait=True)
+        job.attempt -= 1
+
+
+def requeue(
+    state: State, job: Job, event: Event, wait_ms: int = 0, error: str | None = None, *, keeps_wait: bool = False
+) -> None:
     """Move a job to a waiting status, from IN_PROGRESS, DEAD, CANCELLED or another waiting one.
 
-    If `event` leads to SCHEDULED, the job becomes ready `wait_ms` from now.
+    If `event` leads to SCHEDULED, the job becomes ready `wait_ms` from now. keeps_wait: see `undo_hand_out`.
     """
     before = job.status
     queue = change_status(state, job, event, error)
     details = job.with_details()
     if before not in WAITING:
-        details.is_taken = details.is_taken or before == IN_PROGRESS
+        details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
         if details.expires_ms:
             state.expiries.add(details.expires_ms, [job.id])
         state.uniques.take_again(job, state.now_ms)
@@ -236,7 +251,8 @@ def requeue(state: State, job: Job, event: Event, wait_ms: int = 0, error: str |
     elif job.status == QUEUED:
         if details.waits_for or details.waits:
             end_waits(state, job)
-        details.ready_ms = state.now_ms
+        if not keeps_wait:
+            details.ready_ms = state.now_ms
         make_ready(state, queue, job)
     if before == IN_PROGRESS and _is_superseded(state, job, details):
         why = f"job {details.superseded_by}, which is newer, has taken its unique key"
@@ -255,6 +271,8 @@ def reopen(state: State, job: Job) -> None:
     if not state.dependencies.is_needed(job.id):
         retention.exempt(state, job)
     job.finished_ms = job.finished_index = 0
+    if not job.is_dead_letter:
+        state.dead_debounced.discard(job)
     if job.cancel_requested:
         job.with_details().cancel_requested_ms = 0
     job.with_details().waits_for = ""
@@ -263,7 +281,7 @@ def reopen(state: State, job: Job) -> None:
         job.result = None
     state.live += 1
     if job.parents is not None:
-        retention.keep_parents(state, job.parents)
+        retention.keep_parents(state, job.parents, was_redrivable=True)
     if job.details is not None and job.details.is_parent and state.rules >= V0_3:
         state.dependencies.redriven(job.id)
 
@@ -278,6 +296,10 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
     else:
         queue = change_status(state, job, event, error)
         job.attempts_allowed = job.attempts_allowed or queue.settings.max_attempts
+        if not job.is_dead_letter:
+            state.dead_debounced.add(job)
+        if event == "expire" and state.rules >= V0_6:
+            queue.expired_ms = state.now_ms
     job.finished_ms, job.finished_index = state.now_ms, state.index
     if event == "conclude" and state.statistics is not None:
         state.statistics.concluded_one(job, was_leased=was_leased)

@@ -22,7 +22,7 @@ from cqueue.core import limits
 from cqueue.core.feature_level import V0_4, without_ignorable
 from cqueue.core.jobs import FINISHED, Job
 from cqueue.core.log_entry import count_of, is_long, part_of
-from cqueue.core.operations import Dequeue, Held, Idempotent, Operation, Release
+from cqueue.core.operations import Dequeue, Idempotent, Operation, Release
 from cqueue.core.queries import GetJob, Query, ScopedQuery
 from cqueue.core.results import Dequeued, Found, Refusal, Result
 from cqueue.core.snapshots import Piece
@@ -380,7 +380,7 @@ class Replica:
     def _give_back_unwanted(self, result: Result, operation: Operation) -> None:
         """Release jobs whose client is gone, except for idempotent requests, which can be repeated to get them."""
         if isinstance(result, Dequeued) and result.jobs and not isinstance(operation, Idempotent):
-            release = Release([Held(job.id, job.lease_token) for job in result.jobs])
+            release = Release.of_unbegun(result.jobs)
             self.submit(ipc.OPERATE, ipc.encode(release), 0, lambda *_reply: None)
 
     def _wake(self, now_s: float) -> None:

@@ -333,7 +333,7 @@ def _step(queue: _HashableModel, what: Operation | Query | _ReleaseLost) -> tupl
         leased = [job for job in model.jobs if job["status"] == IN_PROGRESS and job["consumer"] == what.consumer]
         if not leased:
             return queue, None
-        what = Release([Held(job["id"], job["lease_token"]) for job in leased])
+        what = Release([Held(job["id"], job["lease_token"], is_unbegun=True) for job in leased])
     response = model.perform(what)
     return _HashableModel(model), _timeless(response)
 

@@ -311,7 +311,7 @@ def _finished_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
 def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
     """The memory counted for the finished jobs that may be deleted equals a recount."""
     state = machine.state
-    listed = state.jobs.find([job_id for queue in state.queues.values() for line in queue.finished for job_id in line])
+    listed = state.jobs.find([job_id for queue in state.queues.values() for job_id in queue.finished_ids()])
     taken = job_history.memory_of([job for job in listed if job is not None])
     if taken != state.deletable_bytes:
         yield f"deletable jobs take {taken} bytes, their number says {state.deletable_bytes}"
@@ -471,6 +471,7 @@ def entries(state: State) -> Iterator[str]:
             for what, group_keys, (priority, job_id) in places_in(ready):
                 yield f"job {job_id} ready in {queue.name} at {priority} by {_index_name(what, group_keys)}"
         yield from (f"job {job_id} finished in {queue.name}" for line in queue.finished for job_id in line)
+        yield from (f"job {job_id} spared in {queue.name}" for line in queue.spared for job_id in line)
     yield from (f"job {job_id} due at {due_ms}" for due_ms, job_id in state.due)
     yield from (f"job {job_id} expires at {due_ms}" for due_ms, job_id in state.expiries)
     for queue in state.queues.values():
@@ -545,7 +546,9 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
             yield f"job {job.id} ready in {job.queue} at {job.priority} by {_index_name(what, job.group_keys)}"
     elif job.status in FINISHED:
         if not state.dependencies.is_needed(job.id):
-            yield f"job {job.id} finished in {job.queue}"
+            children = state.jobs.some(state.dependencies.children(job.id)) if state.rules >= V0_6 else []
+            is_spared = any(child.status != CONCLUDED for child in children)
+            yield f"job {job.id} {'spared' if is_spared else 'finished'} in {job.queue}"
     elif job.status != BLOCKED:
         yield f"job {job.id} due at {job.due_ms}"
     if job.status in WAITING and job.details is not None and job.details.expires_ms:

@@ -4,13 +4,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from copy import copy
+from itertools import groupby, takewhile
+from operator import itemgetter
 
 from cqueue import cron
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_5
-from cqueue.core.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, Job
-from cqueue.core.operations import Dequeue, DropLimit, Idempotent, Operation, Plan, Planned, SetLimit, SetQueue, Update
+from cqueue.core.feature_level import V0_5, V0_6
+from cqueue.core.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
+from cqueue.core.operations import (
+    Dequeue,
+    DropLimit,
+    Idempotent,
+    Operation,
+    Plan,
+    Planned,
+    Release,
+    Scoped,
+    SetLimit,
+    SetQueue,
+    Update,
+)
 from cqueue.core.results import Dequeued, Result
 from cqueue.core.settings import QueueSettings
 from cqueue.core.state_machine import StateMachine
@@ -168,11 +182,15 @@ class SharedLimits:
     - When a job is handed out, no more units of its limit are in use than allowed, unless no other job uses any.
     - In any period, no more units are handed out than the rate allows, plus one burst. The last job may be heavier.
 
-    _paid: {limit: (time, units) of each job since its settings changed}.
+    _paid: {limit: (time, units) of each job since its settings changed}; a refund has negative units.
     """
 
     def __init__(self) -> None:
         self._paid: dict[str, list[tuple[int, int]]] = {}
+
+    def refund(self, now_ms: int, group_keys: GroupKeys) -> None:
+        """Record that a job was given back as not begun."""
+        self._paid.setdefault(group_keys.shared, []).append((now_ms, -group_keys.weight))
 
     def check(
         self, machine: StateMachine, operations: Sequence[Operation], leased: list[Job], new: list[Job]
@@ -195,12 +213,20 @@ class SharedLimits:
                 yield f"{sum(weights)} units of the shared limit {limit.name} are in use, the limit is {most}"
             burst = limit.settings.rate_burst or max(1, rate_milli // 1_000)
             paid = self._paid.setdefault(limit.name, [])
-            units = min(group_keys.weight, burst)
-            for since_ms, earlier in reversed(paid):
-                units += earlier
-                if rate_milli and units > burst + (machine.now_ms - since_ms) * rate_milli // 1_000_000:
-                    yield f"{units} units of the shared limit {limit.name} were handed out since {since_ms}"
+            for since_ms, units in _too_fast(
+                [*paid, (machine.now_ms, min(group_keys.weight, burst))], rate_milli, burst
+            ):
+                yield f"{units} units of the shared limit {limit.name} were handed out since {since_ms}"
             paid.append((machine.now_ms, group_keys.weight))
+
+
+def _too_fast(paid: list[tuple[int, int]], rate_milli: int, burst: int) -> Iterator[tuple[int, int]]:
+    """(since, units) of each period up to the last payment in which more was paid than a rate limit allows."""
+    now_ms, units = paid[-1][0], 0
+    for since_ms, at_once in groupby(reversed(paid), itemgetter(0)) if rate_milli else ():
+        units += sum(each for _, each in at_once)
+        if units > burst + (now_ms - since_ms) * rate_milli // 1_000_000:
+            yield since_ms, units
 
 
 Whose = tuple[str, str | None]
@@ -211,18 +237,21 @@ class Policies:
     """Checks limits and fairness.
 
     - When a job is handed out, no more jobs of its queue or limit key are leased than allowed.
-    - In any period, no more jobs are handed out than the rate allows, plus one burst.
+    - In any period, no more jobs are handed out than the rate allows, plus one burst and the jobs that were given back
+      as not begun.
     - Limits that jobs of several queues share are kept.
     - A key that always has a ready job is not starved: until it is served, no other key is served more often than their
       weights allow.
 
-    _handed_out: times at which jobs were handed out, since the settings of their queue changed. _waiting: ready jobs,
+    _handed_out: (time, 1) of each job since the settings of its queue changed; a refund has -1. _leased: the jobs that
+    were leased before the entry, by lease token. _waiting: ready jobs,
     with their last lease token: {(id, token): (queue, fairness key)}. _passed: for each of those keys, how often each
     other key was served since.
     """
 
     def __init__(self) -> None:
-        self._handed_out: dict[Whose, list[int]] = {}
+        self._handed_out: dict[Whose, list[tuple[int, int]]] = {}
+        self._leased: dict[int, Job] = {}
         self._passed: dict[tuple[str, str], Counter[str]] = {}
         self._waiting: dict[tuple[int, int], tuple[str, str]] = {}
         self._shared_limits = SharedLimits()
@@ -236,6 +265,7 @@ class Policies:
         leased = [job for job in jobs if job.status == IN_PROGRESS]
         index = machine.applied_index
         new = sorted((job for job in leased if job.started_index == index), key=lambda job: job.lease_token)
+        self._note_refunds(machine, plain, leased)
         if new and not any(isinstance(each, SetQueue) for each in plain):
             yield from self._limits(machine, leased, new)
         yield from self._shared_limits.check(machine, plain, leased, new)
@@ -245,6 +275,17 @@ class Policies:
             ready = [job for job in ready if job.ready_type == job.type]
         is_filtered = any(each.types or each.tags for each in dequeues)
         yield from self._turns(machine, ready, new, is_filtered=is_filtered)
+
+    def _note_refunds(self, machine: StateMachine, operations: Operations, leased: list[Job]) -> None:
+        """Count each lease as refunded that ended in an entry which may have given jobs back as not begun."""
+        before, self._leased = self._leased, {job.lease_token: copy(job) for job in leased}
+        if machine.state.rules < V0_6 or not any(map(_may_refund, operations)):
+            return
+        for job in [job for token, job in before.items() if token not in self._leased]:
+            for whose in _all_of(job):
+                self._handed_out.setdefault(whose, []).append((machine.now_ms, -1))
+            if job.group_keys is not None:
+                self._shared_limits.refund(machine.now_ms, job.group_keys)
 
     def _reset(self, queue: str) -> None:
         self._handed_out = {whose: times for whose, times in self._handed_out.items() if whose[0] != queue}
@@ -257,12 +298,10 @@ class Policies:
                 most, rate_milli, burst = _limits_of(machine.state.queues[job.queue].settings, whose)
                 if 0 < most < held[whose]:
                     yield f"{held[whose]} jobs of {whose} are leased, the limit is {most}"
-                times = self._handed_out.setdefault(whose, [])
-                times.append(machine.now_ms)
-                for since, since_ms in enumerate(times):
-                    refilled = (machine.now_ms - since_ms) * rate_milli // 1_000_000
-                    if rate_milli and len(times) - since > burst + refilled:
-                        yield f"{len(times) - since} jobs of {whose} were handed out since {since_ms}"
+                paid = self._handed_out.setdefault(whose, [])
+                paid.append((machine.now_ms, 1))
+                for since_ms, jobs in _too_fast(paid, rate_milli, burst):
+                    yield f"{jobs} jobs of {whose} were handed out since {since_ms}"
 
     def _turns(self, machine: StateMachine, ready: list[Job], new: list[Job], *, is_filtered: bool) -> Iterator[str]:
         waiting = {(job.id, job.lease_token): (job.queue, job.fairness_key) for job in ready}
@@ -277,6 +316,13 @@ class Policies:
                     passed[job.fairness_key] += 1
                     if passed[job.fairness_key] > weights.get(job.fairness_key, 1) // weights.get(key, 1) + 1:
                         yield f"{job.fairness_key!r} was served again before {key!r} in the queue {queue}"
+
+
+def _may_refund(operation: Operation) -> bool:
+    operation = operation.operation if isinstance(operation, Scoped) else operation
+    if isinstance(operation, Release):
+        return any(each.is_unbegun for each in operation.jobs)
+    return isinstance(operation, Dequeue) and operation.key is not None
 
 
 def _all_of(job: Job) -> tuple[Whose, ...]:

@@ -387,6 +387,8 @@ class OperationGenerator:
 
     def _released(self, job_id: int, token: int | None) -> ops.Held:
         rng, delays_ms = self._rng, (0, 0, 400, 3_000)
+        if self._chance(0.3):
+            return ops.Held(job_id, token, is_unbegun=True)
         if self._chance(0.6):
             return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)))
         groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]

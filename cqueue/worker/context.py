@@ -189,6 +189,7 @@ class Context(StepAndWaitMethods):
         """The parents of this job (`depends_on`) with their results. Blocks until a node responds.
 
         Raises:
+            ParentsGone: some parents were purged, or deleted to make room.
             CqueueError: no node could answer.
         """
         return self._link.read_parents(self._job).result()
@@ -252,6 +253,9 @@ class Owner(Protocol):
 
     def begin(self, attempt: Attempt) -> bool:
         """Record that a handler starts, in its thread; returns whether it may."""
+
+    def has_expired(self, attempt: Attempt) -> bool:
+        """Whether a job has reached its deadline while it waited in this worker."""
 
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
         """Take an outcome, in the handler's thread; returns whether another job can have the room of this one now."""

@@ -21,10 +21,11 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import asdict
 
 from cqueue import logs
 from cqueue.client.async_client import pages
-from cqueue.client.models import Change, Job, Outcome
+from cqueue.client.models import Change, Job, Left, Outcome
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 from cqueue.worker import executors
@@ -32,7 +33,7 @@ from cqueue.worker.context import Attempt, Attempts, Plan, Reason
 from cqueue.worker.executors import LoopExecutor, ThreadExecutor
 from cqueue.worker.keeper_process import KeeperProcess
 from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, Answer, by_cluster
-from cqueue.worker.outcomes import CONCLUDED, RELEASED, AttemptOutcome, Cancelled
+from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled, ParentsGone
 from cqueue.worker.reporter import PAUSE_S, Reporters, code_of, is_decided
 from cqueue.worker.steps import NewStep
 from cqueue.worker.watched_client import WatchedClient
@@ -41,6 +42,8 @@ log = logs.of(__name__)
 
 WAIT_S: Final = 20.0
 """How long a node may hold a dequeue that finds no job."""
+HELD_BACK_S: Final = 1.0
+"""The same with `until_empty`, while a limit holds back jobs. After this time the worker counts them again."""
 LAST_ANSWER_S: Final = 0.3
 """When stopping: how long to wait for a pending dequeue. Jobs that arrive later wait for their lease to expire."""
 LAST_WORD_S: Final = 1.5
@@ -91,6 +94,8 @@ class Engine:
         self._warnings: set[asyncio.Task[None]] = set()
         self._has_jobs = asyncio.Event()
         self._stop_asked = asyncio.Event()
+        self._left: dict[str, int] = {}
+        """With `until_empty`: the numbers of the unfinished jobs that the worker has left in its queues."""
 
     @property
     def has_left_handlers(self) -> bool:
@@ -127,7 +132,7 @@ class Engine:
             await asyncio.wait([*tasks, *self._warnings])
         ended = asyncio.wrap_future(self._coroutines.ended)
         await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.cleanup_s)
-        log.info("worker_stopped", jobs_left=len(self._held))
+        (log.announce if self._left else log.info)("worker_stopped", jobs_left=len(self._held), **self._left)
         for task in tasks:
             if not task.cancelled():
                 task.result()
@@ -160,15 +165,32 @@ class Engine:
             if jobs:
                 self._put(jobs)
             elif plan.until_empty:
-                # A job that was settled during the request may be ready again.
-                if not self._held and not self._changed.is_set():
+                left = await self._count_left()
+                if left is None or left.ready:
+                    wait_s = HELD_BACK_S
+                elif self._held or self._changed.is_set():  # A job that was settled meanwhile may be ready again.
+                    await self._changed.wait()
+                else:
+                    self._left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return
-                await self._changed.wait()
         if self._is_retiring:
-            self._release_waiting()
-            while self._held and not self._stop_asked.is_set():
-                self._changed.clear()
-                await self._changed.wait()
+            await self._finish_begun()
+
+    async def _finish_begun(self) -> None:
+        self._release_waiting()
+        while self._held and not self._stop_asked.is_set():
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def _count_left(self) -> Left | None:
+        """The unfinished jobs in the queues of this worker; None: no node can tell at the moment."""
+        try:
+            return await self._client.count_left(**self._plan.options)
+        except Refused:  # Nodes before version 0.6 lack the route, and a proxy may not pass it on.
+            return Left(0, 0, 0, 0, 0)
+        except (CqueueError, msgspec.MsgspecError) as error:
+            log.warning("taking_failed", code=code_of(error))
+            return None
 
     def begin_taking(self) -> int:
         """See `Owner`."""
@@ -218,13 +240,22 @@ class Engine:
 
     def begin(self, attempt: Attempt) -> bool:
         """See `Owner`."""
-        if attempt.context.reason is not None:
+        if attempt.context.reason is not None or self.has_expired(attempt):
             return False
         limit_s, now_s = attempt.entry.timeout_s, 0.0
         if limit_s is not None:
             now_s = self._loop.time()
             self._limits.begin(attempt, now_s + limit_s)
+            now_s += self._plan.cleanup_s if attempt.job.order_key else 0.0  # for the lease keeper
         return self._held.begin(attempt, now_s)
+
+    def has_expired(self, attempt: Attempt) -> bool:
+        """See `Owner`. Only durations count, because the clock of this machine may differ from that of the queue."""
+        expires_at, lease_expires_at = attempt.job.expires_at, attempt.job.lease_expires_at
+        if expires_at is None or lease_expires_at is None:
+            return False
+        left_s = (expires_at - lease_expires_at).total_seconds() + self._plan.lease_seconds
+        return self._loop.time() >= attempt.taken_s + left_s
 
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
         """See `Owner`."""
@@ -269,7 +300,10 @@ class Engine:
         if job is None or not job.depends_on:
             return []
         read = pages(lambda cursor: self._client.parents(job, cursor=cursor))
-        return [parent async for page in read for parent in page.jobs]
+        parents = [parent async for page in read for parent in page.jobs]
+        if len(parents) < len(job.depends_on):
+            raise ParentsGone(sorted({*job.depends_on} - {parent.id for parent in parents}), parents)
+        return parents
 
     def _call(self, what: Callable[..., Any], *arguments: Any) -> None:
         if not self._loop.is_closed():
@@ -284,7 +318,7 @@ class Engine:
             attempt, ending = self._reported.popleft()
             count += 1
             if attempt.entry.timeout_s is not None:
-                self._limits.pop(attempt, None)
+                self._limits.end(attempt)
             self.end(attempt, ending)
         self._prefetch.ended(count)
         self._stalled_until_s = 0.0
@@ -480,7 +514,7 @@ class Engine:
     def _release(self, attempts: Sequence[Attempt]) -> None:
         for attempt in attempts:
             self._free_room(attempt)
-            self.end(attempt, RELEASED)
+            self.end(attempt, UNBEGUN)
 
     async def _until_none_is_held(self, within_s: float) -> None:
         with suppress(TimeoutError):
@@ -499,6 +533,9 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
         at the limit         ask the handler to stop; the attempt of a blocking one fails, and its thread is replaced
         `cleanup_s` later    a handler that is still running hangs; the attempt of an `async def` fails now
 
+    The next job of an order key must not run beside the handler. So an attempt with such a key fails only when its
+    handler has ended, or hangs.
+
     Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
     holds for an event loop that a coroutine blocks. Until then the time of the other coroutines stands still.
 
@@ -509,10 +546,18 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
         super().__init__()
         self._engine, self._cleanup_s = engine, max(cleanup_s, CLEANUP_S_MIN)
         self._checked_s = 0.0
+        self._failing: set[Attempt] = set()
+        """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
 
     def begin(self, attempt: Attempt, over_s: float) -> None:
         """Record that a handler starts, and when its limit passes; called in its thread."""
         self[attempt] = over_s, self._stop
+
+    def end(self, attempt: Attempt) -> None:
+        """Record that a handler has ended."""
+        self.pop(attempt, None)
+        if attempt in self._failing:
+            self._fail(attempt)
 
     def enforce(self, now_s: float, blocking: Attempt | None) -> None:
         """Process all limits that have passed. blocking: the attempt that blocks the event loop.
@@ -531,7 +576,12 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
     def _stop(self, attempt: Attempt, now_s: float) -> None:
         self[attempt] = now_s + self._cleanup_s, self._hang
         self._engine.interrupt(attempt, "timed_out")
-        if attempt not in self._engine.coroutines():
+        if attempt in self._engine.coroutines():
+            return
+        if attempt.job.order_key:
+            self._failing.add(attempt)
+            self._engine.write_off(attempt)
+        else:
             self._fail(attempt)
 
     def _hang(self, attempt: Attempt, now_s: float) -> None:
@@ -550,6 +600,7 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
 
     def _fail(self, attempt: Attempt) -> None:
         """End an attempt. A handler can have `timed_out`, which gets the job and the error, and must not block."""
+        self._failing.discard(attempt)
         if attempt.ending is None:
             ending = executors.timed_out(attempt)
             executors.log_failure(attempt, ending)

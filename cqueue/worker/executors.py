@@ -29,7 +29,7 @@ from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import outcomes, processes
 from cqueue.worker.context import Around, Attempt, Middleware, Owner, Plan
-from cqueue.worker.outcomes import RELEASED, AttemptOutcome, Cancelled, Dead, Retry
+from cqueue.worker.outcomes import RELEASED, UNBEGUN, AttemptOutcome, Cancelled, Dead, Retry
 from cqueue.worker.processes import BlockingCalls
 from cqueue.worker.step_callers import HANDLER_THREADS
 
@@ -112,7 +112,7 @@ class ThreadExecutor:
             # In a copy, so that what a handler sets, such as a language or the precision of decimals, ends with it.
             taken[1] = copy_context().run(run_function, attempt, self._plan.middleware, self._wait_for)
         else:
-            taken.append(RELEASED)
+            taken.append(UNBEGUN)
 
 
 class LoopExecutor:
@@ -219,19 +219,23 @@ class LoopExecutor:
             except IndexError:
                 return  # taken back in the meantime
             if not self._owner.begin(attempt):
-                self._owner.ended(attempt, RELEASED)
+                self._owner.ended(attempt, UNBEGUN)
                 continue
             self._room -= 1
             _current.set(attempt)  # the task gets a copy of this context
-            task = self._tasks[attempt] = self._loop.create_task(run_coroutine(attempt, self._middleware))
+            task = self._tasks[attempt] = self._loop.create_task(self._run_attempt(attempt))
             task.add_done_callback(partial(self._over, attempt))
+
+    async def _run_attempt(self, attempt: Attempt) -> AttemptOutcome:
+        # Another handler may have blocked the event loop since this task was made.
+        return UNBEGUN if self._owner.has_expired(attempt) else await run_coroutine(attempt, self._middleware)
 
     def _over(self, attempt: Attempt, task: asyncio.Task[AttemptOutcome]) -> None:
         del self._tasks[attempt]
         try:
             ending = task.result()
         except asyncio.CancelledError:  # before its first step; later, `run_coroutine` returns the outcome
-            ending = RELEASED
+            ending = UNBEGUN
         except BaseException:  # noqa: BLE001 - every attempt has an end
             ending = _INTERRUPTED
         self._fill(self._owner.ended(attempt, ending))

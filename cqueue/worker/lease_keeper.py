@@ -120,19 +120,21 @@ class LeaseKeeper:
         begun = [lease for lease in begun if lease not in done]
         overdue = [lease for lease in begun if lease in self._overdue]
         others = [lease for lease in begun if lease not in self._overdue]
+        stopped: list[_Lease] = []
         if overdue or self._held.flags[0] == STOPPING:
             # The process was ended on purpose, so the other jobs did not crash it: release them.
-            waiting, others = waiting + others, []
-        if done or waiting or overdue or others:
+            stopped, others = others, []
+        if done or waiting or begun:
             failed = len(overdue) + len(others)
             log = self._log()
-            log.warning("worker_process_died", concluded=len(done), released=len(waiting), failed=failed)
+            log.warning("worker_process_died", concluded=len(done), released=len(waiting + stopped), failed=failed)
         self._send("conclude", done)
-        self._send("release", waiting)
+        self._send("release", waiting, begun=False)
+        self._send("release", stopped)
         self._time_out(overdue)
         self._fail_suspects(others)
         if self._consumer is not None:
-            self._release_unread({lease.token for lease in (*done, *waiting, *overdue, *others)})
+            self._release_unread({lease.token for lease in (*done, *waiting, *begun)})
 
     def _release_unread(self, known: set[int]) -> None:
         """Release jobs that were leased to the worker in a response that it never read."""
@@ -143,7 +145,7 @@ class LeaseKeeper:
             log.warning("settling_failed", verb="release", jobs=0, code=getattr(error, "code", str(error)))
             return
         mine = [job for job in jobs if job.consumer == self._consumer and job.lease_token not in known]
-        self._send("release", [_Lease(0, job.id, job.lease_token or 0) for job in mine])
+        self._send("release", [_Lease(0, job.id, job.lease_token or 0) for job in mine], begun=False)
 
     def _fail_suspects(self, leases: Sequence[_Lease]) -> None:
         """Fail the jobs that were running when the process ended, and retry them at different times.
@@ -225,7 +227,7 @@ class LeaseKeeper:
             if not is_released and lease not in waiting and self._held.tokens[lease.slot] == lease.token:
                 self._held.answers[lease.slot] = 0
         self._claimed = {lease: self._claimed[lease] for lease in waiting if lease in self._claimed}
-        self._send("release", [lease for lease, is_released in self._claimed.items() if not is_released])
+        self._send("release", [lease for lease, is_released in self._claimed.items() if not is_released], begun=False)
         self._claimed = dict.fromkeys(self._claimed, True)
         for lease in waiting:
             if lease not in self._claimed:
@@ -267,7 +269,9 @@ class LeaseKeeper:
                 answered += zip(some, verb_many(lines, **fields), strict=True)
             except Exception as error:  # noqa: BLE001 - the next tick retries, whatever the error
                 log, code = self._log(), getattr(error, "code", str(error))
-                if verb == "extend":
+                if "begun" in fields and code == "invalid_field":  # Nodes before version 0.6 do not know it.
+                    answered += self._send(verb, some)
+                elif verb == "extend":
                     log.warning("extending_failed", jobs=len(some), code=code)
                 else:
                     log.warning("settling_failed", verb=verb, jobs=len(some), code=code)

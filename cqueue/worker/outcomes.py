@@ -20,6 +20,7 @@ from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, Type
 import msgspec
 
 from cqueue.client.job_reader import DecodeError
+from cqueue.client.models import Job
 
 ERROR_CHARS_MAX: Final = 65_536
 """Source: docs/api/jobs.md#report-on-a-job."""
@@ -59,6 +60,17 @@ class Dead(Exception):
 
     def __init__(self, error: str = "") -> None:
         super().__init__(error)
+
+
+class ParentsGone(Dead):
+    """Raised by `Context.parents` if some parents are no longer kept. Unless the handler catches it, the job is `DEAD`.
+
+    gone: the ids of those parents. parents: the others.
+    """
+
+    def __init__(self, gone: Sequence[int], parents: Sequence[Job]) -> None:
+        super().__init__(f"the results of these parents are no longer kept: {', '.join(map(str, gone))}")
+        self.gone, self.parents = list(gone), list(parents)
 
 
 class GivenBack(Exception):
@@ -111,6 +123,8 @@ class AttemptOutcome(NamedTuple):
 
 
 RELEASED: Final = AttemptOutcome("release")
+UNBEGUN: Final = AttemptOutcome("release", MappingProxyType({"begun": False}))
+"""The release of a job whose handler was never called."""
 CONCLUDED: Final = AttemptOutcome("conclude")
 
 

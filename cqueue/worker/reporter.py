@@ -179,6 +179,12 @@ class Reporter:
         try:
             outcomes = await self._send(_VERBS[verb](lines)._replace(final_code=final), count)
         except (CqueueError, msgspec.MsgspecError) as error:
+            unbegun = [attempt for attempt in attempts if attempt.ending is endings.UNBEGUN]
+            if unbegun and code_of(error) == NOT_UPGRADED:  # Nodes before version 0.6 know only ordinary releases.
+                for attempt in unbegun:
+                    attempt.ending = endings.RELEASED
+                await self._settle(verb, attempts)
+                return
             if is_decided(error) or (isinstance(error, Unavailable) and error.code == NOT_UPGRADED == final):
                 await self._refused(verb, attempts, error)
                 return

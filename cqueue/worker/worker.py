@@ -171,7 +171,7 @@ class Worker:
         return middleware
 
     def run(self, *, until_empty: bool = False) -> None:
-        """Run jobs until SIGTERM, SIGINT or `stop`; with `until_empty`, until the queue has no more jobs to hand out.
+        """Run jobs until SIGTERM, SIGINT or `stop`; with `until_empty`, until no job that it could take is QUEUED.
 
         After the first signal, running handlers have `grace_s` to finish; the second signal ends the worker at once.
         When this returns, the program's own signal handlers are in place again.

@@ -98,6 +98,8 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     expect(page).to_have_title(re.compile("^Failing: payments . Overview . cqueue$"))
     expect(page.locator("#icon")).to_have_attribute("href", "ui/icon-alarm.svg")
     user.click(troubles.nth(1).get_by_role("button", name="Resume"))
+    expect(troubles).to_have_count(1)
+    node.call("POST", "/jobs/dequeue", {"queue": "mail", "lease_seconds": 3600})
     node.call("POST", "/jobs/redrive", {"filter": {"queue": "payments"}})
     node.call("PUT", "/jobs/enqueue", [{"queue": "payments"}] * 100)
     while jobs := node.call("POST", "/jobs/dequeue", {"queue": "payments", "count": 200}).body["jobs"]:
@@ -115,7 +117,7 @@ def test_a_queue_begins_with_what_is_wrong_with_it(user: User) -> None:
         page.goto(f"http://{queue.address}/ui#/queues/payments")
         troubles = page.get_by_role("list", name="Troubles").get_by_role("listitem")
         expect(troubles).to_have_text(
-            [re.compile("^Backlog: the oldest job waits for 6 min.*; no consumer has taken one for a minute$")]
+            [re.compile("^Backlog: the oldest job waits for 6 min.*; 2 jobs ready, and no consumer has taken one")]
         )
         for job in queue.dequeue_many(2, queue="payments"):
             queue.fail(job, error="card 4711 declined")

@@ -16,6 +16,7 @@ def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) ->
     node = start_node(max_jobs=10)
     address = f"{node.host}:{node.port}"
     node.call("PUT", "/jobs/enqueue", [{}] * 8)
+    node.call("POST", "/jobs/dequeue", {"lease_seconds": 3600})
     assert run("status", node=address).stdout == "Nearly full: jobs\n  limit jobs: 8 of 10 used\n"
     node.call("PUT", "/jobs/enqueue", [{}] * 2)
     assert run("status", node=address).stdout == "Full: jobs\n  limit jobs: 10 of 10 used\n"
@@ -26,7 +27,8 @@ def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) ->
 def test_the_status_names_a_queue_that_refuses_a_batch_or_is_nearly_full(q: LocalQueue) -> None:
     """Neither is said to be well."""
     q.configure_queue("default", max_depth=10)
-    q.enqueue_many([{}] * 8)
+    q.enqueue_many([{}] * 9)
+    q.dequeue(lease_seconds=3600)
     assert run("status", node=q.address).stdout == "No queue fails now\n  default nearly full: 8 jobs waiting\n"
     assert urllib3.request("PUT", f"http://{q.address}/jobs/enqueue", json=[{}] * 3, retries=False).status == 503
     assert run("status", node=q.address).stdout.startswith("Requests were just refused: queue_full\n")
@@ -36,20 +38,70 @@ def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:
     """Then come the queues that need attention. The words are those of the web page."""
     assert run("status", node=q.address).stdout == "No queues yet\n"
     q.enqueue_many([{"queue": "payments", "tags": {"release": "2.41.0"}}] * 3)
+    jobs = q.dequeue_many(3, queue="payments", lease_seconds=3600)
     assert run("status", node=q.address).stdout == "The queue is well\n"
-    for job in q.dequeue_many(3, queue="payments"):
+    for job in jobs:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
     q.enqueue(queue="mail")
     q.pause_queue("mail")
-    title, payments, error, jobs, mail = run("status", node=q.address).stdout.splitlines()
+    title, payments, error, command, mail = run("status", node=q.address).stdout.splitlines()
     assert title == "Failing now: payments"
     assert payments.startswith("  payments since ")
     assert payments.endswith(" a second, all with the tag release:2.41.0, 3 dead")
     assert (error, mail) == ("    card 3 declined", "  mail paused, 1 job waiting")
-    found = run(*jobs.split()[1:], node=q.address)
+    found = run(*command.split()[1:], node=q.address)
     assert [row[0] for row in found.rows] == ["1", "2", "3"]
     [status] = run("status", "--json", node=q.address).values
     assert [each["queue"] for each in status["failing"]] == ["payments"]
+
+
+def test_a_backlog_is_not_well_again_when_its_consumer_has_gone(q: LocalQueue) -> None:
+    """It is well while a slow rate limit explains why no job is taken."""
+    q.enqueue_many([{}] * 3)
+    q.conclude(q.dequeue())
+    assert run("status", node=q.address).stdout == "The queue is well\n"
+    q.advance(150)
+    lines = run("status", node=q.address).stdout.splitlines()
+    assert lines == ["No queue fails now", "  default 2 jobs ready, and no consumer has taken one for a minute"]
+    q.configure_queue("default", rate_per_second=0.001)
+    assert run("status", node=q.address).stdout == "The queue is well\n"
+
+
+def test_a_job_whose_parent_was_purged_needs_attention_until_it_is_redriven(q: LocalQueue) -> None:
+    """A job that waits for a sound parent does not."""
+    for _ in range(2):
+        parent = q.enqueue(delay_seconds=3600)
+        q.enqueue(depends_on=[parent.id], on_parent_failure="block", delay_seconds=3600)
+    q.purge(1)
+    _, line, command = run("status", node=q.address).stdout.splitlines()
+    assert line == "  default 1 job blocked by a parent that has failed"
+    assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2"]
+    q.redrive(2)
+    assert run("status", node=q.address).stdout == "The queue is well\n"
+
+
+def test_expired_jobs_need_attention_until_they_are_purged(q: LocalQueue) -> None:
+    """The suggested command lists them."""
+    q.enqueue_many([{"expires_in_seconds": 5}, {"expires_in_seconds": 5}, {"delay_seconds": 3600}])
+    q.advance(10)
+    _, line, command = run("status", node=q.address).stdout.splitlines()
+    assert line.startswith("  default 2 jobs expired, the last at ")
+    assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["1", "2"]
+    q.purge_many([1, 2])
+    assert run("status", node=q.address).stdout == "The queue is well\n"
+
+
+def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQueue) -> None:
+    """Dead letters are among them. A job that died more than an hour ago is not."""
+    q.configure_queue("default", max_attempts=1)
+    for dead_letter_queue, seconds in (("", 7200), ("", 0), ("letters", 600)):
+        q.configure_queue("default", dead_letter_queue=dead_letter_queue)
+        q.enqueue()
+        q.fail(q.dequeue(), error="broken")
+        q.advance(seconds)
+    _, line, command = run("status", node=q.address).stdout.splitlines()
+    assert line.startswith("  default 2 jobs died since ")
+    assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2", "3"]
 
 
 def test_pausing_a_queue_without_jobs_names_the_one_that_is_meant(q: LocalQueue) -> None:

@@ -51,6 +51,7 @@ NOT_CALLED = {
     "GET /ui/{file}": "for people",
     "GET /whoami": "for people",
     "GET /clusters": "for people",
+    "GET /clusters/queues/{name}": "for nodes",
 }
 """Routes without a method of the client, and why."""
 
@@ -80,6 +81,7 @@ def given_calls() -> list[Request[Any]]:
         jobs.enqueue_many([]),
         jobs.dequeue(),
         jobs.dequeue_many(1),
+        jobs.count_left(),
         jobs.answer(1, "approval", value=True),
         jobs.answer_many([1], "approval", value=True),
         *(verb(1) for verb in (*held, *anyones, *looks)),  # type: ignore[operator]

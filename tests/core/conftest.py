@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 
 from cqueue.core import limits
+from cqueue.simulation import invariants
 from tests.core.driver import Driver
 
 
@@ -25,3 +26,14 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
             monkeypatch.setattr(limits, name, value)
 
     return set_limits
+
+
+@pytest.fixture
+def soundness(queue: Driver) -> Iterator[None]:
+    """After the test the invariants hold, and a restart changes nothing."""
+    yield
+    before = queue.machine.snapshot()
+    assert invariants.check(queue.machine) == []
+    queue.restart()
+    assert invariants.check(queue.machine) == []
+    assert queue.machine.snapshot() == before

@@ -268,7 +268,7 @@ class Driver:
         return answer
 
 
-def given_a_dead_job(queue: Driver, **options: Any) -> int:
+def given_a_dead_job(queue: Driver, /, **options: Any) -> int:
     """A job that failed for good; it was handed out before all others."""
     [job_id] = queue.enqueue("mail", priority=0, **options)
     queue.dequeue(queues=(options.get("queue", DEFAULT_QUEUE),))

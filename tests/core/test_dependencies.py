@@ -205,14 +205,14 @@ def test_cancelling_a_job_cancels_all_its_descendants(queue: Driver) -> None:
 
 
 def test_a_graph_that_depends_on_a_dead_job_is_cancelled_as_it_is_added(queue: Driver) -> None:
-    """Also if the queue keeps only one finished job: that is the dead one."""
+    """The queue keeps only one finished job, and that job's ancestors, because a redrive would need them."""
     queue.set_queue(retention_jobs=1)
     parent = given_a_dead_job(queue)
     news = [NewJob("mail", b"", options=Options(depends_on=DependsOn((parent,)))) for _ in range(3)]
     [result] = queue.perform(Enqueue([*news, NewJob("mail", b"", options=Options(depends_on=DependsOn((0, -2))))]))
     assert queue.statuses(*result.ids) == ["CANCELLED"] * 4
     queue.pass_time(0)
-    assert queue.statuses(parent, *result.ids) == ["DEAD", *["gone"] * 4]
+    assert queue.statuses(parent, *result.ids) == ["DEAD", "CANCELLED", "gone", "CANCELLED", "CANCELLED"]
     assert is_sound(queue)
 
 
@@ -418,7 +418,8 @@ def test_the_parents_of_a_redriven_job_are_kept_again(queue: Driver) -> None:
     queue.set_queue("a", retention_ms=0)
     queue.pass_time(LEASE_MS)
     assert queue.status(parent) == "CONCLUDED"
-    queue.cancel(child)
+    queue.dequeue()
+    queue.conclude(child)
     queue.pass_time(0)
     assert queue.status(parent) == "gone"
 

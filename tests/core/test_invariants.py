@@ -398,7 +398,7 @@ def change_parents(job_id: int, ids: tuple[int, ...], waits_for: tuple[int, ...]
                 "missing entry: job 4 depends on job 1",
             ],
         ),
-        (lambda m: m.state.dependencies.release(1), ["missing entry: job 1 needed"]),
+        (lambda m: m.state.dependencies.count(1, -1, 0), ["missing entry: job 1 needed"]),
     ],
 )
 def test_each_violation_in_a_graph_is_reported(breach: Callable[[StateMachine], object], expected: list[str]) -> None:

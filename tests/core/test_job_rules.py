@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -33,16 +33,7 @@ SECOND_MS = 1_000
 MINUTE_MS = 60_000
 ANN = GroupKeys("ann")
 
-
-@pytest.fixture(autouse=True)
-def soundness(queue: Driver) -> Iterator[None]:
-    """After each test the invariants hold, and a restart changes nothing."""
-    yield
-    before = queue.machine.snapshot()
-    assert invariants.check(queue.machine) == []
-    queue.restart()
-    assert invariants.check(queue.machine) == []
-    assert queue.machine.snapshot() == before
+pytestmark = pytest.mark.usefixtures("soundness")
 
 
 def take(queue: Driver, **of: object) -> int:
@@ -253,14 +244,16 @@ def test_a_deadline_that_passes_during_a_lease_ends_the_job_after_it(queue: Driv
     assert queue.status(2) == "EXPIRED"
 
 
-def test_a_lost_answer_does_not_let_its_jobs_expire(queue: Driver) -> None:
-    """For the queue, a consumer has had them."""
+@pytest.mark.parametrize(("level", "status"), [(5, "IN_PROGRESS"), (6, "EXPIRED")])
+def test_the_jobs_of_a_lost_answer_still_expire(queue: Driver, level: int, status: str) -> None:
+    """No consumer has had them. Up to level 5, the queue took it that one had."""
+    queue.level = level
     queue.set_queue(expires_in_ms=MINUTE_MS)
     queue.enqueue("mail")
     queue.perform(Dequeue(1, 9 * MINUTE_MS, key=DequeueKey("c", 1, 0)))
     queue.pass_time(2 * MINUTE_MS)
-    [answer] = queue.perform(Dequeue(1, LEASE_MS, key=DequeueKey("c", 2, 0)))
-    assert [job.id for job in answer.jobs] == [1]
+    queue.perform(Dequeue(1, LEASE_MS, key=DequeueKey("c", 2, 0)))
+    assert queue.status(1) == status
 
 
 def test_a_moved_job_and_a_redriven_one_have_the_full_time_of_their_queue(queue: Driver) -> None:

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import Attribute
+from cqueue.core.jobs import Attribute, DependsOn
 from cqueue.core.operations import Cancel, Purge
 from cqueue.core.queries import ListJobs, ScopedQuery
 from cqueue.core.results import Page
 from cqueue.error_lines import failure_id
-from tests.core.driver import START_MS, Driver
+from tests.core.driver import START_MS, Driver, given_a_dead_job
 
 
 def given_jobs_of_all_sorts(queue: Driver) -> None:
@@ -295,3 +295,36 @@ def test_a_count_of_many_jobs_continues_after_the_last_one(queue: Driver, limit:
     queue.enqueue(*["mail"] * 5)
     assert queue.page(show="count", types=("mail",)) == Page([], 3, 5, 3)
     assert queue.page(show="count", types=("mail",), after=3) == Page([], None, 5, 2)
+
+
+def test_died_from_finds_the_jobs_that_died_in_a_queue_since_then(queue: Driver) -> None:
+    """They are DEAD or dead letters. A dead letter counts for the queue in which it died, not for its own."""
+    early = given_a_dead_job(queue)
+    queue.pass_time(1)
+    dead = given_a_dead_job(queue)
+    queue.set_queue(dead_letter_queue="letters")
+    letter, other = given_a_dead_job(queue), given_a_dead_job(queue, queue="others")
+    queue.enqueue("mail")
+    searches = [
+        {"died_from_ms": 0},
+        *({"died_from_ms": queue.now_ms, "queue": name} for name in ("default", "letters")),
+    ]
+    found = [[job.id for job in queue.page(**search).jobs] for search in searches]
+    assert found == [[early, dead, letter, other], [dead, letter], []]
+
+
+def test_asleep_finds_the_jobs_that_wait_for_an_answer(queue: Driver) -> None:
+    """Other delayed jobs are left out."""
+    queue.enqueue("mail", "mail")
+    queue.dequeue(2)
+    queue.release(1, delay_ms=1_000)
+    queue.release(2, delay_ms=1_000, wait_for="approval")
+    assert [job.id for job in queue.page(is_asleep=True).jobs] == [2]
+
+
+def test_parent_failed_finds_the_jobs_that_stay_blocked(queue: Driver) -> None:
+    """A job that was cancelled because of its parent is not among them."""
+    dead, [waiting] = given_a_dead_job(queue), queue.enqueue("mail")
+    kinds = [DependsOn((dead,), "block"), DependsOn((dead,)), DependsOn((waiting,), "block")]
+    [stuck], *_ = [queue.enqueue("mail", depends_on=depends_on) for depends_on in kinds]
+    assert [job.id for job in queue.page(has_failed_parent=True).jobs] == [stuck]

@@ -281,6 +281,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "ListFailures": 85,
         "ListConsumers": 86,
         "ListNamesInUse": 87,
+        "CountLeft": 88,
     }
     tags = [each.__struct_config__.tag for each in get_args(Result)]
     assert len(tags) == len(set(tags))

@@ -97,13 +97,13 @@ def test_queues_are_listed_by_name(queue: Driver) -> None:
 
 
 def test_queues_with_ready_jobs_are_named(queue: Driver) -> None:
-    """Whether they are paused or not; and all schedules."""
+    """Whether they are paused or not; and all schedules. Queues whose jobs may become ready are named apart."""
     for name, options in (("held", {}), ("later", {"delay_ms": 5}), ("ready", {}), ("paused", {})):
         queue.enqueue("mail", queue=name, **options)
     queue.set_queue("paused", paused=True)
     queue.dequeue(queues=("held",))
     queue.perform(SetSchedule("nightly", ScheduleSettings(Rule(every_ms=5), NewJob("mail", b"1"))))
-    assert queue.machine.query(ListNamesInUse()) == NamesInUse(["ready", "paused", "nightly"])
+    assert queue.machine.query(ListNamesInUse()) == NamesInUse(["ready", "paused", "nightly"], ["held", "later"])
 
 
 def test_the_number_of_queues_is_limited(queue: Driver, limit: Callable[..., None]) -> None:

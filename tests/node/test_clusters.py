@@ -237,17 +237,25 @@ def test_requests_are_forwarded_over_tls_with_the_token_of_their_caller(
     for name, queues in (("ada", ["*"]), ("bob", ["b*"])):
         secrets[name], body = api_tokens.new(name, ["producer", "consumer", "viewer"], queues, None)
         api_tokens.append(tokens, body)
+    secrets["hook"], body = api_tokens.new("hook", ["producer"], ["*"], None)
+    api_tokens.append(tokens, body)
     two = Two(tmp_path, ports, ca, tokens=str(tokens), tls_client_ca=ca.ca, **ca.flags)
     for node in (two.north, two.south):
         cleanup.callback(node.close)
         node.start()
-    ada, bob = ({"Authorization": f"Bearer {secrets[name]}"} for name in ("ada", "bob"))
+    ada, bob, hook = ({"Authorization": f"Bearer {secret}"} for secret in secrets.values())
     text = "x" * 300_000
     job = {"queue": "south-a", "payload": text}
     eventually(lambda: two.ask("PUT", "/jobs/enqueue", job, **ada)[0] == 201, within_s=60, ignoring=NotSent)
     assert two.ask("POST", "/jobs/dequeue", {"queue": "south-a"}, **ada)[1]["payload"] == text
     assert two.ask("PUT", "/jobs/enqueue", job, **bob)[1]["code"] == "insufficient_scope"
     assert two.ask("PUT", "/jobs/enqueue", job)[1]["code"] == "unauthenticated"
+
+    # A producer may not read a queue, and still answers those of its jobs that are not at its home.
+    parent = two.ask("PUT", "/jobs/enqueue", {}, **ada)[1]["id"]
+    which = {"queue": "south-b", "unique_key": "order-1"}
+    eventually(lambda: two.ask("PUT", "/jobs/enqueue", which | {"depends_on": [parent]}, **hook)[0] == 201)
+    assert two.ask("POST", "/jobs/answer", which | {"name": "paid", "value": 1}, **hook)[1]["matched"] == 1
 
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(two.ask, "POST", "/jobs/dequeue", {"queue": "south-a", "wait": 60}, **ada)

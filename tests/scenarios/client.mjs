@@ -35,6 +35,7 @@ const actions = {
     console.log(context.reason);
     context.check();
   },
+  say: (text) => console.log(text),
   log: (text, job, context) => context.log(text),
   progress: (values, job, context) => context.progress(...values),
   step: ([name, value], job, context) => context.step(name, () => (context.log(name), value)),

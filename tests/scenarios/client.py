@@ -73,6 +73,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "pause": lambda value, _job, _context: time.sleep(value),
     "block": lambda value, _job, _context: time.sleep(value),
     "wait_for_stop": lambda _value, _job, context: wait_for_stop(context),
+    "say": lambda value, _job, _context: say(value),
     "log": lambda value, _job, context: context.log(value),
     "progress": lambda value, _job, context: context.progress(*value),
     "step": lambda value, _job, context: context.step(value[0], lambda: context.log(value[0]) or value[1]),

@@ -4,6 +4,7 @@
 #     work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
 #           with `until_empty: false` until `stop`
 #     stop: send it SIGTERM, and compare what its handlers have printed
+#     hear: wait until its handlers have printed these lines
 #     lose: so many answers from now on
 #     fill: add so many jobs of the type `echo`, each of which has one attempt
 #     kill: the leader of the nodes
@@ -154,6 +155,15 @@
     - {work: {queues: $queue}, types: {first: [{return: 10}], second: [{parents: true}]}}
     - {get: [$second.id], gives: {result: [10]}}
 
+- name: A job does not run without the result of a parent that was purged
+  steps:
+    - {enqueue: [1, {queue: $queue, type: first}], as: first}
+    - {send: [PUT, /jobs/enqueue, '{"queue": "$queue", "type": "second", "depends_on": [$first.id]}'], as: second}
+    - {work: {queues: $queue}, types: {first: [{return: 10}]}}
+    - {purge: [$first]}
+    - {work: {queues: $queue}, types: {second: [{parents: true}]}}
+    - {get: [$second.id], gives: {status: DEAD, attempt: 1}}
+
 - name: A retry goes on after the last step
   steps:
     - {enqueue: [1, {queue: $queue, type: order, backoff: {seconds: 0}}], as: added}
@@ -272,6 +282,54 @@
     - {stop: [stopping]}
     - {get: [$first], gives: {status: QUEUED, attempt: 0}}
     - {get: [$second], gives: {status: QUEUED, attempt: 0}}
+
+- name: A worker that is stopped refunds the rate of the jobs that it has not begun
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"rate_per_second": 0.001, "rate_burst": 2}']}
+    - {enqueue: [1, {queue: $queue, type: wait}], as: first}
+    - {enqueue: [2, {queue: $queue, type: wait}], as: second}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 5, grace_s: 0, until_empty: false}, types: {wait: [{progress: [1]}, {wait_for_stop: true}]}}
+    - {get: [$first], eventually: true, gives: {progress: {percent: 1}}}
+    - {get: [$second], eventually: true, gives: {status: IN_PROGRESS}}
+    - {stop: [stopping]}
+    - {dequeue_many: [5, {queue: $queue}], gives: [{payload: 1}]}
+
+- name: A job that waits in a worker beyond the expiry of its queue does not begin
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"expires_in_seconds": 1, "paused": true}']}
+    - {enqueue: [1, {queue: $queue, type: slow, expires_in_seconds: 3600}]}
+    - {enqueue: [2, {queue: $queue, type: slow}], as: second}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 5, until_empty: false}, types: {slow: [{pause: 1.2}]}}
+    - {send: [POST, /queues/$queue/resume, '']}
+    - {get: [$second], eventually: true, gives: {status: EXPIRED, attempt: 0}}
+
+- name: A worker that ends with the last job waits for a rate limit, and for nothing else
+  steps:
+    - {enqueue: [0, {queue: $queue, type: echo}]}
+    - {dequeue: [{queue: $queue, lease_seconds: 3600}]}
+    - {enqueue: [0, {queue: $queue, type: echo, delay_seconds: 3600}]}
+    - {enqueue: [0, {queue: $queue, type: other}]}
+    - {send: [PATCH, /queues/$queue, '{"rate_per_second": 5, "rate_burst": 1}']}
+    - {fill: 4}
+    - {work: {queues: $queue}, types: {echo: [{echo: true}]}}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1, scheduled: 1, in_progress: 1}}
+
+- name: A worker that ends with the last job does not wait for a paused queue
+  steps:
+    - {fill: 2}
+    - {send: [POST, /queues/$queue/pause, '']}
+    - {work: {queues: $queue}, types: {echo: [{echo: true}]}}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 0, paused: 2}}
+
+- name: The next job of an order key waits for a handler that has passed its time limit
+  steps:
+    - {enqueue: [1, {queue: $queue, type: late, order_key: k, max_attempts: 1}], as: first}
+    - {enqueue: [2, {queue: $queue, type: next, order_key: k, max_attempts: 1}], as: second}
+    - work: {queues: $queue, concurrency: 2, timeout_s: 0.1, cleanup_s: 600, until_empty: false}
+      types: {late: [{pause: 1}, {say: ended}], next: [{say: began}]}
+    - {get: [$second], eventually: true, gives: {attempt: 1}}
+    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.1 s}]}}
+    - {hear: [ended, began]}
 
 - name: A worker that is stopped lets handlers finish
   realtime: true

@@ -85,7 +85,8 @@ class Scenario:
             case "lose":
                 self._lossy.losing = given
             case "send":
-                self._known[step.get("as", "")] = self._send(*given)
+                self._known[step.get("as", "")] = answer = self._send(*given)
+                assert matches(answer, step.get("gives", {})), answer
             case "fill":
                 jobs = [{"queue": self._queue, "type": "echo", "max_attempts": 1}] * given
                 self._nodes[0].call("PUT", "/jobs/enqueue", jobs)
@@ -105,13 +106,19 @@ class Scenario:
                 self._worker.send_signal(signal.SIGTERM)
                 printed, _ = self._worker.communicate(timeout=STOP_S)
                 assert (printed.split(), self._worker.returncode) == (given, 0)
-            case _ if step.get("eventually"):
-                eventually(lambda: matches(self._call(name, given, step), {"result": step["gives"]}), within_s=START_S)
+            case "hear":
+                assert [self._worker.stdout.readline().strip() for _ in given] == given
             case _:
-                wanted = step["raises"] if "raises" in step else {"result": step["gives"]} if "gives" in step else {}
-                outcome = self._call(name, given, step)
-                assert matches(outcome, wanted), f"{name}: {outcome}, not {wanted}"
-                assert "raises" in step or "result" in outcome, f"{name}: {outcome}"
+                self._check_call(name, given, step)
+
+    def _check_call(self, name: str, given: list[Any], step: dict[str, Any]) -> None:
+        if step.get("eventually"):
+            eventually(lambda: matches(self._call(name, given, step), {"result": step["gives"]}), within_s=START_S)
+            return
+        wanted = step["raises"] if "raises" in step else {"result": step["gives"]} if "gives" in step else {}
+        outcome = self._call(name, given, step)
+        assert matches(outcome, wanted), f"{name}: {outcome}, not {wanted}"
+        assert "raises" in step or "result" in outcome, f"{name}: {outcome}"
 
     def _call(self, name: str, arguments: list[Any], step: dict[str, Any]) -> dict[str, Any]:
         assert self._caller.stdin is not None
@@ -128,7 +135,9 @@ class Scenario:
 
     def _send(self, method: str, path: str, body: str) -> Any:
         body = re.sub(r"\$\w+\.id", lambda found: str(self._id(found[0])), body)
-        return urllib3.request(method, self._nodes[0].url + path, body=body.encode()).json()
+        answer = urllib3.request(method, self._nodes[0].url + path, body=body.encode())
+        assert answer.status < 300, answer.data
+        return answer.json()
 
 
 def parameter_of(scenario: dict[str, Any]) -> object:

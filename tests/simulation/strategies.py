@@ -282,6 +282,7 @@ waits = st.lists(
 newest_settlements = st.one_of(
     st.tuples(st.just(Progress), st.just(Report), several(held, st.none(), st.none(), logs, st.just(()), step_errors)),
     st.tuples(st.just(Release), st.just(Held), several(held, st.just(0), st.just(""), waits.map(tuple))),
+    st.tuples(st.just(Release), st.just(Held), several(held, st.just(0), st.just(""), st.just(()), st.just(True))),
 )
 """Those that only feature level 6 can read."""
 updates = st.tuples(several(kept), changes)

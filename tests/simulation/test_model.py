@@ -43,6 +43,7 @@ from cqueue.core.operations import (
     Update,
 )
 from cqueue.core.queries import (
+    CountLeft,
     Explain,
     GetGraph,
     GetHistory,
@@ -395,6 +396,8 @@ class QueueAgainstModel(RuleBasedStateMachine):
             ListLimits(),
             ListLimits("api", 1),
             ListLimits(count=1),
+            CountLeft(Dequeue(1, queues=tuple(QUEUES), knows_step_errors=True)),
+            CountLeft(Dequeue(1, queues=tuple(QUEUES), types=("mail",))),
         ):
             found = self.machine.query(query)
             assert show(found) == answer(self.model, query, getattr(found, "next", None))

@@ -194,9 +194,10 @@ def test_the_model_finds_an_old_rule_in_a_few_steps(rule: str) -> None:
 FIRST_SEEDS: Final = {
     "ageing-since-ready": 20,
     "duplicates-are-not-owned": 5,
-    "found-anywhere": 22,
-    "newest-request-counts": 34,
-    "no-circles": 5,
+    "found-anywhere": 28,
+    "letters-return": 7,
+    "newest-request-counts": 2,
+    "no-circles": 8,
 }
 """For rules that few seeds reveal, the search begins at one that did. A stale entry only makes the search longer."""
 

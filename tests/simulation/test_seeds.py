@@ -41,6 +41,11 @@ def test_a_node_follows_a_leader_whose_removal_only_its_own_log_has() -> None:
     assert _violations(423_809_410_012) == ""
 
 
+def test_a_node_with_entries_that_the_cluster_has_lost_follows_the_leader_of_a_new_term() -> None:
+    """With `--fsync never`, the others had lost power. The node asked for a snapshot in its old term, for ever."""
+    assert _violations(45_372) == ""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("_part", range(5))
 def test_random_seeds_have_no_violations(_part: int) -> None:

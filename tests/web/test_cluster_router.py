@@ -218,14 +218,13 @@ def test_a_cluster_with_older_jobs_of_a_queue_is_asked_before_its_home(router: R
 
 def test_a_node_reads_the_marks_that_another_one_sends(router: Router) -> None:
     """In one line."""
-    marks = router.queues._own = frozenset(map(mark_of, ("a", "b")))
-    news = msgspec.json.decode(next(router.queues.news()), type=News)
-    assert (news.cluster, news.digest, news.marks) == ("north", router.clusters.digest, marks)
+    sent = router.queues._own = News("north", router.clusters.digest, frozenset([mark_of("a")]), frozenset([1, 2]))
+    assert msgspec.json.decode(next(router.queues.news()), type=News) == sent
 
 
 def test_new_jobs_elsewhere_interrupt_the_waits_of_their_consumers_alone(router: Router) -> None:
     """And each only once, as they stay there."""
-    link = cast("StandInLink", router._link)
+    link = cast("StandInLink", router.link)
     for number, queue in enumerate(("mail", "news")):
         client = RemoteClient()
         client.wanted = (queue,)

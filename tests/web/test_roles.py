@@ -30,7 +30,9 @@ TABLE: Final = """
     POST /tickets                  -      yes      yes      yes    yes      yes
     GET /whoami                    -      yes      yes      yes    yes      yes
     PUT /jobs/enqueue              -      yes      -        -      yes      yes
+    GET /clusters/queues/{name}    -      yes      -        -      yes      yes
     POST /jobs/dequeue             -      -        yes      -      yes      yes
+    POST /jobs/left                -      -        yes      -      yes      yes
     POST /jobs/conclude/{id}       -      -        yes      -      yes      yes
     POST /jobs/{id}/conclude       -      -        yes      -      yes      yes
     POST /jobs/conclude            -      -        yes      -      yes      yes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
+import time
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -152,3 +153,18 @@ def test_the_rate_before_a_pause_is_forgotten() -> None:
     pace.ended(1_000)
     assert pace.ahead(1.0) == 250
     assert pace.ahead(21.0) == 0
+
+
+def test_a_coroutine_does_not_begin_after_its_deadline_if_another_blocks_the_event_loop(q: LocalQueue) -> None:
+    """The worker has made the tasks of both jobs before the first one blocks."""
+    worker, begun = Worker(q.address, concurrency=2), []
+
+    @worker.job("mail")
+    async def block(job: Job, _context: Context) -> None:
+        begun.append(job.id)
+        time.sleep(1.1)  # noqa: ASYNC251 - the fault of a handler that this test is about
+
+    q.enqueue_many([{"type": "mail"}, {"type": "mail", "expires_in_seconds": 1}])
+    worker.run(until_empty=True)
+    eventually(lambda: q.get(2).status == "EXPIRED")
+    assert begun == [1]

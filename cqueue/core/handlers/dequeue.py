@@ -6,7 +6,7 @@ fairness keys take turns.
 Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. Its number, beside the last one under
 the same name:
 
-    higher      the jobs of answers that the client has not seen are released, at no cost of an attempt
+    higher      the jobs of answers that the client has not seen are released, as jobs that no handler has begun
     the same    it belongs to the same stream, and earlier answers may be on their way
     lower       it was overtaken: its client does not wait for it any more, and it gets nothing
 """
@@ -22,17 +22,18 @@ from msgspec.structs import replace
 
 from cqueue.core import limits, queue_limits
 from cqueue.core.deduplication import Delivered
-from cqueue.core.expiry import has_expired
-from cqueue.core.feature_level import V0_5
+from cqueue.core.expiry import has_expired, with_expiry_of_queue
+from cqueue.core.feature_level import V0_5, V0_6
 from cqueue.core.handlers.settle import settle
 from cqueue.core.job_history import carried, carried_by_ready
-from cqueue.core.jobs import WITH_ERRORS, Job
+from cqueue.core.jobs import Job
+from cqueue.core.matching import search_of, types_of
 from cqueue.core.operations import Dequeue, DequeueKey, Held, Release
 from cqueue.core.queues import Queue
 from cqueue.core.results import Dequeued, Refusal
 from cqueue.core.state import State
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.ready_queue import ReadyJobs, Search, Tag
+from cqueue.core.structures.ready_queue import ReadyJobs, Search
 from cqueue.core.transitions import finish, hand_out
 
 _RUN_MIN: Final = 8
@@ -51,7 +52,7 @@ def deliver(state: State, operation: Dequeue) -> Dequeued | Refusal:
         return Refusal("key_reused", f"a later request than {key.number} has used this Dequeue-Key")
     if delivered.answers and key.number > delivered.number:
         jobs = [(job_id, token) for _, first, ids in delivered.answers for token, job_id in enumerate(ids, first)]
-        settle(state, Release([Held(*job) for job in jobs]))
+        settle(state, Release([Held(*job, is_unbegun=True) for job in jobs]))
         state.deliveries.forget(delivered, len(delivered.answers))
     result = dequeue(state, operation)
     _remember(state, delivered, key, result.jobs)
@@ -162,7 +163,8 @@ class _Answer:
             jobs = self._fitting(queue.ready, _take(state, queue, queue.ready, operation, wanted))
         if jobs:
             hand_out(state, queue, jobs, operation.lease_ms, operation.consumer)
-            self.jobs += jobs
+            has_expiry = queue.first_waits is not None and state.rules >= V0_6
+            self.jobs += [with_expiry_of_queue(queue, job) for job in jobs] if has_expiry else jobs
         return len(jobs) == count
 
     def _fitting(self, ready: ReadyJobs, jobs: list[Job]) -> list[Job]:
@@ -185,7 +187,7 @@ class _Answer:
         state, operation = self._state, self._operation
         fair = queue.as_fair()
         taken: list[Job] = []
-        types, search = _types_of(queue, operation), _search_of(queue, operation)
+        types, search = types_of(queue, operation), search_of(queue, operation)
         first = partial(fair.first, types) if search is None else partial(fair.first_found, search)
         is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(types)
         run_max = count if is_simple else 0
@@ -224,7 +226,7 @@ def available(state: State, operation: Dequeue, count_max: int) -> int:
         wanted = min(count_max - count, queue.room(state.now_ms)) if queue.is_limited else count_max - count
         if wanted <= 0:
             continue
-        types, search = _types_of(queue, operation), _search_of(queue, operation)
+        types, search = types_of(queue, operation), search_of(queue, operation)
         if isinstance(queue.ready, FairQueue):
             count += min(_available_by_turns(state, queue.ready, types, search), wanted)
         elif search is not None:
@@ -241,7 +243,7 @@ def _open_queues(state: State, operation: Dequeue) -> list[Queue]:
 
 def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, count: int) -> list[Job]:
     """Remove up to `count` matching jobs from the ready jobs."""
-    types, search = _types_of(queue, operation), _search_of(queue, operation)
+    types, search = types_of(queue, operation), search_of(queue, operation)
     has_overdue = queue.expiry_due_ms and queue.has_overdue(state.now_ms)
     taken: list[Job] = []
     while len(taken) < count:
@@ -266,27 +268,6 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
             else:
                 taken.append(state.writable(job) if state.shown else job)
     return taken
-
-
-def _types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
-    """The values of `Job.ready_type` that `operation` may get from a queue; None: all."""
-    types = operation.types
-    if not queue.with_step_errors:
-        return types
-    if operation.knows_step_errors:
-        return types and (*types, *[kind + WITH_ERRORS for kind in types])
-    if types is not None:
-        return types
-    return tuple(sorted([kind for kind in queue.ready.all_types() if not kind.endswith(WITH_ERRORS)]))
-
-
-def _search_of(queue: Queue, operation: Dequeue) -> Search | None:
-    """What `operation` looks for in a queue if it names tags."""
-    if not operation.tags:
-        return None
-    types = None if operation.types is None else tuple(sorted(set(operation.types)))
-    tags = tuple([Tag(*tag) for tag in sorted(operation.tags.items())])
-    return Search(tags, types, skips_step_errors=queue.with_step_errors > 0 and not operation.knows_step_errors)
 
 
 def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | None, search: Search | None) -> int:

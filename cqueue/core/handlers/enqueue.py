@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5
+from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
 from cqueue.core.job_changes import expiry_of
@@ -197,6 +197,7 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
         job.details = Details(options.tags or None, options.backoff, unique, run_at_ms, expires_ms)
         if state.rules >= V0_4:
             job.details.expires_in_ms = wait_max_ms
+        job.details.is_debounced = options.debounce_ms is not None and state.rules >= V0_6
     if options.order_key:
         job.with_details().order = OrderKey(options.order_key)
     if options.attributes:

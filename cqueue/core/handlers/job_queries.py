@@ -20,6 +20,7 @@ from cqueue.core.figures import MINUTE_MS
 from cqueue.core.job_history import carried, change_of, errors_of, is_backing_off
 from cqueue.core.jobs import (
     BLOCKED,
+    BY_CONSUMERS,
     CONCLUDED,
     DEAD,
     FINISHED,
@@ -30,7 +31,6 @@ from cqueue.core.jobs import (
     WAITING,
     Change,
     Details,
-    Event,
     Job,
     Status,
     has_failed,
@@ -47,9 +47,6 @@ from cqueue.error_lines import failure_id
 
 _NO_PAYLOAD: Final = b"null"
 _NO_DETAILS: Final = Details()
-_BY_CONSUMERS: Final[frozenset[Event]] = frozenset(
-    ("hand_out", "conclude", "retry", "retry_now", "give_up", "release", "release_later")
-)
 _RUN_IDS: Final = 500
 """Ids that are looked up at a time."""
 
@@ -68,7 +65,8 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
     room, ids = Room(), _ids(state, query, until)
     while run := list(islice(ids, min(_RUN_IDS, limits.LOOK_JOBS_MAX - read))):
         read += len(run)
-        for job in _matching(state.jobs.find(run), query, reach):
+        found = _matching(state.jobs.find(run), query, reach)
+        for job in [job for job in found if _has_failed_parent(state, job)] if query.has_failed_parent else found:
             if search is None or search.finds(job):
                 if query.show == "count":
                     matched += 1
@@ -103,11 +101,15 @@ def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
 def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> list[Job]:
     """Those of `jobs` that fit, except for a search. The first checks take a tenth of the time of the others."""
     found = [job for job in jobs if job is not None]
-    if query.queue is not None:
+    if query.died_from_ms is not None:
+        found = [job for job in found if (job.status == DEAD or _source_of(job)) and _has_died(job, query)]
+    elif query.queue is not None:
         by_source = query.has_died or query.is_for_answer
         found = [job for job in found if job.queue == query.queue or (by_source and _source_of(job) == query.queue)]
     if query.waiting_for:
         found = [job for job in found if job.status not in FINISHED and query.waiting_for in awaited_names(job)]
+    if query.is_asleep:
+        found = [job for job in found if job.status in WAITING and job.details and job.details.waits_for]
     if query.unique_key:
         found = [
             job for job in found if job.details and job.details.unique and job.details.unique.key == query.unique_key
@@ -133,6 +135,18 @@ def _fits(job: Job, query: ListJobs) -> bool:
     )
 
 
+def _has_failed_parent(state: State, job: Job) -> bool:
+    waits_for = job.parents.waits_for if job.parents and job.status == BLOCKED else ()
+    return any(has_failed(state.jobs.get(parent_id)) for parent_id in waits_for)
+
+
+def _has_died(job: Job, query: ListJobs) -> bool:
+    """Whether a DEAD job or a waiting dead letter died in the queue of the query, and late enough."""
+    errors = errors_of(job.with_details())
+    is_in_queue = query.queue in {None, _source_of(job) or job.queue}
+    return is_in_queue and (errors[-1].at_ms if errors else 0) >= (query.died_from_ms or 0)
+
+
 def _source_of(job: Job) -> str | None:
     """The queue from which a waiting dead letter came; None: it is none."""
     return job.details.dead_letter_source or None if job.details is not None and job.status in WAITING else None
@@ -151,7 +165,7 @@ def _shown(job: Job, query: ListJobs) -> Job:
 def history_of(job: Job) -> History:
     """Its stored changes, with those that its own fields record."""
     details = job.details
-    first: Status = SCHEDULED if details and details.run_at_ms else QUEUED
+    first: Status = SCHEDULED if details and details.run_at_ms and not details.is_postponed else QUEUED
     if job.parents:
         first = BLOCKED
     elif details and details.order:
@@ -208,7 +222,7 @@ def _attended_ms(state: State, queue: Queue) -> int:
     if queue.counts[IN_PROGRESS] or queue.settings.push_url:
         return NEVER_MS
     recent = queue.recent()
-    if any(recent.get(event) for event in _BY_CONSUMERS):
+    if any(recent.get(event) for event in BY_CONSUMERS):
         return state.now_ms
     return (state.now_ms // MINUTE_MS - 1) * MINUTE_MS
 
@@ -231,13 +245,12 @@ def _limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str,
 def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...]]:
     """For a BLOCKED job: the reasons, the end of its delay (0: none), and the jobs that it waits for."""
     waits_for = job.parents.waits_for if job.parents else ()
-    parents = [state.jobs.get(parent_id) for parent_id in waits_for]
-    reasons = ["blocked"] if parents else []
+    reasons = ["blocked"] if waits_for else []
     if state.order_keys.is_held_back(job):
         reasons.append("order")
         first = state.order_keys.first(job)
         waits_for = waits_for if first in waits_for else (*waits_for, first)
-    if any(map(has_failed, parents)):
+    if _has_failed_parent(state, job):
         reasons.append("parent_failed")
     run_at_ms = job.details.run_at_ms if job.details else 0
     if run_at_ms <= state.now_ms:
@@ -255,11 +268,12 @@ def _why_later(job: Job) -> str:
 def parents_of(state: State, job: Job, after: int) -> Page:
     """The parents of a job, from the one after the id `after`, as many as fit into one answer."""
     ids = _parent_ids(job)
+    gone = [parent_id for parent_id in ids if state.jobs.get(parent_id) is None]
     if after in ids:
         ids = ids[ids.index(after) + 1 :]
     parents = (as_answer(state, parent) for parent_id in ids if (parent := state.jobs.get(parent_id)) is not None)
     page, has_more = first_page(parents, size=carried)
-    return Page(page, page[-1].id if has_more else None)
+    return Page(page, page[-1].id if has_more else None, gone=gone)
 
 
 def graph_of(state: State, job: Job, reach: Reach | None) -> Graph:

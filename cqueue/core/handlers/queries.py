@@ -13,7 +13,8 @@ from cqueue.core import queries as asked
 from cqueue.core.expiry import as_answer
 from cqueue.core.figures import MINUTE_MS, FiguresFound
 from cqueue.core.handlers.job_queries import explain, graph_of, history_of, list_jobs, parents_of
-from cqueue.core.jobs import DEFAULT_QUEUE, QUEUED, STATUSES, Job
+from cqueue.core.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
+from cqueue.core.matching import count_wanted
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.queues import COUNTED, Queue
 from cqueue.core.results import Refusal, Result, first_page
@@ -81,7 +82,19 @@ def _queues(state: State, query: asked.ListQueues, reach: Reach | None = None) -
 
 def _names_in_use(state: State, _query: asked.ListNamesInUse) -> results.NamesInUse:
     names = [name for name, queue in state.queues.items() if queue.counts[QUEUED]]
-    return results.NamesInUse([*names, *(schedule.name for schedule in state.schedules)])
+    idle = [(name, queue.counts) for name, queue in state.queues.items() if not queue.counts[QUEUED]]
+    later = [name for name, counts in idle if sum(counts.values()) > counts[CONCLUDED]]
+    return results.NamesInUse([*names, *(schedule.name for schedule in state.schedules)], later)
+
+
+def _left(state: State, query: asked.CountLeft) -> results.Left:
+    queues = [state.queues[name] for name in dict.fromkeys(query.dequeue.queues) if name in state.queues]
+    counts = _sums(STATUSES, [queue.counts for queue in queues])
+    ready = sum([count_wanted(queue, query.dequeue) for queue in queues if not queue.settings.paused])
+    paused = sum([count_wanted(queue, query.dequeue) for queue in queues if queue.settings.paused])
+    if state.dependencies.ended and counts[BLOCKED]:
+        ready = ready or 1  # The next entries go on to notify the children of a job that has ended.
+    return results.Left(ready, paused, counts[SCHEDULED], counts[BLOCKED], counts[IN_PROGRESS])
 
 
 def queue_state(state: State, queue: Queue) -> results.QueueState:
@@ -98,6 +111,7 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
         state.now_ms,
         queue.push,
         queue.ready_times.first,
+        queue.expired_ms,
     )
 
 
@@ -269,4 +283,5 @@ _HANDLERS: Final[dict[type, Callable[..., Result]]] = {
     asked.GetFigures: _figures,
     asked.ListFailures: _failures,
     asked.ListConsumers: _consumers,
+    asked.CountLeft: _left,
 }

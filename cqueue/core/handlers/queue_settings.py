@@ -105,11 +105,13 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
         return Refusal("queue_not_found", f"there is no queue {operation.queue}")
     if not queue.is_idle:
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that are not finished")
-    if queue.kept < sum(queue.counts.values()):
+    listed = queue.kept + sum(map(len, queue.spared))
+    if listed < sum(queue.counts.values()):
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that others, not finished yet, depend on")
-    if queue.kept > limits.SETTLE_JOBS_MAX:
+    if listed > limits.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
-    for job_id in [job_id for line in queue.finished for job_id in line]:
+    # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.
+    for job_id in sorted(queue.finished_ids()) if state.rules >= V0_6 else queue.finished_ids():
         job = state.jobs[job_id]
         state.uniques.release(job, in_window=state.rules >= V0_3)
         delete_job(state, job)

@@ -19,7 +19,7 @@ from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.steps import begin_waits, check_step, forget_steps, is_repeated, store_answer, store_report
-from cqueue.core.handlers.update import change_queue, update, wake
+from cqueue.core.handlers.update import change_queue, check_newest, update, wake
 from cqueue.core.job_changes import expire_when_due
 from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
@@ -242,9 +242,11 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
         transitions.finish(state, job, event, error)
         return
+    state.dead_debounced.discard(job)
     transitions.change_status(state, job, event, error)
     change_queue(state, job, name)
     job.with_details().dead_letter_source = source.name
+    state.dead_debounced.add(job)
     state.finished_now.append(job.id)
     transitions.requeue(state, job, "dead_letter")
     join_line(state, job)
@@ -267,6 +269,7 @@ def _undo_failure(state: State, job: Job) -> None:
         if job.order_key:
             state.order_keys.enter(job)
     elif job.is_dead_letter and _lost_in(job) != job.queue and not job.with_details().was_dead_letter:
+        state.dead_debounced.discard(job)
         with left(state, job):
             job.with_details().dead_letter_source = ""
         state.dependencies.redriven(job.id)
@@ -291,6 +294,9 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
+    if item.is_unbegun and state.rules >= V0_6:
+        transitions.undo_hand_out(state, job)
+        return None
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
         return None
@@ -379,14 +385,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if _returns_to_source(state, job):
         changes = ops.Changes(queue=job.with_details().dead_letter_source, from_step=operation.from_step)
         return update(state, job, ops.Update([job.id], changes))
-    if state.rules < V0_5 and job.status != DEAD:
-        return Refusal("not_dead", f"job {job.id} is {job.status}, only a dead job can be redriven")
-    if state.rules >= V0_5 and not may_restart(state, job):
-        return Refusal("not_dead", f"job {job.id} is {job.status}, and waits for no job that has ended")
-    holder = state.uniques.other_holder(job, state.now_ms) if state.rules >= V0_3 else None
-    if holder is not None:
-        return Refusal("unique_key_taken", f"the unique key of job {job.id} was taken by job {holder} meanwhile")
-    if refusal := check_step(job, operation.from_step):
+    if refusal := _check_restart(state, job) or check_step(job, operation.from_step):
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)
@@ -395,6 +394,17 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     else:
         restart(state, job)
     return None
+
+
+def _check_restart(state: State, job: Job) -> Refusal | None:
+    if state.rules < V0_5 and job.status != DEAD:
+        return Refusal("not_dead", f"job {job.id} is {job.status}, only a dead job can be redriven")
+    if state.rules >= V0_5 and not may_restart(state, job):
+        return Refusal("not_dead", f"job {job.id} is {job.status}, and waits for no job that has ended")
+    holder = state.uniques.other_holder(job, state.now_ms) if state.rules >= V0_3 else None
+    if holder is not None:
+        return Refusal("unique_key_taken", f"the unique key of job {job.id} was taken by job {holder} meanwhile")
+    return check_newest(state, job)
 
 
 def _returns_to_source(state: State, job: Job) -> bool:

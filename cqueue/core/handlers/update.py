@@ -80,6 +80,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
         if job.with_details().waits_for and changes.delay_ms is None and changes.run_at_ms is None:
             changes = replace(changes, delay_ms=0)
         end_waits_of_dead_letter(state, job)
+    state.dead_debounced.discard(job)
     change_queue(state, job, name)
     _change(state, job, changes, which_wait)
     join_line(state, job)
@@ -98,7 +99,15 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
-    return refusal
+    return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)
+
+
+def check_newest(state: State, job: Job) -> Refusal | None:
+    """Refuse to start a dead debounced job again if a newer job with its key has died, too."""
+    newer = state.dead_debounced.newer_than(job)
+    if newer is None:
+        return None
+    return Refusal("unique_key_taken", f"job {newer} has the key of job {job.id}, is newer, and has died, too")
 
 
 def _check_memory(state: State, job: Job, changes: Changes) -> Refusal | None:
@@ -175,6 +184,8 @@ def _set(
         elif run_at_ms is not None and details.run_at_ms:
             # Never 0 here: the history shows that the job was enqueued with a delay.
             details.run_at_ms = run_at_ms
+        elif run_at_ms is not None and run_at_ms > state.now_ms and not details.waits_for and state.rules >= V0_6:
+            details.run_at_ms, details.is_postponed = run_at_ms, True  # so that a redrive keeps the delay
     if expires_in_ms is not None and state.rules >= V0_5:
         expiry.expire_in(state, job, expires_in_ms)
     elif expires_in_ms is not None:

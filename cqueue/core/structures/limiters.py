@@ -68,6 +68,11 @@ class TokenBucket:
         self.parts = self._parts_at(now_ms) - count * PARTS
         self.at_ms = now_ms
 
+    def refund(self, count: int, now_ms: int) -> None:
+        """Put `count` jobs back, as far as the bucket has room for them."""
+        self.spend(-count, now_ms)
+        self.parts = min(self.parts, self._capacity)
+
     def next_ms(self) -> int:
         """When there is room for a job, if none is handed out before; 0: there was at `at_ms`."""
         missing = PARTS - self.parts
@@ -161,6 +166,12 @@ class KeyLimiter:
         if self.bucket is not None:
             self.bucket.spend(1, now_ms)
         self.hold()
+
+    def refund(self, now_ms: int) -> None:
+        """Give back to the rate limit what a leased job has used."""
+        if self.bucket is not None:
+            self.bucket.refund(1, now_ms)
+        self._update()
 
     def hold(self) -> None:
         """Record a leased job without charging the rate limit."""

@@ -7,6 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from cqueue.core import limits
+from cqueue.core.feature_level import V0_6
 from cqueue.core.handlers.dequeue import shares
 from cqueue.core.operations import Dequeue, Reach
 from cqueue.simulation.model import own_values, rate_limits
@@ -57,8 +58,9 @@ def hand_out(state: State, operation: Dequeue, count: int, jobs: list[Record], s
         sizes.append(content_bytes(job))
         if jobs and sum(sizes) > limits.DEQUEUE_PAYLOAD_BYTES_MAX:
             break
+        expires_ms = own_values.expires_ms(state, job) if state.rules >= V0_6 else job["expires_ms"]
         lease(state, job, operation)
-        jobs.append(show_job(job))
+        jobs.append(show_job(job) | {"expires_ms": expires_ms})
 
 
 def lease(state: State, job: Record, operation: Dequeue) -> None:
@@ -67,34 +69,35 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job["attempt"] += 1
     job.update(lease_token=state.last_token, consumer=operation.consumer, percent=None, note=None, progress_ms=0)
     job.update(due_ms=state.now_ms + (operation.lease_ms or own_values.value(state, job, "lease_ms")))
-    job.update(started_ms=state.now_ms, started_index=state.index, is_taken=True, newer_id=0)
-    queue, key = state.queue(job["queue"]), limit_key(job)
+    job.update(started_ms=state.now_ms, started_index=state.index, was_taken=job["is_taken"], is_taken=True, newer_id=0)
+    queue = state.queue(job["queue"])
     job["usual_attempts"] = queue["max_attempts"]
     fairness.serve(queue, fairness_key(job))
     state.change_status(job, "hand_out", "IN_PROGRESS")
-    if key:
-        rate_limits.take_key_tokens(queue, key, state.now_ms, 1)
-    rate_limits.pay_shared(state, job)
-    rate_limits.set_queue_tokens(queue, state.now_ms, rate_limits.queue_tokens(queue, state.now_ms) - 1)
+    rate_limits.pay(state, job, 1)
     state.release_key(job)
 
 
 def best_job(state: State, operation: Dequeue) -> Record | None:
     """The best job of the first queue that has any: by its fairness key's turn, then by priority, then by id."""
     for name in operation.queues:
-        ready = [
-            job
-            for job in state.jobs_of(name, "QUEUED")
-            if (operation.types is None or job["type"] in operation.types)
-            and has_tags(job, operation.tags)
-            and (operation.knows_step_errors or not has_step_errors(job))
-            and is_key_open(state, job)
-        ]
+        ready = [job for job in wanted_jobs(state, operation, name) if is_key_open(state, job)]
         if ready:
             queue = state.queue(name)
             if not queue["paused"] and not state.is_full(queue) and rate_limits.has_queue_token(queue, state.now_ms):
                 return min(ready, key=partial(fairness.rank, queue))
     return None
+
+
+def wanted_jobs(state: State, operation: Dequeue, queue: str) -> list[Record]:
+    """The ready jobs of a queue that a dequeue asks for."""
+    return [
+        job
+        for job in state.jobs_of(queue, "QUEUED")
+        if (operation.types is None or job["type"] in operation.types)
+        and has_tags(job, operation.tags)
+        and (operation.knows_step_errors or not has_step_errors(job))
+    ]
 
 
 def is_key_open(state: State, job: Record) -> bool:

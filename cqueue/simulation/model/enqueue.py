@@ -235,6 +235,8 @@ def add(state: State, new: NewJob, parents: list[int], *, is_late: bool) -> Reco
         "ready_ms": state.now_ms,
         "late_ms": 0,
         "is_taken": False,
+        "was_taken": False,
+        "is_debounced": debounces(new) and state.rules >= V0_6,
         "newer_id": 0,
         "steps": [],
         "waits_for": "",
@@ -283,12 +285,22 @@ def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
     return None if make_room(state, [new]) else "queue_full"
 
 
+def is_outdated(state: State, job: Record) -> bool:
+    """Whether a debounced job has died, and a newer one with its key has died in the same queue."""
+    dead = [each for each in state.jobs if each["is_debounced"] and each["unique"]]
+    dead = [each for each in dead if each["dead_letter_source"] or each["status"] == "DEAD"]
+    keys = {each["id"]: (each["dead_letter_source"] or each["queue"], each["unique"].key) for each in dead}
+    return any(other_id > job["id"] and key == keys.get(job["id"]) for other_id, key in keys.items())
+
+
 def move(state: State, job: Record, changes: Changes, which_wait: str | None, queue: str) -> str | None:
     """Change a job and move it to another queue; returns the error code if that does not accept it."""
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job)
     if code:
         return code
     if job["unique"] and state.key_holder(queue, job["unique"].key) not in {None, job["id"]}:
+        return "unique_key_taken"
+    if queue == job["dead_letter_source"] and is_outdated(state, job):
         return "unique_key_taken"
     if code := why_unchangeable(state, job, changes):
         return code
@@ -332,7 +344,7 @@ def change(state: State, job: Record, changes: Changes, which_wait: str | None =
     waits = run_at_ms > state.now_ms
     if is_rescheduled and job["status"] == "BLOCKED":
         job["run_at_ms"] = run_at_ms if waits else 0
-    elif is_rescheduled and job["run_at_ms"]:
+    elif is_rescheduled and (job["run_at_ms"] or (waits and not job["waits_for"] and state.rules >= V0_6)):
         job["run_at_ms"] = run_at_ms
     if state.rules < V0_5:
         own_values.change_copied_values(state, job, changes, run_at_ms if is_rescheduled else None)
@@ -384,19 +396,18 @@ def make_room(state: State, news: list[NewJob], added_bytes: int = 0, *, only_co
 
     They are deleted in batches.
     """
+    if state.bytes_max >= limits.BYTES_MAX_DEFAULT:
+        return True  # No run comes near that limit, and adding up the memory of all jobs takes long.
     added_bytes += sum(limits.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news)
     batch: list[Record] = []
     deleted = 0
     while state.taken_bytes() + added_bytes > state.bytes_max:
         if not batch:
-            finished = [job for queue in state.queues for job in state.deletable(queue["name"])]
-            finished = [job for job in finished if job["status"] == "CONCLUDED" or not only_concluded]
-            if not finished or deleted >= limits.ROOM_JOBS_MAX:
+            lists = state.lists_for_room()
+            allowed = [name for name in lists if name[0] == 0 or not only_concluded]
+            if not allowed or deleted >= limits.ROOM_JOBS_MAX:
                 return False
-            least = min(map(state.importance, finished))
-            names = [job["queue"] for job in finished if state.importance(job) == least]
-            fullest = max(names, key=lambda name: (names.count(name), name))
-            batch = state.deletable(fullest)[: min(names.count(fullest), limits.SWEEP_JOBS_MAX)]
+            batch = lists[max(allowed, key=lambda name: (-name[0], len(lists[name]), name[1]))][: limits.SWEEP_JOBS_MAX]
         state.delete(batch.pop(0))
         deleted += 1
     return True

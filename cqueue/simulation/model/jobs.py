@@ -20,9 +20,11 @@ Record = dict[str, Any]
 WAITING: Final = ("SCHEDULED", "BLOCKED", "QUEUED")
 UNFINISHED: Final = (*WAITING, "IN_PROGRESS")
 FINISHED: Final = ("CONCLUDED", "DEAD", "CANCELLED", "EXPIRED")
+REDRIVABLE: Final = ("DEAD", "CANCELLED", "EXPIRED")
 INTERNAL: Final = (
     *("history", "kept", "forgotten", "finish_number", "expires_in_ms", "cancelled_by_parent", "is_held_back"),
     *("own", "receives_before", "was_dead_letter", "usual_attempts", "ready_ms", "late_ms", "is_taken", "newer_id"),
+    *("was_taken", "is_debounced"),
 )
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),

@@ -247,7 +247,7 @@ def deliver(state: State, operation: Dequeue, reach: Reach | None = None) -> Rec
         unseen = []
     response = dequeue(state, operation, reach)
     if response["jobs"]:
-        unseen.append((state.index, [Held(job["id"], job["lease_token"]) for job in response["jobs"]]))
+        unseen.append((state.index, [Held(job["id"], job["lease_token"], is_unbegun=True) for job in response["jobs"]]))
     delivered = {"name": key.name, "number": key.number, "used_ms": state.now_ms}
     kept = limits.UNSEEN_ANSWERS_MAX
     if state.rules < V0_5 and len(unseen) > kept // 2:

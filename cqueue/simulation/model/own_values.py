@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5
+from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.jobs import NEVER
 from cqueue.core.operations import Changes
 from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, show_job
@@ -80,6 +80,8 @@ def note_pause(state: State, queue: Record) -> None:
     elif not queue["paused"] and last[1] is None:
         queue["pauses"] = [*ended, (last[0], state.now_ms)]
     oldest_ms = min([job["ready_ms"] for job in state.jobs_of(queue["name"], "QUEUED")], default=state.now_ms)
+    if state.rules >= V0_6 and state.jobs_of(queue["name"], "IN_PROGRESS"):
+        oldest_ms = 0  # such a job may come back with the wait that it had before
     queue["pauses"] = [pause for pause in queue["pauses"] if pause[1] is None or pause[1] > oldest_ms]
     if len(queue["pauses"]) > limits.PAUSES_MAX:
         first, second, *others = queue["pauses"]
@@ -107,6 +109,7 @@ def convert(state: State) -> None:
         if job["expires_in_ms"] <= 0 or job["dead_letter_source"]:
             job["expires_ms"] = 0
         job["is_taken"] = job["attempt"] > 0 or (job["lease_token"] > 0 and not job["receives_before"])
+        job["was_taken"] = job["is_taken"]
         times = [change["at_ms"] for change in job["kept"] if change["event"] != "update"]
         job["ready_ms"] = times[-1] if times and job["status"] == "QUEUED" else job["created_ms"]
     for queue in state.queues:

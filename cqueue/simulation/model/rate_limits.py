@@ -11,7 +11,7 @@ from cqueue.core import limits
 from cqueue.core.operations import DropLimit, Reach, SetLimit
 from cqueue.core.queries import GetLimit
 from cqueue.core.settings import LimitSettings
-from cqueue.simulation.model.jobs import Record, shared_limit
+from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
 from cqueue.simulation.model.state import State
 
 Bucket = tuple[int, Fraction]
@@ -114,11 +114,16 @@ def shared_reasons(state: State, job: Record) -> list[tuple[str, int]]:
     return [*found, ("shared_rate_limit", until_ms)] if until_ms else found
 
 
-def pay_shared(state: State, job: Record) -> None:
-    """Take the tokens for a job that is leased."""
-    limit = find_limit(state, shared_limit(job))
+def pay(state: State, job: Record, sign: int) -> None:
+    """Take the tokens of all rate limits for a job that is leased (sign 1), or give them back up to the burst (-1)."""
+    queue, now_ms, limit = state.queue(job["queue"]), state.now_ms, find_limit(state, shared_limit(job))
+    if limit_key(job):
+        take_key_tokens(queue, limit_key(job), now_ms, sign)
     if limit is not None and limit["rate_milli"]:
-        limit["bucket"] = state.now_ms, shared_tokens(limit, state.now_ms) - job["group_keys"].weight
+        left = shared_tokens(limit, now_ms) - sign * job["group_keys"].weight
+        limit["bucket"] = now_ms, tokens((now_ms, left), limit["rate_milli"], limit["rate_burst"], now_ms)
+    left = queue_tokens(queue, now_ms) - sign
+    set_queue_tokens(queue, now_ms, tokens((now_ms, left), queue["rate_milli"], queue["rate_burst"], now_ms))
 
 
 def shared_refills(state: State) -> list[int]:

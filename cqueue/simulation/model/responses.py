@@ -27,8 +27,10 @@ from cqueue.core.queries import (
 from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
 from cqueue.simulation.model import own_values, rate_limits, steps
+from cqueue.simulation.model.dequeue import wanted_jobs
 from cqueue.simulation.model.jobs import (
     FINISHED,
+    REDRIVABLE,
     UNFINISHED,
     WAITING,
     Record,
@@ -45,6 +47,8 @@ from cqueue.simulation.model.jobs import (
 from cqueue.simulation.model.own_values import show_now
 from cqueue.simulation.model.state import SETTINGS, State
 from cqueue.simulation.model.timers import find_schedule, show_schedule
+
+NO_PAGE: Final[Record] = {"jobs": [], "next": None, "newest": 0, "matched": 0, "gone": []}
 
 
 def answer(state: State, query: Query, page_end: Any = None) -> Record:
@@ -84,7 +88,8 @@ def _parents(state: State, job: Record, _reach: Reach | None) -> Record:
     while count > 1 and sum(map(content_bytes, parents[:count])) > limits.DEQUEUE_PAYLOAD_BYTES_MAX:
         count -= 1
     end = parents[count - 1]["id"] if count < len(parents) else None
-    return {"jobs": [show_now(state, parent) for parent in parents[:count]], "next": end, "newest": 0, "matched": 0}
+    gone = [parent_id for parent_id in parents_of(job) if not state.find(parent_id)]
+    return NO_PAGE | {"jobs": [show_now(state, parent) for parent in parents[:count]], "next": end, "gone": gone}
 
 
 def _graph(state: State, job: Record, reach: Reach | None) -> Record:
@@ -136,7 +141,7 @@ def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]
         alike = [other for other in state.ordered_jobs() if other["queue"] == job["queue"]]
         alike = [other for other in alike if other["order"] == job["order"] and not other["is_held_back"]]
         waits_for += tuple(other["id"] for other in alike if other["id"] not in waits_for)
-    if any(each is None or each["dead_letter_source"] or each["status"] in FAILED for each in parents):
+    if any(each is None or each["dead_letter_source"] or each["status"] in REDRIVABLE for each in parents):
         reasons.append("parent_failed")
     if job["run_at_ms"] > state.now_ms:
         reasons.append(_why_later(job))
@@ -201,10 +206,10 @@ def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -
     ]
     jobs = [job for job in fitting if end is None or (job["id"] >= end if newest_first else job["id"] <= end)]
     if query.show == "count":
-        return {"jobs": [], "next": end, "newest": state.last_job_id, "matched": len(jobs)}
+        return NO_PAGE | {"next": end, "newest": state.last_job_id, "matched": len(jobs)}
     if len(jobs) > query.count:
         jobs, end = jobs[: query.count], jobs[query.count - 1]["id"]
-    return {"jobs": jobs, "next": end, "newest": state.last_job_id, "matched": 0}
+    return NO_PAGE | {"jobs": jobs, "next": end, "newest": state.last_job_id}
 
 
 def _has_content(job: Record, query: ListJobs) -> bool:
@@ -226,6 +231,15 @@ def _stats(state: State, query: GetStats, reach: Reach | None) -> Record:
             name: min((queue[name] for queue in queues if queue[name]), default=0) for name in ("oldest_ms", "ready_ms")
         },
     }
+
+
+def _left(state: State, query: queries.CountLeft, _reach: Reach | None) -> Record:
+    names = set(query.dequeue.queues)
+    left = {status.lower(): sum(len(state.jobs_of(name, status)) for name in names) for status in UNFINISHED}
+    is_paused = [state.settings(name)["paused"] for name in names for _ in wanted_jobs(state, query.dequeue, name)]
+    del left["queued"]
+    ready = is_paused.count(False) or int(bool(state.notifications and left["blocked"]))
+    return left | {"ready": ready, "paused": is_paused.count(True)}
 
 
 def _get_queue(state: State, query: GetQueue, _reach: Reach | None) -> Record:
@@ -262,7 +276,7 @@ def _page_of_names(
 
 def show_queue(state: State, name: str) -> Record:
     """A queue in a response; one that does not exist has the defaults."""
-    queue = state.queue(name) if state.has_queue(name) else {"events": [], "push": None}
+    queue = state.queue(name) if state.has_queue(name) else {"events": [], "push": None, "expired_ms": 0}
     settings = state.settings(name)
     return {
         "name": name,
@@ -273,6 +287,7 @@ def show_queue(state: State, name: str) -> Record:
         "totals": dict(Counter(event for _, event in queue["events"])),
         "oldest_ms": min((job["created_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
         "ready_ms": min((job["ready_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
+        "expired_ms": queue["expired_ms"],
         "now_ms": state.now_ms,
     }
 
@@ -283,8 +298,6 @@ def recent_events(state: State, queue: str, recent_ms: int) -> dict[str, int]:
     return dict(Counter(event for at_ms, event in state.queue(queue)["events"] if at_ms >= since_ms))
 
 
-FAILED: Final = ("DEAD", "CANCELLED", "EXPIRED")
-"""Statuses of jobs that have ended without success."""
 _OF_ONE: Final[dict[type, Callable[[State, Record, Reach | None], Record]]] = {
     queries.GetJob: lambda state, job, _reach: show_now(state, job),
     queries.GetHistory: _history,
@@ -295,6 +308,7 @@ _OF_ONE: Final[dict[type, Callable[[State, Record, Reach | None], Record]]] = {
 _OF_ALL: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     queries.GetStats: _stats,
     queries.GetQueue: _get_queue,
+    queries.CountLeft: _left,
     queries.GetSchedule: lambda state, query, _reach: show_schedule(state, query.name, query.reach),
     queries.GetLimit: rate_limits.get_limit,
 }
@@ -342,6 +356,8 @@ def _job(job: Job | None) -> Record | None:
         "is_taken",
         "superseded_by",
         "has_step_errors",
+        "is_postponed",
+        "is_debounced",
     )
     for name in ("details", *internal):
         del shown[name]
@@ -372,6 +388,7 @@ def _totals(result: Any) -> dict[str, int]:
 _SHOWN: Final[dict[type, Callable[[Any], Any]]] = {
     results.Refusal: lambda refusal: {"code": refusal.code},
     results.Enqueued: asdict,
+    results.Left: asdict,
     results.Dequeued: lambda dequeued: {"jobs": [_job(job) for job in dequeued.jobs]},
     results.Settled: _settled,
     results.Found: lambda found: _job(found.job),

@@ -30,9 +30,9 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
-from cqueue.simulation.model import jobs, own_values, steps
+from cqueue.simulation.model import jobs, own_values, rate_limits, steps
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import change, enter_again, make_room, update
+from cqueue.simulation.model.enqueue import change, enter_again, is_outdated, make_room, update
 from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 
@@ -184,7 +184,7 @@ def fail(state: State, job: Record, item: Any) -> None:
     elif not item.retryable or jobs.counted_attempts(job) >= own_values.value(state, job, "max_attempts"):
         state.end_attempts(job, "give_up", item.error)
     elif wait_ms:
-        state.wait_again(job, "retry", "SCHEDULED", item.error, wait_ms)
+        state.wait_again(job, "retry", "SCHEDULED", item.error, wait_ms=wait_ms)
         own_values.wait_for_delay(state, job)
     else:
         state.wait_again(job, "retry_now", "QUEUED", item.error)
@@ -198,8 +198,16 @@ def shorten_errors(job: Record) -> None:
 
 def release(state: State, job: Record, item: Any) -> str | None:
     """Return the job to the queue; the attempt does not count. It may wait for a step that it does not have."""
+    is_undone = item.is_unbegun and state.rules >= V0_6
+    if is_undone:
+        rate_limits.pay(state, job, -1)
     if job["cancel_requested_ms"]:
         state.finish(job, "cancel", "CANCELLED")
+        return None
+    if is_undone:
+        job["is_taken"] = job["was_taken"]
+        state.wait_again(job, "release", "QUEUED", since_ms=job["ready_ms"])
+        job["attempt"] -= 1
         return None
     wait_ms = item.delay_ms
     if wanted := [NewWait((item.wait_for,), item.delay_ms)] * bool(item.wait_for) + [*item.waits]:
@@ -362,7 +370,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     may_return = job["status"] in {"DEAD", "CANCELLED", "EXPIRED"} or (job["status"] == "BLOCKED" and ended)
     if not may_return or (job["status"] != "DEAD" and state.rules < V0_5):
         return "not_dead"
-    if state.rules >= V0_3 and not state.may_take_key(job):
+    if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
     if not steps.has_step(job, operation.from_step):
         return "step_not_found"

@@ -13,6 +13,7 @@ from cqueue.core.settings import QueueSettings
 from cqueue.simulation.model import jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
     FINISHED,
+    REDRIVABLE,
     UNFINISHED,
     WAITING,
     Record,
@@ -86,10 +87,25 @@ class State:
         return [job for job in self.jobs if job["status"] in statuses and (queue is None or job["queue"] == queue)]
 
     def deletable(self, queue: str) -> list[Record]:
-        """Finished jobs on which no unfinished one depends, in the order in which they are deleted."""
+        """Finished jobs on which only successes depend, in the order in which retention deletes them."""
+        spared = self.spared_ids()
+        finished = [job for job in self.unneeded(queue) if job["id"] not in spared]
+        return sorted(finished, key=self.importance)
+
+    def unneeded(self, queue: str | None) -> list[Record]:
+        """Finished jobs on which no unfinished one depends, in the order in which they became so."""
         needed = self.needed_ids()
         finished = [job for job in self.jobs_of(queue, *FINISHED) if job["finish_number"] and job["id"] not in needed]
-        return sorted(finished, key=lambda job: (self.importance(job), job["finish_number"]))
+        return sorted(finished, key=lambda job: job["finish_number"])
+
+    def lists_for_room(self) -> dict[tuple[int, str], list[Record]]:
+        """The jobs that may go to make room, by importance and queue. Spared successes follow the other successes."""
+        spared = self.spared_ids()
+        lists: dict[tuple[int, str], list[Record]] = {}
+        for job in self.unneeded(None):
+            if job["id"] not in spared or job["status"] == "CONCLUDED":
+                lists.setdefault((2 * self.importance(job) + (job["id"] in spared), job["queue"]), []).append(job)
+        return lists
 
     def importance(self, job: Record) -> int:
         """How important a finished job is: one that succeeded is deleted first, and one that failed last."""
@@ -102,6 +118,11 @@ class State:
     def needed_ids(self) -> set[int]:
         """The ids of all jobs on which unfinished ones depend."""
         return {parent_id for job in self.jobs_of(None, *UNFINISHED) for parent_id in parents_of(job)}
+
+    def spared_ids(self) -> set[int]:
+        """The ids of all jobs on which jobs depend that can be redriven."""
+        children = self.jobs_of(None, *REDRIVABLE) if self.rules >= V0_6 else []
+        return {parent_id for job in children for parent_id in parents_of(job)}
 
     @property
     def due_max(self) -> int:
@@ -126,15 +147,20 @@ class State:
 
     # -- transitions of a job ------------------------------------------------------------------
 
-    def change_status(self, job: Record, event: str, status: str, error: str | None = None) -> None:
-        """Change the status of a job, and record it in the job's history and the queue's events."""
+    def change_status(
+        self, job: Record, event: str, status: str, error: str | None = None, since_ms: int | None = None
+    ) -> None:
+        """Change the status of a job, and record it in the job's history and the queue's events.
+
+        since_ms: since when a job that is QUEUED now counts as ready; None: since now.
+        """
         job["status"] = status
         self.remember(job, event, error)
         if event not in {"answer", "request_cancel", "update"}:
             self.queue(job["queue"])["events"].append((self.now_ms, event))
             if status == "QUEUED":
                 steps.time_out(job, self.now_ms, self.rules)
-                job["ready_ms"] = self.now_ms
+                job["ready_ms"] = self.now_ms if since_ms is None else since_ms
                 self.set_late(job)
             self.update_turns(job["queue"])
 
@@ -175,14 +201,23 @@ class State:
         elif not job["is_taken"] and self.rules >= V0_5:
             job["late_ms"] = job["ready_ms"] - job["created_ms"]
 
-    def wait_again(self, job: Record, event: str, status: str, error: str | None = None, wait_ms: int = 0) -> None:
+    def wait_again(
+        self,
+        job: Record,
+        event: str,
+        status: str,
+        error: str | None = None,
+        *,
+        wait_ms: int = 0,
+        since_ms: int | None = None,
+    ) -> None:
         """Return a job to a waiting status. It takes its unique key again, if that is free.
 
         It is cancelled instead if a newer request took the key during its lease, unless other jobs need it.
         """
         was_leased, unique = job["status"] == "IN_PROGRESS", job["unique"]
         job["due_ms"] = 0
-        self.change_status(job, event, status, error)
+        self.change_status(job, event, status, error, since_ms)
         job["due_ms"] = self.now_ms + wait_ms if wait_ms else 0
         if unique and unique.scope != "window" and self.key_holder(job["queue"], unique.key) is None:
             self.take_key(job)
@@ -237,6 +272,8 @@ class State:
         job.update(due_ms=0, finished_ms=self.now_ms, finished_index=self.index, finish_number=None)
         self.change_status(job, event, status, error)
         job["usual_attempts"] = job["usual_attempts"] or self.settings(job["queue"])["max_attempts"]
+        if event == "expire" and self.rules >= V0_6:
+            self.queue(job["queue"])["expired_ms"] = self.now_ms
         self.release_key(job)
         if was_unfinished:
             self.leave_order(job)
@@ -337,6 +374,8 @@ class State:
             self.leave_order(job)
             self.release_parents(job)
             self.notify_later(job, None)
+        elif job["status"] in REDRIVABLE and self.rules >= V0_6:
+            self.stop_sparing(job)
         self.delete_unused_queues()
 
     # -- retention -----------------------------------------------------------------------------
@@ -372,6 +411,15 @@ class State:
             parent["finish_number"] = None
         for parent in free:
             self.make_deletable(parent)
+
+    def stop_sparing(self, job: Record) -> None:
+        """Let retention have the parents that were spared only for a job that is deleted now."""
+        for parent_id in parents_of(job):
+            parent = self.find(parent_id)
+            if parent is not None and parent_id not in self.spared_ids() and parent in self.unneeded(parent["queue"]):
+                self.last_finish_number += 1
+                parent["finish_number"] = self.last_finish_number
+                self.plan_cleanup(self.queue(parent["queue"]))
 
     def notify_later(self, job: Record, status: str | None) -> None:
         """Schedule notifications to the current children of a finished job. status: None: it was purged."""
@@ -435,7 +483,7 @@ class State:
                 return queue
         new: Record = {"name": name, "events": [], "cleanup_ms": None, "push": None, "pauses": [], "unreached": {}}
         new |= default_settings()
-        new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0)
+        new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0, expired_ms=0)
         self.queues.append(new)
         return new
 

@@ -118,6 +118,9 @@ class Principal(Struct, frozen=True):
             return query
         if isinstance(query, _OF_QUEUE) and query.queue is not None:
             self.check_queue(query.queue)
+        if isinstance(query, queries.CountLeft):
+            self.scope_operation(query.dequeue)
+            return query
         if isinstance(query, queries.GetQueue | queries.ScopedQuery | queries.GetLimit | queries.ListNamesInUse):
             return query
         if isinstance(query, _WITH_REACH):

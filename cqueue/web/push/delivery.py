@@ -124,7 +124,7 @@ class Delivery:
                     for job in jobs:
                         self._under_way.spawn(self._deliver, job)
                 elif jobs:
-                    self._is_done(operations.Release([operations.Held(job.id, job.lease_token) for job in jobs]))
+                    self._is_done(operations.Release.of_unbegun(jobs))
 
     def _may_go_on(self) -> bool:
         return not self._ended and not self._link.draining
@@ -166,7 +166,7 @@ class Delivery:
             answer = self._sender.send(job)
         except Forbidden as error:
             self._pause("refused", str(error), FORBIDDEN_S)
-            self._settle(job, operations.Release([held]))
+            self._settle(job, operations.Release.of_unbegun([job]))
         except GreenletExit:
             self._settle(job, operations.Release([held]))
         else:

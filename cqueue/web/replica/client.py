@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from cqueue import metrics
 from cqueue.core import limits
 from cqueue.core.jobs import Job
-from cqueue.core.operations import Dequeue, Held, Idempotent, Release
+from cqueue.core.operations import Dequeue, Idempotent, Release
 from cqueue.core.queries import ListJobs, ListQueues, Query
 from cqueue.core.results import Page, QueueState, Refusal
 from cqueue.errors import CqueueError
@@ -198,7 +198,8 @@ class ReplicaClient:
         release = partial(self.release, jobs)
         if caller.is_there():
             if FORWARDED in environ:
-                environ[HANDED] = msgspec.json.encode([{"id": job.id, "lease_token": job.lease_token} for job in jobs])
+                handed = [{"id": job.id, "lease_token": job.lease_token, "begun": False} for job in jobs]
+                environ[HANDED] = msgspec.json.encode(handed)
             return jobs, release
         release()
         return [], None
@@ -207,7 +208,7 @@ class ReplicaClient:
         """Release jobs that were handed out but did not reach the client. If that fails, their leases expire."""
         if not jobs:
             return
-        operation = encode(Release([Held(job.id, job.lease_token) for job in jobs]))
+        operation = encode(Release.of_unbegun(jobs))
 
         def send() -> None:
             with suppress(CqueueError):

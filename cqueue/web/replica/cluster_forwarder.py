@@ -55,7 +55,7 @@ class Forwarder:
     """
 
     def __init__(self, clusters: Clusters, settings: Settings, link: ReplicaLink) -> None:
-        self._link, self.clusters, self.body_bytes_max = link, clusters, settings.body_bytes_max
+        self.link, self.clusters, self.body_bytes_max = link, clusters, settings.body_bytes_max
         self.queues = ClusterQueues(clusters, link, self._recall, self._have_same_file)
         self.recalls, self.turns = 0, count(1)
         self._recalled: dict[ClientConnection, float] = {}
@@ -159,7 +159,7 @@ class Forwarder:
         """Interrupt the waits of consumers that another cluster has jobs for now. concerns: whether by their queues."""
         self.recalls += 1
         self._recalled = {client: since_s for client, since_s in self._recalled.items() if client.is_there()}
-        links: list[ReplicaLink | NodeLink] = [self._link, *self._all_links]
+        links: list[ReplicaLink | NodeLink] = [self.link, *self._all_links]
         for link in links:
             for request_id, client, since_s in link.clients.waiting():
                 if concerns(client.wanted):
@@ -181,3 +181,8 @@ def for_caller(environ: Environ, method: str, path: str, body: bytes = b"") -> E
     if (token := bearer_of(environ)) is not None:
         asked["HTTP_AUTHORIZATION"] = token
     return asked | {BODY: body, CLIENT: ClientConnection(None)}
+
+
+def path_of(kind: str, name: str) -> str:
+    """The path of a queue or a schedule, as in `PATH_INFO`."""
+    return f"/{kind}/{name}".encode().decode("latin-1")

@@ -89,11 +89,16 @@ class NodeLink:
 
     Args:
         url: the node's origin. cluster: to which it must belong. digest: of the own file, see `Clusters`.
-        on_marks: takes the marks in the node's news; None: it tells none any more.
+        on_marks: takes both kinds of marks in the node's news; None: it tells none any more.
     """
 
     def __init__(
-        self, url: str, cluster: str, digest: str, certificates: Certificates, on_marks: Callable[[Marks | None], None]
+        self,
+        url: str,
+        cluster: str,
+        digest: str,
+        certificates: Certificates,
+        on_marks: Callable[[Marks | None, Marks], None],
     ) -> None:
         self.url, self._cluster, self._digest, self._certificates = url, cluster, digest, certificates
         self._on_marks = on_marks
@@ -196,7 +201,7 @@ class NodeLink:
                 if str(error) != self.why_not:
                     self.why_not = str(error)
                     log.warning("cluster_unreachable", cluster=self._cluster, node=self.url, why=self.why_not)
-                    self._on_marks(None)
+                    self._on_marks(None, frozenset())
                 if isinstance(error, TimeoutError):
                     for number in self._asked:
                         self._shut(number, SHUT_RDWR)
@@ -226,7 +231,7 @@ class NodeLink:
         if news.digest != self._digest and self.has_same_file:
             log.warning("clusters_differ", cluster=self._cluster, node=self.url)
         self.has_same_file = news.digest == self._digest
-        self._on_marks(news.marks)
+        self._on_marks(news.marks, news.later)
         while self._idle and self._idle[0][1] < time.monotonic():
             self._idle.popleft()[0].close()
 

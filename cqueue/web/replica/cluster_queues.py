@@ -50,12 +50,14 @@ class News(Struct):
     """A line that a node sends to those of other clusters.
 
     cluster: its own. digest: of its file, see `Clusters`. marks: of its schedules, and of queues of which it has ready
-    jobs, if they belong to other clusters. While files differ, nodes do not agree on that: then of all.
+    jobs, if they belong to other clusters. While files differ, nodes do not agree on that: then of all. later: the same
+    for queues whose jobs are not ready, but may still run.
     """
 
     cluster: str
     digest: str
     marks: Marks
+    later: Marks = frozenset()
 
 
 class ClusterQueues:
@@ -63,9 +65,9 @@ class ClusterQueues:
 
     holders: the clusters with jobs of these queues. The home of each comes last, as the others have older jobs.
 
-    _elsewhere: {(cluster, node): marks}, without those that have none. _last: {cluster: its last marks; None: it had
-    another file}. _own: marks of this cluster; None: not known yet. _asked_s: since when the replica owes an answer;
-    `inf`: it does not.
+    _elsewhere: {(cluster, node): marks}, without those that have none. _last: {cluster: all its last marks; None: it
+    had another file}. _own: the news of this cluster; None: not known yet. _asked_s: since when the replica owes an
+    answer; `inf`: it does not.
 
     Args:
         link: to the own replica.
@@ -84,7 +86,7 @@ class ClusterQueues:
         self._clusters, self._link, self._on_new, self._have_same_file = clusters, link, on_new, have_same_file
         self._elsewhere: dict[tuple[str, str], Marks] = {}
         self._last: dict[str, Marks | None] = {}
-        self._own: Marks | None = None
+        self._own: News | None = None
         self._asked_s = inf
         self.holders = lru_cache(_GROUPS_MAX)(self._find_holders)
         gevent.spawn(self._look)
@@ -98,16 +100,16 @@ class ClusterQueues:
         return tuple(found)
 
     def had(self, cluster: str, name: str) -> bool:
-        """Whether a cluster may have had ready jobs of a queue, or a schedule, when it was heard last."""
+        """Whether a cluster had a schedule, or jobs of a queue that may still run, when it was heard last."""
         last = self._last.get(cluster, frozenset())
         return last is None or mark_of(name) in last
 
-    def learn(self, cluster: str, node: str, marks: Marks | None) -> None:
-        """Note what a node says about its cluster; None: it says nothing any more."""
+    def learn(self, cluster: str, node: str, marks: Marks | None, later: Marks = frozenset()) -> None:
+        """Note the marks in the news of a node; None: the node sends no news any more."""
         if marks is None:
             marks = frozenset()
         else:
-            self._last[cluster] = marks if self._have_same_file() else None
+            self._last[cluster] = marks | later if self._have_same_file() else None
         if marks == self._elsewhere.get((cluster, node), frozenset()):
             return
         new = marks.difference(*[each for (at, _), each in self._elsewhere.items() if at == cluster])
@@ -122,25 +124,26 @@ class ClusterQueues:
         """Lines for a node of another cluster, until this node stops. One whose replica hangs says nothing."""
         while not self._link.draining:
             if self._own is not None and time.monotonic() < self._asked_s + EVERY_S:
-                yield msgspec.json.encode(News(self._clusters.own, self._clusters.digest, self._own)) + b"\n"
+                yield msgspec.json.encode(self._own) + b"\n"
             gevent.sleep(EVERY_S)
 
     def _look(self) -> None:
         """Ask the replica again and again."""
         own, query = self._clusters.own, encode(ListNamesInUse())
-        names: list[str] = []
+        count = 0
         while True:
             self._asked_s = min(self._asked_s, time.monotonic())
             with suppress(CqueueError):
                 _, outcome, _, data = self._link.ask(PEEK, query)
                 self._asked_s = inf
                 if outcome == RESULT:
-                    names = _decode(data).names
-                    is_all = not self._have_same_file()
-                    marks = frozenset(
-                        [mark_of(name) for name in names if is_all or self._clusters.of_queue(name) != own]
-                    )
-                    if marks != self._own:
-                        self._own = marks
-                        self.learn(own, "", marks)
-            gevent.sleep(EVERY_S + len(names) / NAMES_PER_S)
+                    found = _decode(data)
+                    count = len(found.names) + len(found.later)
+                    self._own = News(own, self._clusters.digest, self._marks(found.names), self._marks(found.later))
+                    self.learn(own, "", self._own.marks)
+            gevent.sleep(EVERY_S + count / NAMES_PER_S)
+
+    def _marks(self, names: list[str]) -> Marks:
+        """The marks of those names that other clusters have to know of."""
+        is_all, clusters = not self._have_same_file(), self._clusters
+        return frozenset([mark_of(name) for name in names if is_all or clusters.of_queue(name) != clusters.own])

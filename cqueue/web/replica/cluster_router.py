@@ -31,7 +31,7 @@ from cqueue.web.http.problems import Problem, request_id_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer, TakenOver
 from cqueue.web.replica.cluster_dequeues import SINCE, answer_dequeue, decode_fields, is_empty, jobs_in
-from cqueue.web.replica.cluster_forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, without_node
+from cqueue.web.replica.cluster_forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, path_of, without_node
 from cqueue.web.replica.cluster_links import CHOSEN, ENDLESS, FORWARDED, tunnel
 from cqueue.web.replica.link import Steps
 from cqueue.web.schemas.filters import FilteredAnswer
@@ -188,9 +188,9 @@ class Router(Forwarder):
         client_of(environ).wanted = ()
         if len(homes) == 1:
             if kind in _CHANGES:
-                path = _path("schedules", request.name) if kind in _OF_SCHEDULE else _path("queues", request.queue)
-                change = self._set_schedule if kind is SetSchedule else self._change
-                raise ForwardRequest(partial(change, homes[0], path))
+                path = path_of("schedules", request.name) if kind in _OF_SCHEDULE else path_of("queues", request.queue)
+                setters: dict[type, Any] = {SetSchedule: self._set_schedule, operations.SetQueue: self._set_queue}
+                raise ForwardRequest(partial(setters.get(kind, self._change), homes[0], path))
             is_found = kind in _FOUND and environ["PATH_INFO"] != "/"
             raise ForwardRequest(partial(self._find if is_found else self.ask, homes[0]))
         if kind in _OF_JOBS and not (kind is Update and request.changes.queue):
@@ -249,7 +249,7 @@ class Router(Forwarder):
         for link in self.links[cluster]:
             if link.is_open:
                 with suppress(OSError):
-                    return TakenOver(partial(tunnel, environ, link.connect(), self._link))
+                    return TakenOver(partial(tunnel, environ, link.connect(), self.link))
         raise Unavailable(f"no node of the cluster {cluster} can be reached", code="not_ready")
 
     def tickets(self, environ: Environ, chars_max: int) -> str:
@@ -278,6 +278,19 @@ class Router(Forwarder):
         gevent.joinall(list(asks.values()), timeout=ANSWER_S_MAX)
         return {name: ask.value if ask.ready() else "it does not answer in time" for name, ask in asks.items()}
 
+    def ask_others(self, asked: Environ, queues: tuple[str, ...]) -> list[Answer]:
+        """The answers of all other clusters to a request about the jobs of these queues.
+
+        Raises:
+            Unavailable: a cluster that may have jobs of the queues does not answer.
+        """
+        answers = self.ask_all(self.links, asked)
+        for cluster in self.links.keys() - answers.keys():
+            for queue in queues:
+                if self.clusters.of_queue(queue) == cluster or self.queues.had(cluster, queue):
+                    raise _silent(cluster, queue)
+        return list(answers.values())
+
     def _having(self, environ: Environ, path: str, home: str) -> dict[str, Answer]:
         """What the clusters except `home` answer that have a queue or a schedule. path: to it.
 
@@ -289,8 +302,9 @@ class Router(Forwarder):
         name = path.rpartition("/")[2].encode("latin-1").decode()
         for cluster in others:
             if cluster not in answers and self.queues.had(cluster, name):
-                raise Unavailable(f"the cluster {cluster} may have {name!r}, and does not answer", code="not_ready")
-        return {cluster: answer for cluster, answer in answers.items() if answer.status.startswith("200")}
+                raise _silent(cluster, name)
+        # A producer may answer the jobs of a queue, but may not read the queue: then each cluster may have it.
+        return {cluster: answer for cluster, answer in answers.items() if answer.status.startswith(("200", "403"))}
 
     def _find(self, home: str, environ: Environ) -> Answer:
         """The answer of the cluster that has a queue or a schedule; its home is asked first."""
@@ -299,7 +313,7 @@ class Router(Forwarder):
         return next(iter(found.values()), answer)
 
     def _change(self, home: str, path: str, environ: Environ) -> Answer:
-        """Change a queue or a schedule in all clusters that have it; its home comes last, and answers if it can."""
+        """Delete a queue, or change a schedule, in all clusters that have it. The home comes last."""
         earlier = None
         for name in self._having(environ, path, home):
             earlier = self.ask(name, environ)
@@ -307,6 +321,19 @@ class Router(Forwarder):
                 return earlier
         answer = self.ask(home, environ)
         return earlier if earlier and answer.status.startswith("404") else answer
+
+    def _set_queue(self, home: str, path: str, environ: Environ) -> Answer:
+        """Change the settings of a queue at its home, and then in all other clusters that have the queue.
+
+        The home comes first, because other clusters may copy from it at any time: see `cluster_settings`.
+        """
+        self._having(environ, path, home)  # Change nothing while a cluster with jobs of the queue is silent.
+        answer = self.ask(home, environ)
+        for name in self._having(environ, path, home) if answer.status.startswith("2") else ():
+            other = self.ask(name, environ)
+            if not other.status.startswith("2"):
+                return other
+        return answer
 
     def _set_schedule(self, home: str, path: str, environ: Environ) -> Answer:
         """Set a schedule at its home, and then delete it where it was before."""
@@ -320,7 +347,7 @@ class Router(Forwarder):
     def _change_matching(self, queue: str, environ: Environ) -> Answer:
         """Change matching jobs of a queue in all clusters, in the order of their ids."""
         home = self.clusters.of_queue(queue)
-        found = {home, *self._having(environ, _path("queues", queue), home)}
+        found = {home, *self._having(environ, path_of("queues", queue), home)}
         total = FilteredAnswer(0, done=True)
         for name in sorted(found, key=lambda name: self.clusters.by_name[name].number):
             answer = self.ask(name, environ)
@@ -399,6 +426,5 @@ def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Steps[Answer
     return answer
 
 
-def _path(kind: str, name: str) -> str:
-    """The path of a queue or a schedule, as in `PATH_INFO`."""
-    return f"/{kind}/{name}".encode().decode("latin-1")
+def _silent(cluster: str, name: str) -> Unavailable:
+    return Unavailable(f"the cluster {cluster} may have {name!r}, and does not answer", code="not_ready")

@@ -10,15 +10,17 @@ from msgspec.structs import replace
 from cqueue.core import limits
 from cqueue.core.job_history import carried
 from cqueue.core.jobs import Job
-from cqueue.core.queries import Explain, GetGraph, GetHistory, GetJob, GetParents, GetStats, ListJobs
+from cqueue.core.queries import CountLeft, Explain, GetGraph, GetHistory, GetJob, GetParents, GetStats, ListJobs
 from cqueue.core.results import Room
-from cqueue.web.auth.principal import EVERYONE
+from cqueue.web.auth.principal import CONSUMERS, EVERYONE
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
+from cqueue.web.replica.cluster_forwarder import for_caller
+from cqueue.web.replica.cluster_links import FORWARDED
 from cqueue.web.routes import route_spec
 from cqueue.web.routes.route_spec import Application, ResponseSpec, RouteSpec, read_spec, route
-from cqueue.web.schemas import job, parameters
+from cqueue.web.schemas import dequeue, job, parameters
 from cqueue.web.schemas.parameters import QueryParameters
 
 LIST_TIME_S_MAX: Final = 1
@@ -32,9 +34,21 @@ def _of_job(
     return read_spec(ResponseSpec(meaning, (answer,)), *route_spec.JOB, *codes, query=query, roles=EVERYONE)
 
 
+COUNT_LEFT: Final = RouteSpec(
+    {200: ResponseSpec("the numbers", (job.LeftAnswer,))},
+    (*route_spec.READ, *route_spec.BODY),
+    bodies=(dequeue.Body,),
+    roles=CONSUMERS,
+)
+
+
 def add_routes(app: Application, replica: ReplicaClient) -> None:
     """Add the routes to `app`."""
+    _add_routes_of_many(app, replica)
+    _add_routes_of_one(app, replica)
 
+
+def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
     @route(app, "GET /jobs", read_spec(ResponseSpec("some jobs", (job.PageAnswer,)), query=parameters.JobsParameters))
     def list_jobs(environ: Environ) -> Answer:
         """Lists jobs by age."""
@@ -68,6 +82,19 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         counts, index = replica.query(environ, job.decode_stats, GetStats(given.by_queue), given)
         return Answer(200, job.stats_json(counts), index)
 
+    @route(app, "POST /jobs/left", COUNT_LEFT)
+    def count_left(environ: Environ) -> Answer:
+        """Counts the unfinished jobs in the queues of a dequeue, in all clusters."""
+        data = replica.read_body(environ)
+        wanted = dequeue.read(environ, data).operation
+        left, index = replica.query(environ, job.decode_left, CountLeft(wanted), QueryParameters())
+        others: list[Answer] = []
+        if replica.router is not None and FORWARDED not in environ:
+            others = replica.router.ask_others(for_caller(environ, "POST", "/jobs/left", data), wanted.queues)
+        return Answer(200, job.left_json(left, [each.body for each in others if each.status.startswith("200")]), index)
+
+
+def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
     @route(
         app,
         "GET /jobs/<id:job_id>",
@@ -113,7 +140,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         given = parameters.read(environ, parameters.ParentsParameters)
         query = GetParents(job_id, parameters.cursor_id(given.cursor))
         page, index = replica.query(environ, job.decode_page, query, given)
-        return Answer(200, job.page_json(page.jobs, parameters.cursor_of(page.next)), index)
+        return Answer(200, job.page_json(page.jobs, parameters.cursor_of(page.next), gone=page.gone), index)
 
     @route(app, "GET /jobs/<id:job_id>/graph", _of_job("the jobs", job.GraphAnswer))
     def get_graph(environ: Environ, job_id: int) -> Answer:
@@ -142,6 +169,9 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         has_died=given.died,
         waiting_for=parameters.printable(given.waiting_for, "waiting_for") or "",
         unique_key=parameters.printable(given.unique_key, "unique_key") or "",
+        died_from_ms=None if given.died_from is UNSET else parameters.time_ms(given.died_from, "died_from"),
+        is_asleep=given.asleep,
+        has_failed_parent=given.parent_failed,
     )
 
 

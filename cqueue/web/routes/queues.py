@@ -6,14 +6,19 @@ docs/api/queues.md and docs/api/limits.md are their contract.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
+
+import msgspec
 
 from cqueue.core.operations import DropLimit, DropQueue, SetQueue
 from cqueue.core.queries import GetLimit, GetQueue, ListLimits, ListQueues
+from cqueue.web.auth.principal import PRODUCERS
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
+from cqueue.web.replica.cluster_settings import CopyAnswer, copy_what_works
 from cqueue.web.routes.jobs import settle_matching
 from cqueue.web.routes.route_spec import (
     DELETED,
@@ -35,6 +40,9 @@ _TO_QUEUE: Final = links_by_name(
 _LIMIT: Final = ResponseSpec("the limit", (queues.LimitAnswer,))
 _FILTERED: Final = ResponseSpec("the number of jobs", (filters.FilteredAnswer,))
 
+GET_COPY: Final = read_spec(
+    ResponseSpec("the settings", (CopyAnswer,)), "queue_not_found", "not_found", roles=PRODUCERS
+)
 CHANGE_QUEUE: Final = change_spec(
     replace(_QUEUE, links=_TO_QUEUE), "too_many_queues", "not_found", "queue_full", bodies=(queues.QueueBody,)
 )
@@ -53,10 +61,8 @@ DROP_LIMIT: Final = change_spec(DELETED, "limit_not_found", "not_found", bodies=
 
 def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> None:
     """Add the routes of queues to `app`. hosts: the hosts that push targets may be on."""
-
-    def change(environ: Environ, operation: SetQueue) -> Answer:
-        state, index = replica.operate(environ, queues.decode_queue, operation)
-        return Answer(200, queues.queue_json(state), index)
+    _add_copy_route(app, replica)
+    change = partial(_change, replica)
 
     @route(app, "GET /queues", read_spec(ResponseSpec("some queues", (queues.QueuesAnswer,)), query=PageParameters))
     def list_queues(environ: Environ) -> Answer:
@@ -107,6 +113,22 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
         """Retries all dead jobs of a queue, and its dead letters."""
         replica.decode_body(environ, NothingBody)
         return settle_matching(replica, environ, filters.redrive_of(_checked(name)))
+
+
+def _change(replica: ReplicaClient, environ: Environ, operation: SetQueue) -> Answer:
+    state, index = replica.operate(environ, queues.decode_queue, operation)
+    if replica.router is not None and operation.dead_letter_queue:
+        # The dead letters of this cluster stay here, wherever their queue has its home.
+        copy_what_works(replica.router, environ, [operation.dead_letter_queue])
+    return Answer(200, queues.queue_json(state), index)
+
+
+def _add_copy_route(app: Application, replica: ReplicaClient) -> None:
+    @route(app, "GET /clusters/queues/<name>", GET_COPY)
+    def get_queue_copy(environ: Environ, name: str) -> Answer:
+        """For nodes of other clusters: shows the settings that they copy."""
+        state, index = replica.query(environ, queues.decode_queue, GetQueue(_checked(name)))
+        return Answer(200, msgspec.json.encode(CopyAnswer.of(state.settings)), index)
 
 
 def add_limit_routes(app: Application, replica: ReplicaClient) -> None:

@@ -8,13 +8,15 @@ from functools import partial
 from typing import Final
 
 import gevent
+import msgspec
 from gevent.lock import RLock
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
-from cqueue.client.models import NearLimit
+from cqueue.client.models import NearLimit, StatusReport
 from cqueue.core import limits
 from cqueue.core.figures import Report
-from cqueue.core.jobs import CONCLUDED, DEAD, FINISHED, STATUSES, Job
+from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, EXPIRED, FINISHED, QUEUED, STATUSES, WAITING, Job
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs
 from cqueue.core.results import QueueState
@@ -25,6 +27,9 @@ from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import STALE, ReplicaClient
+from cqueue.web.replica.cluster_forwarder import for_caller
+from cqueue.web.replica.cluster_links import FORWARDED
+from cqueue.web.replica.cluster_router import Router
 from cqueue.web.routes.route_spec import Application, ResponseSpec, read_spec, route
 from cqueue.web.schemas import parameters, statistics
 from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if
@@ -32,6 +37,8 @@ from cqueue.web.schemas.parameters import FailuresParameters, HistoryParameters,
 
 READ_S_MAX: Final = 0.5
 """How long one request reads jobs, the newest first."""
+OTHERS_S_MAX: Final = 3.0
+"""How long other clusters may take for their status."""
 KEPT_RATIO: Final = 20
 """The result is kept for so many times as long as it took to read it."""
 KEPT_S_MIN: Final = 1.0
@@ -48,7 +55,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "GET /status", read_spec(ResponseSpec("the queues in trouble", (statistics.StatusAnswer,))))
     def get_status(environ: Environ) -> Answer:
-        """Shows what fails now, and which queues are paused, full or late."""
+        """Shows what fails now, and which other queues need attention."""
         given = parameters.read(environ, QueryParameters)
         node = decode_status(replica.ask(STATUS)[0])
         if given.consistency == "stale" and node.leader is None:
@@ -64,8 +71,13 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
             len(states),
             _near_limits(node.capacity),
             node.refused,
+            dead_letters=sum([job.is_dead_letter for job in found.jobs]),
+            is_partial=not found.is_all,
         )
-        return Answer(200, statistics.encode(answer), index)
+        if replica.router is None:
+            return Answer(200, statistics.encode(answer), index)
+        others = {} if FORWARDED in environ else _of_other_clusters(replica.router, environ, given)
+        return Answer(200, statistics.of_clusters({replica.router.clusters.own: answer, **others}), index)
 
     @route(
         app,
@@ -112,6 +124,22 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         return Answer(200, statistics.consumers_json(found.consumers, waits, now_ms() // 1000 * 1000), index)
 
 
+def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters) -> dict[str, StatusReport | str]:
+    """The status of each other cluster, or why it has given none."""
+    asked = for_caller(environ, "GET", "/status") | {"QUERY_STRING": f"consistency={given.consistency}"}
+    asks = {name: gevent.spawn(router.ask_or_none, name, asked) for name in router.links}
+    gevent.joinall(list(asks.values()), timeout=OTHERS_S_MAX)
+
+    def report_of(answer: Answer | None) -> StatusReport | str:
+        if answer is None:
+            return "it does not answer, or has no leader"
+        if answer.status.startswith("200"):
+            return msgspec.json.decode(answer.body, type=StatusReport)
+        return f"it has answered {answer.status}"
+
+    return {name: report_of(ask.value) for name, ask in asks.items()}
+
+
 def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:
     """The limits that are reached or near, the fullest first. capacity: see `NodeStatus`."""
     every = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items()]
@@ -156,6 +184,7 @@ def _failing_answer(each: statistics.Failing, found: statistics.FailedJobs) -> s
         dead=sum([job.is_dead for job in jobs]),
         failure=failure,
         error=error,
+        cluster=None,
         **statistics.shared(found, jobs),
     )
 
@@ -169,7 +198,8 @@ def _attention(
     answers = []
     for state in states:
         dead = [] if state.queue in failing else died.get(state.queue, [])
-        reasons = statistics.reasons(state, len(dead), takes_dead_letters=state.queue in letters, now_ms=at_ms)
+        stuck = found.stuck[state.queue]
+        reasons = statistics.reasons(state, len(dead), stuck, takes_dead_letters=state.queue in letters, now_ms=at_ms)
         if reasons:
             answers.append(
                 statistics.AttentionAnswer(
@@ -179,6 +209,10 @@ def _attention(
                     dead=len(dead),
                     since=time_if(min([job.at_ms for job in dead], default=0)),
                     oldest_age_seconds=shown_seconds(max(at_ms - state.ready_ms, 0)) if state.ready_ms else None,
+                    ready=state.counts[QUEUED] if "no_consumer" in reasons else 0,
+                    expired=state.counts[EXPIRED] if "expired" in reasons else 0,
+                    expired_at=time_if(state.expired_ms if "expired" in reasons else 0),
+                    parent_failed=stuck,
                 )
             )
     return sorted(
@@ -233,7 +267,15 @@ class FailedJobsReader:
         self._errors = errors
         most = Counter([job.queue for job in jobs]).most_common(QUEUES_COMPARED_MAX)
         usual = {queue: self._usual(environ, queue) for queue, _ in most}
-        return statistics.FailedJobs(jobs, usual, is_all, at_index)
+        return statistics.FailedJobs(jobs, usual, is_all, at_index, self._stuck(environ))
+
+    def _stuck(self, environ: Environ) -> Counter[str]:
+        """The BLOCKED jobs of each queue that wait for a failed job. Without BLOCKED jobs, no job is read."""
+        query = ListJobs(count=limits.PAGE_JOBS_MAX, statuses=(BLOCKED,), show="count")
+        blocked, _ = next(self._replica.pages(environ, query, STALE, READ_S_MAX))
+        query = replace(query, show="summary", has_failed_parent=True)
+        pages = self._replica.pages(environ, query, STALE, READ_S_MAX) if blocked.matched else ()
+        return Counter([job.queue for page, _ in pages for job in page.jobs])
 
     def _record_of(self, job: Job, errors: dict[int, tuple[str, str]]) -> statistics.FailedJob:
         details = job.with_details()
@@ -241,7 +283,7 @@ class FailedJobsReader:
         key = hash((job.type, change.error))
         known = errors.get(key) or self._errors.get(key)
         failure, line = errors[key] = known or (failure_id(job.type, change.error), last_line(change.error or ""))
-        source = details.dead_letter_source
+        source = details.dead_letter_source if job.status in WAITING else ""  # as in the filter `died_from`
         is_dead = bool(source) or job.status == DEAD
         traits = _traits_of(job, change.consumer)
         return statistics.FailedJob(failure, source or job.queue, is_dead, bool(source), line, change.at_ms, traits)
@@ -249,7 +291,8 @@ class FailedJobsReader:
     def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
         """What most of the jobs have that were concluded lately."""
         query = ListJobs(queue=queue, count=COMPARED_JOBS, newest_first=True, statuses=(CONCLUDED,), show="summary")
-        page, _ = next(self._replica.pages(environ, query, STALE, READ_S_MAX))
+        # The failed jobs are in this cluster, even if the queue belongs to another one, so the query has to stay here.
+        page, _ = next(self._replica.pages(environ | {FORWARDED: "1"}, query, STALE, READ_S_MAX))
         return frozenset(statistics.frequent([_traits_of(job, job.consumer) for job in page.jobs]))
 
 

@@ -68,6 +68,9 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     dead_letter_source: fields.QueueName | UnsetType = UNSET
     waiting_for: fields.StepName | UnsetType = UNSET
     unique_key: fields.UniqueKey | UnsetType = UNSET
+    died_from: fields.Time | UnsetType = UNSET
+    asleep: fields.Flag = False
+    parent_failed: fields.Flag = False
 
 
 SomeFilter = Annotated[
@@ -123,6 +126,9 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         else fields.check_printable(body.waiting_for, f"{pointer}/waiting_for"),
         unique_key=key,
         is_for_answer=is_for_answer,
+        died_from_ms=None if body.died_from is UNSET else fields.at_ms(body.died_from, f"{pointer}/died_from"),
+        is_asleep=body.asleep,
+        has_failed_parent=body.parent_failed,
     )
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, Raw, Struct
+from msgspec.structs import astuple
 
 from cqueue.client import job_fields, models
 from cqueue.core.job_history import errors_of
@@ -21,7 +23,7 @@ from cqueue.core.jobs import (
     Job,
     JobLog,
 )
-from cqueue.core.results import Explanation, Found, Graph, History, Page, Refusal, Stats
+from cqueue.core.results import Explanation, Found, Graph, History, Left, Page, Refusal, Stats
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
 from cqueue.web.schemas.queues import totals_of
@@ -46,6 +48,7 @@ LogAnswer = answer_of(models.JobLog, "LogAnswer")
 ExplanationAnswer = answer_of(models.Explanation)
 NodeAnswer = answer_of(models.Node)
 GraphAnswer = answer_of(models.Graph)
+LeftAnswer = answer_of(models.Left)
 StatsAnswer = answer_of(models.Stats)
 
 
@@ -72,6 +75,7 @@ decode_page = msgspec.msgpack.Decoder(Refusal | Page).decode
 decode_history = msgspec.msgpack.Decoder(Refusal | History).decode
 decode_explanation = msgspec.msgpack.Decoder(Refusal | Explanation).decode
 decode_graph = msgspec.msgpack.Decoder(Refusal | Graph).decode
+decode_left = msgspec.msgpack.Decoder(Refusal | Left).decode
 decode_stats = msgspec.msgpack.Decoder(Refusal | Stats).decode
 _encode: Final = msgspec.json.Encoder().encode
 
@@ -200,13 +204,19 @@ def jobs_json(jobs: list[Job]) -> bytes:
     return _encode(JobsAnswer(answers_of(jobs)))
 
 
-def page_json(jobs: list[Job], cursor: str | None, *, has_payloads: bool = True) -> bytes:
-    """One page of jobs. has_payloads: False: see `queries.ListJobs.show`."""
+def page_json(jobs: list[Job], cursor: str | None, *, has_payloads: bool = True, gone: Sequence[int] = ()) -> bytes:
+    """One page of jobs. has_payloads: False: see `queries.ListJobs.show`. gone: see `results.Page`."""
     answers: list[Any] = [*answers_of(jobs)]
     for answer in answers:
         if answer.errors and not has_payloads:
             answer.last_error, answer.errors = last_line(answer.errors[-1].error or ""), ()
-    return _encode(PageAnswer(tuple(answers), cursor))
+    return _encode(PageAnswer(tuple(answers), cursor, tuple(gone)))
+
+
+def left_json(own: Left, others: Sequence[bytes]) -> bytes:
+    """The jobs that a consumer leaves. others: the responses of other clusters, which are added."""
+    parts = [astuple(own), *(astuple(msgspec.json.decode(body, type=models.Left)) for body in others)]
+    return _encode(LeftAnswer(*map(sum, zip(*parts, strict=True))))
 
 
 def count_json(matched: int, cursor: str | None) -> bytes:

@@ -109,6 +109,9 @@ class JobsParameters(PageParameters):
     waiting_for: fields.StepName | UnsetType = UNSET
     unique_key: fields.UniqueKey | UnsetType = UNSET
     died: Annotated[bool, about("only `DEAD` jobs and waiting dead letters", True)] = False
+    died_from: fields.TimeText | UnsetType = UNSET
+    asleep: Annotated[bool, about("only jobs that sleep, or wait for an answer", True)] = False
+    parent_failed: Annotated[bool, about("only BLOCKED jobs that wait for a job which has failed", True)] = False
     payload: Annotated[bool, about("false: `null` instead of payloads, no results and attributes", False)] = True
 
 

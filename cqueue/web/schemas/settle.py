@@ -87,11 +87,15 @@ class ReleaseBody(HeldBody):
 
     wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
     waits: instead of those two fields: the job sleeps until the first of these waits ends.
+
+    begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
+    and the expiry of its queue goes on.
     """
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
     wait_for: fields.StepName | UnsetType = UNSET
     waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
+    begun: fields.Flag = True
 
 
 class ExtendBody(HeldBody):
@@ -160,6 +164,11 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     """The item for a job that is released."""
+    if not body.begun:
+        if (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET):
+            why = "a job that was not begun is ready again at once: send it without a delay or waits"
+            raise request_body.invalid_field(f"{place(position, array)}/begun", why)
+        return Held(job_id, _token(body), is_unbegun=True)
     delay_ms = fields.ms(body.delay_seconds)
     if body.waits is not UNSET:
         pointer = f"{place(position, array)}/waits"

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from cqueue.client import models
 from cqueue.core.figures import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
-from cqueue.core.jobs import QUEUED, WAITING
+from cqueue.core.jobs import BY_CONSUMERS, EXPIRED, IN_PROGRESS, QUEUED, WAITING
 from cqueue.core.results import (
     ConsumersFound,
     ConsumerState,
@@ -23,7 +24,9 @@ from cqueue.core.results import (
     QueueState,
     Refusal,
 )
+from cqueue.core.structures.limiters import PARTS
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
+from cqueue.web.schemas.job import UNATTENDED_MS
 
 # -- jobs whose last attempt failed, and what they share --------------------------------------------
 
@@ -54,12 +57,16 @@ class FailedJob(NamedTuple):
 
 
 class FailedJobs(NamedTuple):
-    """What was read. usual: what most of the concluded jobs of a queue have. is_all: False if there are more."""
+    """What was read. usual: what most of the concluded jobs of a queue have. is_all: False if there are more.
+
+    stuck: how many BLOCKED jobs of each queue wait for a job that has failed.
+    """
 
     jobs: Sequence[FailedJob]
     usual: dict[str, frozenset[Trait]]
     is_all: bool
     at_index: int
+    stuck: Counter[str]
 
     def shared(self, jobs: Sequence[FailedJob]) -> dict[Trait, int]:
         """What sets these jobs apart, with the number of those that have it."""
@@ -235,10 +242,10 @@ OVER_MS_MIN: Final = 10_000
 LATE_MS: Final = 300_000
 """A queue is late if a job has been ready for this long."""
 LATELY_MS: Final = 3_600_000
-"""Jobs that died within this time need attention."""
+"""Jobs that died or expired within this time need attention."""
 
-Reason = Literal["paused", "full", "nearly_full", "late", "dead"]
-REASONS: Final[tuple[Reason, ...]] = ("dead", "full", "nearly_full", "paused", "late")
+Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "no_consumer"]
+REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
 NEAR: Final = 0.8
 """From this share of a limit on, the status names it."""
 
@@ -312,21 +319,33 @@ def _start(periods: Ended, at: int, gap: int) -> int:
     return start
 
 
-def reasons(state: QueueState, died: int, *, takes_dead_letters: bool, now_ms: int) -> list[Reason]:
-    """Why a queue needs attention. died: its jobs that died lately and are still dead."""
-    waiting = depth_of(state)
+def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: bool, now_ms: int) -> list[Reason]:
+    """Why a queue needs attention. died: its jobs that died lately and are still dead. stuck: see `FailedJobs`."""
+    waiting, settings = depth_of(state), state.settings
+    # Dead letters wait until a person looks at them.
+    needs_consumer = state.counts[QUEUED] > 0 and not settings.paused and not takes_dead_letters
+    has_expired = state.counts[EXPIRED] > 0 or settings.retention_ms < LATELY_MS  # else they were redriven or purged
     given: dict[Reason, bool] = {
         "dead": died > 0,
-        "full": 0 < state.settings.max_depth <= waiting,
-        "nearly_full": NEAR * state.settings.max_depth <= waiting < state.settings.max_depth,
-        "paused": state.settings.paused,
-        # Dead letters wait until a person looks at them.
-        "late": not state.settings.paused
-        and not takes_dead_letters
-        and state.counts[QUEUED] > 0
-        and 0 < state.ready_ms <= now_ms - LATE_MS,
+        "expired": has_expired and state.expired_ms > max(now_ms - LATELY_MS, 0),
+        "parent_failed": stuck > 0,
+        "full": 0 < settings.max_depth <= waiting,
+        "nearly_full": NEAR * settings.max_depth <= waiting < settings.max_depth,
+        "paused": settings.paused,
+        "late": needs_consumer and 0 < state.ready_ms <= now_ms - LATE_MS,
+        "no_consumer": needs_consumer and state.ready_ms <= now_ms - UNATTENDED_MS and not _may_be_attended(state),
     }
     return [reason for reason in REASONS if given[reason]]
+
+
+def _may_be_attended(state: QueueState) -> bool:
+    """Whether a consumer may have had a job of the queue within the last minute, or may wait for a slow rate limit."""
+    settings = state.settings
+    is_slow = any(0 < rate_milli * MINUTE_MS < PARTS for rate_milli in (settings.rate_milli, settings.key_rate_milli))
+    if state.counts[IN_PROGRESS] or settings.push_url or is_slow:
+        return True
+    # The recent events are those of two minutes at most. The rest of `recent_ms` has passed without any.
+    return state.recent_ms < 2 * MINUTE_MS + UNATTENDED_MS and any(state.recent.get(event) for event in BY_CONSUMERS)
 
 
 def depth_of(state: QueueState) -> int:
@@ -366,9 +385,38 @@ class FailingAnswer(models.Failing, frozen=True, omit_defaults=True):
 class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
     """Another queue that needs attention.
 
-    dead: its jobs that died within the last hour and are still dead; since: when the first of them did.
+    dead: its jobs that died within the last hour and are still dead; since: when the first of them did. ready,
+    expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
+    parent_failed: its BLOCKED jobs that wait for a job which has failed.
     """
 
 
 NearLimitAnswer = answer_of(models.NearLimit, "NearLimitAnswer")
+CoveredClusterAnswer = answer_of(models.CoveredCluster, "CoveredClusterAnswer")
 StatusAnswer = answer_of(models.StatusReport, "StatusAnswer")
+
+
+def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> bytes:
+    """One status from those of several clusters, the own one first. A text says why a cluster has given none."""
+    known = {name: report for name, report in reports.items() if not isinstance(report, str)}
+
+    def joined(part: str, kind: Any) -> list[Any]:
+        found = [replace(each, cluster=name) for name, report in known.items() for each in getattr(report, part)]
+        return [kind(**msgspec.structs.asdict(each)) for each in found]
+
+    answer = StatusAnswer(
+        tuple(sorted(joined("failing", FailingAnswer), key=lambda each: -each.per_second)),
+        tuple(sorted(joined("attention", AttentionAnswer), key=lambda each: _place_of(each.reasons[0]))),
+        sum([report.total for report in known.values()]),
+        tuple(sorted(joined("limits", NearLimitAnswer), key=lambda each: each.allowed / (each.used or 1))),
+        next((report.refused for report in known.values() if report.refused), None),
+        tuple([CoveredClusterAnswer(name, None if name in known else str(reports[name])) for name in reports]),
+        next(iter(known.values())).dead_letters,
+        any(report.is_partial for report in known.values()),
+    )
+    return encode(answer)
+
+
+def _place_of(reason: Any) -> int:
+    """The position of a reason in `REASONS`. A cluster of a later version may know others."""
+    return REASONS.index(reason) if reason in REASONS else len(REASONS)

@@ -33,12 +33,14 @@ export interface AnswerManyBody {
 /**
  * Another queue that needs attention.
  *
- * dead: its jobs that died within the last hour and are still dead; since: when the first of them did.
+ * dead: its jobs that died within the last hour and are still dead; since: when the first of them did. ready,
+ * expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
+ * parent_failed: its BLOCKED jobs that wait for a job which has failed.
  */
 export interface AttentionAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   queue: string;
-  reasons: ("dead" | "full" | "nearly_full" | "paused" | "late")[];
+  reasons: ("dead" | "expired" | "parent_failed" | "full" | "nearly_full" | "paused" | "late" | "no_consumer")[];
   /** how many */
   depth: number;
   /** how many */
@@ -47,6 +49,16 @@ export interface AttentionAnswer {
   since?: string;
   /** seconds */
   oldest_age_seconds?: number;
+  /** how many */
+  ready?: number;
+  /** how many */
+  expired?: number;
+  /** RFC 3339 */
+  expired_at?: string;
+  /** how many */
+  parent_failed?: number;
+  /** the name of a cluster, if there are several */
+  cluster?: string;
 }
 
 /** A value with its type. */
@@ -260,11 +272,24 @@ export interface ConsumersAnswer {
   consumers: ConsumerAnswer[];
 }
 
+/** What another cluster copies of a queue. settings: in an internal format. is_pushed: it has a push target. */
+export interface CopyAnswer {
+  settings: string;
+  is_pushed: boolean;
+}
+
 /** How many jobs match. next: the cursor to count the others with; null: these were all. */
 export interface CountAnswer {
   /** how many */
   matched: number;
   next: string | null;
+}
+
+/** A cluster that a status is about. problem: why its queues are missing from the status. */
+export interface CoveredClusterAnswer {
+  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  name: string;
+  problem?: string;
 }
 
 /** Which jobs to hand out. Without `count` the response is a single job. wait: seconds, may be fractional. */
@@ -536,6 +561,8 @@ export interface FailingAnswer {
   /** of a group of failures */
   failure?: string;
   error?: string;
+  /** the name of a cluster, if there are several */
+  cluster?: string;
 }
 
 /**
@@ -599,6 +626,10 @@ export interface FilterBody {
   waiting_for?: string;
   /** printable */
   unique_key?: string;
+  /** RFC 3339 with an offset */
+  died_from?: string;
+  asleep?: boolean;
+  parent_failed?: boolean;
 }
 
 /**
@@ -738,6 +769,25 @@ export interface LastAnswer {
 }
 
 /**
+ * The unfinished jobs in the queues of a dequeue.
+ *
+ * ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
+ * queues. The other numbers are those of all jobs in the queues.
+ */
+export interface LeftAnswer {
+  /** how many */
+  ready: number;
+  /** how many */
+  paused: number;
+  /** how many */
+  scheduled: number;
+  /** how many */
+  blocked: number;
+  /** how many */
+  in_progress: number;
+}
+
+/**
  * A limit that jobs of several queues share, in units.
  *
  * in_use: units of the jobs in progress. waiting_until: when its rate allows the next unit; null: now. unset: only
@@ -814,6 +864,8 @@ export interface NearLimitAnswer {
   used: number;
   /** how many */
   allowed: number;
+  /** the name of a cluster, if there are several */
+  cluster?: string;
 }
 
 /** One job of a graph. depends_on: its parents, also those that are no longer kept. */
@@ -861,10 +913,15 @@ export interface Ordered {
   leader: string | null;
 }
 
-/** One page of jobs. next: the cursor of the next page; null: this is the last one. */
+/**
+ * One page of jobs. next: the cursor of the next page; null: this is the last one.
+ *
+ * gone: in a list of parents, the ids of all that are no longer kept.
+ */
 export interface PageAnswer {
   jobs: JobAnswer[];
   next: string | null;
+  gone?: number[];
 }
 
 /** An earlier job of the same array, by its position from 0. */
@@ -1082,6 +1139,9 @@ export interface RedriveManyBody {
  *
  * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
  * waits: instead of those two fields: the job sleeps until the first of these waits ends.
+ *
+ * begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
+ * and the expiry of its queue goes on.
  */
 export interface ReleaseBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -1090,6 +1150,7 @@ export interface ReleaseBody {
   /** the name of a step */
   wait_for?: string;
   waits?: WaitBody[];
+  begun?: boolean;
   next?: DequeueBody;
 }
 
@@ -1098,6 +1159,9 @@ export interface ReleaseBody {
  *
  * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
  * waits: instead of those two fields: the job sleeps until the first of these waits ends.
+ *
+ * begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
+ * and the expiry of its queue goes on.
  */
 export interface ReleaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1106,6 +1170,7 @@ export interface ReleaseBodyOfMany {
   /** the name of a step */
   wait_for?: string;
   waits?: WaitBody[];
+  begun?: boolean;
   /** a job's id */
   id: number;
 }
@@ -1294,7 +1359,8 @@ export interface StatsAnswer {
  * Queues that fail, the worst first, and others that need attention.
  *
  * total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
- * with which a limit has refused a request in the last ten seconds.
+ * with which a limit has refused a request in the last ten seconds. clusters: with several, those that the report is
+ * about. dead_letters: the waiting ones in the first of them. is_partial: there may be more dead jobs than counted.
  */
 export interface StatusAnswer {
   failing: FailingAnswer[];
@@ -1304,6 +1370,10 @@ export interface StatusAnswer {
   limits?: NearLimitAnswer[];
   /** the code of an error */
   refused?: string;
+  clusters?: CoveredClusterAnswer[];
+  /** how many */
+  dead_letters?: number;
+  is_partial?: boolean;
 }
 
 /** A named value that a job keeps, so that its next consumer goes on from there. */
@@ -1569,6 +1639,12 @@ export interface Routes {
     body: undefined;
     answer: ClustersAnswer;
   };
+  /** For nodes of other clusters: shows the settings that they copy. */
+  "GET /clusters/queues/{name}": {
+    parameters: { name: string; consistency?: "linearizable" | "stale"; min_index?: number; };
+    body: undefined;
+    answer: CopyAnswer;
+  };
   /** Lists consumers with the jobs they hold, and the queues in which they wait for one. */
   "GET /consumers": {
     parameters: { consistency?: "linearizable" | "stale"; min_index?: number; };
@@ -1595,7 +1671,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -1733,7 +1809,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };
@@ -1766,6 +1842,12 @@ export interface Routes {
     parameters: Record<string, never>;
     body: FailManyBody;
     answer: ResultsAnswer | ResultsAndNextAnswer;
+  };
+  /** Counts the unfinished jobs in the queues of a dequeue, in all clusters. */
+  "POST /jobs/left": {
+    parameters: Record<string, never>;
+    body: DequeueBody;
+    answer: LeftAnswer;
   };
   /** Reports the progress of a job. Of many jobs. */
   "POST /jobs/progress": {
@@ -1935,7 +2017,7 @@ export interface Routes {
     body: NothingBody;
     answer: EnqueuedAnswer;
   };
-  /** Shows what fails now, and which queues are paused, full or late. */
+  /** Shows what fails now, and which other queues need attention. */
   "GET /status": {
     parameters: { consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type * as api from "./api.js";
 import type { Json, Routes } from "./api.js";
 import { Batcher } from "./batcher.js";
-import { JobFailed, JobNotFinished } from "./errors.js";
+import { JobFailed, JobNotFinished, ParentsGone } from "./errors.js";
 import { encode, Job, jobsOf, membersOf } from "./jobs.js";
 import { type Answer, type Call, type CallOptions, RetryPolicy, type Settings } from "./retry.js";
 
@@ -158,11 +158,17 @@ export class Client {
     return pages((cursor) => this.#call("GET /jobs", { ...which, cursor }));
   }
 
-  /** The jobs that a job depends on. */
+  /** The jobs that a job depends on. Throws `ParentsGone` if some are no longer kept. */
   async parents(job: WhichJob): Promise<Job[]> {
     const found: Job[] = [];
-    const all = pages((cursor) => this.#call("GET /jobs/{id}/parents", { id: idOf(job), cursor }));
+    let gone: readonly number[] = [];
+    const all = pages(async (cursor) => {
+      const answer = await this.#call("GET /jobs/{id}/parents", { id: idOf(job), cursor });
+      gone = (answer.value as api.PageAnswer).gone ?? [];
+      return answer;
+    });
     for await (const parent of all) found.push(parent);
+    if (gone.length > 0) throw new ParentsGone(gone, found);
     return found;
   }
 
@@ -208,7 +214,8 @@ export class Client {
   #call(route: string, parameters: object, body?: unknown, options: CallOptions = {}): Promise<Answer> {
     let [method, path] = route.split(" ") as [string, string];
     // These take no key. All but a transfer, each of which goes to another node, may be repeated.
-    const isKeyless = /^\/(cluster|queues)\//.test(path) || Object.hasOwn(Object(body) as object, "filter");
+    const isKeyless =
+      /^\/(cluster\/|queues\/|jobs\/left)/.test(path) || Object.hasOwn(Object(body) as object, "filter");
     const again = path === "/cluster/transfer" ? "never" : isKeyless ? "always" : undefined;
     const query = new URLSearchParams();
     for (const [name, value] of Object.entries(parameters)) {

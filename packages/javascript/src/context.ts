@@ -132,7 +132,7 @@ export class Context {
     this.#lines = [...this.#lines, ...lines].slice(-LOG_KEPT_LINES_MAX);
   }
 
-  /** The jobs that this one depends on, with their results. */
+  /** The jobs that this one depends on, with their results. Throws `ParentsGone` if some are no longer kept. */
   parents(): Promise<Job[]> {
     return this.#host.parents(this.#job);
   }

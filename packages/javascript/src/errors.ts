@@ -73,6 +73,16 @@ export class Retry extends Error {
 /** Throw this in a handler to fail the job without further attempts: it becomes DEAD. */
 export class Dead extends Error {}
 
+/** Some parents of a job are no longer kept. Unless a handler catches this, its job becomes DEAD. */
+export class ParentsGone extends Dead {
+  constructor(
+    readonly gone: readonly number[],
+    readonly parents: Job[],
+  ) {
+    super(`the results of these parents are no longer kept: ${gone.join(", ")}`);
+  }
+}
+
 /** The reason of `context.signal`, thrown by `context.check`. Its name is that of all errors after an abort. */
 export class Cancelled extends Error {
   override readonly name = "AbortError";

@@ -4,11 +4,11 @@ import { EventEmitter, once } from "node:events";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
-import type { DequeueBody, Json, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
+import type { DequeueBody, Json, LeftAnswer, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
 import { Batcher } from "./batcher.js";
 import { Client } from "./client.js";
 import { Context, type Host } from "./context.js";
-import { Cancelled, type CqueueError, Dead, Retry } from "./errors.js";
+import { Cancelled, type CqueueError, Dead, Refused, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
 import { isFinal, logDefault, type Settings } from "./retry.js";
@@ -73,6 +73,8 @@ const TAKEN_JOBS_MAX = 1_000;
 const ERROR_CHARS_MAX = 65_536;
 /** How long a node may hold a dequeue that finds no job. */
 const WAIT_SECONDS = 20;
+/** The same with `untilEmpty`, while a limit holds back jobs. */
+const HELD_BACK_SECONDS = 1;
 const PAUSE_MS = 1_000;
 /** How long to repeat a request that others wait for, or that is soon out of date. */
 const SHORT_SECONDS = 5;
@@ -87,6 +89,7 @@ const STALLED_MS = 5_000;
 /** When stopping: time to return the jobs whose handlers did not end. */
 const LAST_WORD_MS = 1_500;
 const TURN_MS_MAX = 10;
+const UNBEGUN = { begun: false };
 const NOT_UPGRADED = "not_upgraded";
 /** Marks reports with fields of version 0.6. Until all nodes know those, the worker does without them. */
 const NEWER = " newer";
@@ -167,7 +170,7 @@ export class Worker {
     return this;
   }
 
-  /** Run jobs until SIGTERM, SIGINT or `stop`; with `untilEmpty`, until the queue has no more to hand out. */
+  /** Run jobs until SIGTERM, SIGINT or `stop`; with `untilEmpty`, until no job that it could take is QUEUED. */
   async run({ untilEmpty = false } = {}): Promise<void> {
     if (this.#handlers.size === 0) throw new Error("there is no handler: give a function to `job`");
     let signalledMs = -Infinity;
@@ -231,13 +234,25 @@ export class Worker {
       } finally {
         this.#took(jobs ?? []);
       }
+      wait = untilEmpty ? 0 : WAIT_SECONDS;
       if (!jobs) await this.#change(PAUSE_MS);
       else if (untilEmpty && jobs.length === 0) {
-        if (wasIdle) return;
-        if (this.#held.size > 0) await this.#change();
+        const left = await this.#countLeft(takes, signal);
+        if (left.ready) wait = HELD_BACK_SECONDS;
+        else if (this.#held.size > 0) await this.#change();
+        else if (wasIdle) {
+          if (Object.values(left).some(Boolean)) this.#log("worker_stopped", left);
+          return;
+        }
       }
-      wait = untilEmpty ? 0 : WAIT_SECONDS;
     }
+  }
+
+  /** The unfinished jobs in the queues of this worker. While no node can tell, one counts as ready. */
+  #countLeft(takes: DequeueBody, signal: AbortSignal): Promise<Partial<LeftAnswer>> {
+    // Nodes before version 0.6 lack the route, and a proxy may not pass it on.
+    const instead = (error: unknown) => (error instanceof Refused ? {} : { ready: 1 });
+    return this.#client.call("POST /jobs/left", {}, takes, { signal }).catch(instead);
   }
 
   /** Which jobs to take now, if there is room. Only one request does so at a time. */
@@ -269,7 +284,7 @@ export class Worker {
   }
 
   #releaseWaiting(): void {
-    for (const attempt of this.#waiting.splice(0)) void this.#end(attempt, "release");
+    for (const attempt of this.#waiting.splice(0)) void this.#end(attempt, "release", UNBEGUN);
   }
 
   // -- running handlers
@@ -281,9 +296,17 @@ export class Worker {
         this.#turnMs ??= this.#beginTurn();
         if (performance.now() - this.#turnMs > TURN_MS_MAX) return;
         const attempt = this.#waiting.shift()!;
-        if (!attempt.hasEnded) void this.#run(attempt);
+        if (attempt.context.reason || this.#hasExpired(attempt)) void this.#end(attempt, "release", UNBEGUN);
+        else if (!attempt.hasEnded) void this.#run(attempt);
       }
     });
+  }
+
+  /** Whether a job has reached its deadline while it waited here. The clock of this machine does not matter. */
+  #hasExpired({ job, takenMs }: Attempt): boolean {
+    if (!job.expires_at) return false;
+    const leftMs = Date.parse(job.expires_at) - Date.parse(job.lease_expires_at!) + this.#settings.leaseSeconds * 1000;
+    return performance.now() >= takenMs + leftMs;
   }
 
   /** After a while, let the event loop go round: handlers that block it must not cost the others their leases. */
@@ -302,10 +325,15 @@ export class Worker {
     const { handler, timeoutSeconds } = (this.#handlers.get(job.type) ?? this.#handlers.get(undefined))!;
     this.#running++;
     attempt.isRunning = true;
+    const timeOut = () => this.#fail(attempt, `timed out after ${timeoutSeconds} s`);
+    let isOverdue = false;
     if (timeoutSeconds !== undefined) {
       attempt.timer = setTimeout(() => {
+        isOverdue = true;
         context.stop("timed_out");
-        this.#fail(attempt, `timed out after ${timeoutSeconds} s`); // another job takes its place, even if it goes on
+        // The next job of an order key must not run beside the handler. Other jobs take its place at once.
+        if (job.order_key) attempt.timer = setTimeout(timeOut, this.#settings.cleanupSeconds * 1000);
+        else timeOut();
       }, timeoutSeconds * 1000);
     }
     try {
@@ -317,11 +345,14 @@ export class Worker {
       }
       const ending = context.endSteps(outcome);
       if (ending) await ending;
+      if (isOverdue) return timeOut();
       if ("error" in outcome) throw outcome.error;
       void this.#end(attempt, "conclude", outcome);
     } catch (error) {
+      if (isOverdue) timeOut();
       // The queue makes a cancelled job CANCELLED, whatever is reported.
-      if (context.reason && (error as Error | undefined)?.name === "AbortError") void this.#end(attempt, "release");
+      else if (context.reason && (error as Error | undefined)?.name === "AbortError")
+        void this.#end(attempt, "release");
       else if (error instanceof Dead) this.#fail(attempt, error.message, { retryable: false });
       else if (error instanceof Retry) this.#fail(attempt, error.message, { retry_in_seconds: error.inSeconds });
       else this.#fail(attempt, traceOf(error));
@@ -350,8 +381,9 @@ export class Worker {
       const { code } = await this.#send(attempt, verb, fields); // takes the next jobs, too
       if (code && verb !== "release") this.#log("job_not_settled", { id: attempt.job.id, code });
     } catch (error) {
-      if ("waits" in fields && codeOf(error) === NOT_UPGRADED) {
+      if (isNewer(fields) && codeOf(error) === NOT_UPGRADED) {
         attempt.hasEnded = false;
+        if (!("waits" in fields)) return this.#end(attempt, "release");
         const simple = (fields.waits as WaitBody[]).find(isSimple);
         return this.#end(attempt, "release", simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS });
       }
@@ -370,7 +402,7 @@ export class Worker {
   /** Send a report on an attempt together with others. */
   #send({ job }: Attempt, verb: string, fields: object): Promise<ResultAnswer> {
     const { id, lease_token } = job;
-    const group = `${verb} ${Math.floor(id / IDS_EACH)}${"waits" in fields || "step_errors" in fields ? NEWER : ""}`;
+    const group = `${verb} ${Math.floor(id / IDS_EACH)}${isNewer(fields) ? NEWER : ""}`;
     return this.#reports.add(group, encode({ id, lease_token, ...fields }));
   }
 
@@ -506,6 +538,10 @@ export class Worker {
     const untilMs = performance.now() + ms;
     while (this.#held.size > 0 && performance.now() < untilMs) await this.#change(untilMs - performance.now());
   }
+}
+
+function isNewer(fields: object): boolean {
+  return "waits" in fields || "step_errors" in fields || "begun" in fields;
 }
 
 /** The code of an error. Older nodes refuse fields that they do not know, and workers send no other unknown ones. */

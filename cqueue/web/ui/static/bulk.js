@@ -46,8 +46,13 @@ const VERBS = {
 export const moveBackButton = (filter, jobs, onDone, attributes = {}) =>
   may("POST /jobs/update") && jobs > 0 && button(`Move ${count(jobs)} back to ${filter.dead_letter_source}…`, () => ask("move back", filter, onDone), attributes);
 
+/** Those of dead jobs and dead letters, which a redrive covers if its filter names no status. */
+const DIED = ["DEAD", ...VERBS["move back"].statuses];
+const isOfDied = (verb, filter) => verb === "redrive" && Boolean(filter.died_from) && !filter.status?.length;
+const verbOf = (verb, filter) => (isOfDied(verb, filter) ? { ...VERBS.redrive, statuses: DIED, chosen: DIED } : VERBS[verb]);
+
 /** The statuses that an action on this filter can apply to. */
-const statusesOf = (verb, filter) => VERBS[verb].statuses.filter((status) => !filter.status?.length || filter.status.includes(status));
+const statusesOf = (verb, filter) => verbOf(verb, filter).statuses.filter((status) => !filter.status?.length || filter.status.includes(status));
 
 /** A button for an action on all jobs that match; nothing if the caller may not do it or no job can match. */
 export const bulkButton = (verb, filter, onDone, attributes = {}) =>
@@ -78,7 +83,7 @@ export function askSelected(verb, ids, onDone) {
 
 /** Open the dialog. onDone: called after the jobs were changed. */
 export function ask(verb, filter, onDone) {
-  const { chosen, done, text } = VERBS[verb];
+  const { chosen, done, text } = verbOf(verb, filter);
   const statuses = statusesOf(verb, filter);
   const counts = new Map();
   const boxes = statuses.map((status) => h("input", { type: "checkbox", value: status, checked: Boolean(filter.status?.length) || chosen.includes(status), onchange: draw }));
@@ -98,7 +103,7 @@ export function ask(verb, filter, onDone) {
   const dialog = openDialog({
     title: `${words(verb)} jobs?`,
     text: [text, worded(filter) && ` Only jobs ${worded(filter)}.`],
-    fields: [statuses.length > 1 && choice, state],
+    fields: [statuses.length > 1 && !isOfDied(verb, filter) && choice, state],
     submit: words(verb),
     kind: ["cancel", "purge"].includes(verb) ? "danger" : "primary",
     // "Cancel" would name two buttons.
@@ -110,7 +115,7 @@ export function ask(verb, filter, onDone) {
       dialog.querySelector("form > .actions button").textContent = "Stop";
       const tell = (matched) => fill(state, h("progress", { max: Math.max(jobs, matched, 1), value: matched || false, "aria-label": "Progress" }), ` ${count(matched)} of ${isAll ? "" : "more than "}${many(jobs, "job")}`);
       try {
-        const outcome = await run(verb, bodyOf(filter, checked()), tell, () => isClosed);
+        const outcome = await run(verb, bodyOf(filter, isOfDied(verb, filter) ? undefined : checked()), tell, () => isClosed);
         const left = isAll && outcome.isDone ? jobs - outcome.matched : 0;
         const rest = outcome.isDone ? (left > 0 ? `; ${many(left, "other")} changed meanwhile, or cannot be ${done}` : "") : "; stopped before the others";
         toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${rest}`);

@@ -22,7 +22,7 @@ function furnished(element, attributes, children) {
     else if (key === "css") Object.entries(value).forEach(([property, text]) => element.style.setProperty(property, text));
     else element.setAttribute(key, value === true ? "" : value);
   }
-  element.append(...children.flat(2).filter((child) => child !== false && child !== null && child !== undefined));
+  element.append(...children.flat(Infinity).filter((child) => child !== false && child !== null && child !== undefined));
   return element;
 }
 
@@ -44,7 +44,7 @@ export const icon = (name) => svg("svg", { viewBox: "0 0 24 24", class: "icon", 
 
 /** Replace the children of `parent`. Existing elements that match new ones are updated, so they keep focus and scroll position. */
 export function fill(parent, ...children) {
-  const wanted = children.flat(2).filter((child) => child !== false && child !== null && child !== undefined);
+  const wanted = children.flat(Infinity).filter((child) => child !== false && child !== null && child !== undefined);
   wanted.forEach((child, position) => {
     const next = typeof child === "string" ? document.createTextNode(child) : child;
     const at = parent.childNodes[position];

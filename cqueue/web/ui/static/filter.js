@@ -3,7 +3,10 @@
 import { clock, words } from "./format.js";
 
 const SEVERAL = ["status", "type", "tag"];
-const SINGLE = ["text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before"];
+const SINGLE = ["text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parent_failed"];
+
+/** As `died_from`: all dead jobs and dead letters. */
+export const EVER = "1970-01-01T00:00:00Z";
 
 /** In the order of a job's life. */
 export const STATUSES = ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"];
@@ -20,6 +23,7 @@ export function filterOf(query) {
 export function bodyOf(filter, statuses) {
   const body = { statuses };
   for (const name of SINGLE) if (filter[name]) body[name] = filter[name];
+  for (const name of ["asleep", "parent_failed"]) if (filter[name]) body[name] = true;
   if (filter.type?.length) body.types = filter.type;
   if (filter.tag?.length) body.tags = Object.fromEntries(filter.tag.map((tag) => [tag.slice(0, tag.indexOf(":")), tag.slice(tag.indexOf(":") + 1)]));
   return body;
@@ -32,6 +36,10 @@ const WORDED = {
   tag_value: (value) => `tagged ${value}`,
   failure: () => "with the same error",
   dead_letter_source: (value) => `that died in ${value}`,
+  died_from: (value) => (value === EVER ? "that are dead or dead letters" : `that died from ${clock(value)} on`),
+  waiting_for: (value) => `that wait for ${value}`,
+  asleep: () => "that wait for an answer or sleep",
+  parent_failed: () => "whose parent has failed",
   created_from: (value) => `created from ${clock(value)} on`,
   created_before: (value) => `created before ${clock(value)}`,
   type: (values) => `of type ${values.join(" or ")}`,

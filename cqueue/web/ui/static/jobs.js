@@ -24,6 +24,8 @@ const SEARCH_MS = 5_000;
 /** Searching for a text costs the node more than other filters. */
 const SEARCH_EVERY_MS = 15_000;
 const ORDERS = ["newest", "oldest"];
+/** Filters that only links set. Above the rows, each has a tag that removes it. */
+const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed"];
 const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a whole number from 1 on" };
 const COLUMNS = [
   { title: "Selected", unseen: true },
@@ -167,6 +169,7 @@ function form(filter, order) {
       { class: "chips" },
       h("legend", { class: "unseen" }, "Status"),
       STATUSES.map((status) => h("label", { class: "chip" }, h("input", { type: "checkbox", name: "status", value: status, onchange: search }), badge(status))),
+      h("label", { class: "chip", title: "Jobs whose handlers wait for an answer, or sleep" }, h("input", { type: "checkbox", name: "asleep", value: "true", onchange: search }), badge("SCHEDULED", "Waits for an answer")),
     ),
     ["queue", "type", "tag", "consumer"].map((kind) => suggestions(kind, `${kind}-names`)),
     h(
@@ -209,6 +212,7 @@ function localTime(text) {
 function setFields(form, filter, order) {
   for (const [name, value] of Object.entries(shownIn(filter))) if (form.elements[name].value !== value) form.elements[name].value = value;
   for (const box of form.elements.status) box.checked = (filter.status ?? []).includes(box.value);
+  form.elements.asleep.checked = Boolean(filter.asleep);
   form.elements.order.value = order;
 }
 
@@ -216,7 +220,7 @@ function setFields(form, filter, order) {
 function find(form, before) {
   const data = new FormData(form);
   const shown = shownIn(before);
-  const next = { status: data.getAll("status"), failure: before.failure, dead_letter_source: before.dead_letter_source };
+  const next = { status: data.getAll("status"), asleep: data.get("asleep"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
   for (const name of ["created_from", "created_before"]) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
   for (const name of ["text", "queue", "consumer"]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
@@ -240,7 +244,7 @@ const bar = (state, filter, asked, reload) =>
         ? button(`${count(state.unseen)}${state.isMore ? "+" : ""} new`, reload, { kind: "small primary", title: "Show them" })
         : h("span", { class: "hint" }, state.next ? `${count(state.rows.length)} shown` : many(state.rows.length, "job")),
     ),
-    ["failure", "dead_letter_source"].map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, [name]: "" }), "aria-label": "Show other jobs, too" }, "×"))),
+    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, [name]: "" }), "aria-label": "Show other jobs, too" }, "×"))),
     h(
       "div",
       { class: "actions" },
@@ -268,7 +272,7 @@ const onward = ({ rows, next }, searchOn) =>
   next && h("div", { class: "pages" }, button(rows.length && rows.length % LIMIT === 0 ? "Show more" : "Search further back", searchOn));
 
 function row(job, filter, isSelected, select) {
-  const detail = job.status === "IN_PROGRESS" && job.consumer ? `held by ${job.consumer}` : job.waiting_for ? `waits for ${job.waiting_for}` : errorOf(job);
+  const detail = job.status === "IN_PROGRESS" && job.consumer ? `held by ${job.consumer}` : job.waiting_for ? h("a", { class: "plain-link", href: to(["jobs"], { ...filter, waiting_for: job.waiting_for }) }, `waits for ${job.waiting_for}`) : errorOf(job);
   return {
     key: job.id,
     faded: job.isGone,

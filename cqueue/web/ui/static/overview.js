@@ -3,12 +3,13 @@
 import { isElsewhere, look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { clock, count, happened, short, span, words } from "./format.js";
+import { EVER } from "./filter.js";
 import { health, healthNow, knowsLeader, views } from "./health.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { failingQueue, named, reasons, status, statusNow } from "./status.js";
-import { badge, complain, empty, head, pauseInRow, table } from "./widgets.js";
+import { failingQueue, isOfOther, keyOf, named, orMore, reasons, status, statusNow, within } from "./status.js";
+import { badge, button, complain, empty, head, pauseInRow, table } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
@@ -17,6 +18,9 @@ const LISTS_MS = 10_000;
 const SERIES_SHOWN = 8;
 const EVENTS_SHOWN = 10;
 const TROUBLES_SHOWN = 6;
+
+/** Whether the user has asked for the other troubles, too. */
+let showsAll = false;
 
 export function show(main, { query, signal }) {
   const range = rangeOf(query);
@@ -29,6 +33,7 @@ export function show(main, { query, signal }) {
   const queues = h("section", { class: "card", "data-own": true });
   const events = [];
   let stats = null;
+  showsAll = false;
 
   fill(
     main,
@@ -72,6 +77,7 @@ export function show(main, { query, signal }) {
   drawAnswer();
   drawActivity();
   status.addEventListener("change", drawAnswer, { signal });
+  status.addEventListener("change", drawTiles, { signal });
   health.addEventListener("change", drawAnswer, { signal });
   health.addEventListener("views", drawTiles, { signal });
   if (may("GET /history")) keepFresh(refreshLists, { everyMs: LISTS_MS, signal });
@@ -93,38 +99,58 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  const { failing, attention, total, refused, limits: [fullest] = [] } = seen;
-  const full = fullest && `${fullest.used >= fullest.allowed ? "Full" : "Nearly full"}: ${fullest.limit.replace("_", " ")}`;
-  const title = failing.length ? `Failing now: ${named(failing)}` : full ? full : refused ? `Requests were just refused: ${refused}` : !total ? "No queues yet" : attention.length ? "No queue fails now" : total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
-  return [head(title, { actions }), troubles(seen, refresh)];
+  return [head(titleOf(seen), { actions }), troubles(seen, refresh)];
+}
+
+function titleOf({ failing, attention, total, refused, clusters = [], limits: [fullest] = [] }) {
+  const silent = clusters.find((one) => one.problem);
+  if (failing.length) return `Failing now: ${named(failing)}`;
+  if (silent) return `No status of the cluster ${silent.name}`;
+  if (fullest) return `${fullest.used >= fullest.allowed ? "Full" : "Nearly full"}: ${fullest.limit.replace("_", " ")}`;
+  if (refused) return `Requests were just refused: ${refused}`;
+  if (!total) return "No queues yet";
+  if (attention.length) return "No queue fails now";
+  if (clusters.length) return `All queues of ${clusters.map((one) => one.name).join(" and ")} are well`;
+  return total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
 }
 
 function troubles(seen, refresh) {
-  const limits = seen?.limits ?? [];
-  if (!seen || !(limits.length || seen.failing.length || seen.attention.length)) return null;
-  const rest = limits.length + seen.failing.length + seen.attention.length - TROUBLES_SHOWN;
-  const link = (name) => h("a", { class: "name", href: to(["queues", name]) }, name);
+  if (!seen) return null;
+  const { failing, attention, limits = [], clusters = [] } = seen;
+  const where = (one) => (isOfOther(one) ? ` (${one.cluster})` : "");
+  const link = (one) => [h("a", { class: "name", href: within(one, ["queues", one.queue]) }, one.queue), where(one)];
   const pause = (one, paused) => may("POST /queues/{name}/pause") && pauseInRow({ name: one.queue, paused }, `/queues/${encodeURIComponent(one.queue)}`, refresh);
+  const row = (key, text, action) => h("li", { class: "trouble", "data-key": key }, h("p", {}, text), action && h("div", { class: "actions" }, action));
   const rows = [
-    ...limits.map((one) => h("li", { class: "trouble", "data-key": `$${one.limit}` }, h("p", {}, `limit ${one.limit}: ${count(one.used)} of ${count(one.allowed)} used`))),
-    ...seen.failing.map((one) => failingQueue(one, link(one.queue), pause(one, isPaused(seen, one.queue)))),
-    ...seen.attention
-      .filter((one) => !seen.failing.some(({ queue }) => queue === one.queue))
-      .map((one) => h("li", { class: "trouble", "data-key": one.queue }, h("p", {}, link(one.queue), ` ${reasons(one)}`), h("div", { class: "actions" }, one.reasons.includes("paused") && pause(one, true)))),
+    ...clusters.filter((one) => one.problem).map((one) => row(`/${one.name}`, `cluster ${one.name}: ${one.problem}`)),
+    ...limits.map((one) => row(`$${one.limit}${where(one)}`, `limit ${one.limit}${where(one)}: ${count(one.used)} of ${count(one.allowed)} used`)),
+    ...failing.map((one) => failingQueue(one, link(one), pause(one, isPaused(seen, one.queue)))),
+    ...attention
+      .filter((one) => !failing.some((other) => keyOf(other) === keyOf(one)))
+      .map((one) => row(keyOf(one), [link(one), " ", reasons(one)], one.reasons.includes("paused") && pause(one, true))),
   ];
-  return h("ol", { class: "card troubles", "aria-label": "Queues in trouble" }, rows.slice(0, TROUBLES_SHOWN), rest > 0 && h("li", { class: "trouble" }, h("a", { href: to(["queues"]) }, `${count(rest)} more`)));
+  const rest = rows.length - TROUBLES_SHOWN;
+  const showAll = () => {
+    showsAll = true;
+    status.dispatchEvent(new Event("change"));
+  };
+  const more = rest > 0 && h("li", { class: "trouble", "data-key": "/" }, h("p", {}, button(`Show ${count(rest)} more`, showAll, { kind: "small" })));
+  return rows.length > 0 && h("ol", { class: "card troubles", "aria-label": "Queues in trouble" }, showsAll ? rows : [rows.slice(0, TROUBLES_SHOWN), more]);
 }
 
 const isPaused = (seen, queue) => seen.attention.some((one) => one.queue === queue && one.reasons.includes("paused"));
 
 function tilesOf({ jobs, oldest_ready_at: readyAt }) {
   const later = jobs.SCHEDULED + jobs.BLOCKED;
+  const letters = statusNow()?.dead_letters ?? 0;
   const oldest = readyAt && knowsLeader() ? Math.max(0, (Date.now() - Date.parse(readyAt)) / 1000) : null;
   const consumers = may("GET /cluster") && !isElsewhere() ? views().reduce((sum, one) => sum + one.consumers_waiting, 0) : null;
   return [
     tile("Waiting", count(jobs.QUEUED + later), later ? `${count(later)} delayed or blocked` : "ready to run", to(["jobs"], { status: ["QUEUED", "SCHEDULED", "BLOCKED"] })),
     tile("In progress", count(jobs.IN_PROGRESS), "held by consumers", to(["jobs"], { status: "IN_PROGRESS" })),
-    tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no job gave up", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
+    letters
+      ? tile("Dead", `${count(jobs.DEAD + letters)}${orMore()}`, `${count(letters)}${orMore()} in dead-letter queues`, to(["jobs"], { died_from: EVER }), "bad")
+      : tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no job gave up", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
     tile("Oldest waiting", oldest === null ? "–" : span(oldest < 10 ? oldest : Math.floor(oldest)), !knowsLeader() ? "not known without a leader" : oldest === null ? "no job is ready" : "since it became ready", to(["queues"], { order: "oldest" })),
     tile("Ready consumers", consumers === null ? "–" : count(consumers), consumers === null ? "not known" : consumers ? "wait for a job" : "none waits for a job now", to(["consumers"])),
     tile("Concluded", short(jobs.CONCLUDED), "and still kept", to(["jobs"], { status: "CONCLUDED" })),

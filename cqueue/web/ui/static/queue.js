@@ -11,11 +11,11 @@ import { badge, button, complain, confirm, empty, facts, head, pauseButton, tabl
 import { ask, moveBackButton } from "./bulk.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
-import { failingQueue, reasons, status, statusNow } from "./status.js";
+import { failingQueue, keyOf, reasons, status, statusNow } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
-/** As GET /status: how long a job is ready until its queue counts as late. */
-const LATE_S = 300;
+/** Reasons of the status that this view shows together with what to do about them. */
+const SHOWN_ELSEWHERE = ["paused", "dead"];
 
 export function show(main, { parts, query, signal }) {
   const name = parts[1];
@@ -24,7 +24,7 @@ export function show(main, { parts, query, signal }) {
   const charts = trends({ queue: name }, range, signal);
   const wrong = h("div", { class: "wrong-now", "data-own": true });
   let seen = null;
-  const drawWrong = () => seen && fill(wrong, troubles(seen.queue, seen.letters));
+  const drawWrong = () => seen && fill(wrong, troubles(seen.queue));
 
   async function refresh() {
     try {
@@ -63,14 +63,12 @@ async function deadLetters(queue) {
   return sources.map((source, at) => ({ source, jobs: counts[at].matched })).filter(({ jobs }) => jobs);
 }
 
-/** What is wrong with a queue. That it is paused or has dead letters is shown with what to do about it. */
-function troubles({ name, paused, depth, jobs, rates, settings, oldest_age_seconds: age }, letters) {
-  const found = statusNow()?.failing.find((one) => one.queue === name);
-  const isLate = !paused && !letters.some(({ source }) => source !== name) && age >= LATE_S;
-  const why = { full: settings.max_depth && depth >= settings.max_depth, late: isLate, unattended: isLate && !jobs.IN_PROGRESS && !rates.dequeued };
-  const backlog = reasons({ depth, oldest_age_seconds: age, reasons: Object.keys(why).filter((reason) => why[reason]) });
-  if (!found && !backlog) return null;
-  return h("ol", { class: "card troubles", "aria-label": "Troubles" }, found && failingQueue(found, h("b", {}, "Failing")), backlog && h("li", { class: "trouble" }, h("p", {}, h("b", {}, "Backlog:"), ` ${backlog}`)));
+/** What is wrong with a queue. */
+function troubles({ name }) {
+  const [found, other] = ["failing", "attention"].map((part) => statusNow()?.[part].find((one) => keyOf(one) === name));
+  const backlog = other ? reasons({ ...other, reasons: other.reasons.filter((reason) => !SHOWN_ELSEWHERE.includes(reason)) }) : [];
+  if (!found && !backlog.length) return null;
+  return h("ol", { class: "card troubles", "aria-label": "Troubles" }, found && failingQueue(found, h("b", {}, "Failing")), backlog.length > 0 && h("li", { class: "trouble" }, h("p", {}, h("b", {}, "Backlog:"), " ", backlog)));
 }
 
 function view(queue, path, { letters, range, wrong, charts, refresh }) {

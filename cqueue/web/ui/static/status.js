@@ -4,7 +4,7 @@
  * It is read in the background as well, but less often: the tab shows an outage while the user does something else.
  */
 
-import { look, wire } from "./api.js";
+import { cluster, isElsewhere, look, wire } from "./api.js";
 import { h } from "./dom.js";
 import { clock, count, many, rate, span } from "./format.js";
 import { health, knowsLeader } from "./health.js";
@@ -35,7 +35,8 @@ export async function follow() {
     const begunMs = performance.now();
     try {
       // A node without a leader cannot know what fails now.
-      latest = knowsLeader() ? await look("/status") : null;
+      // Unless the user has chosen another cluster, the status is that of all.
+      latest = knowsLeader() ? await look("/status", isElsewhere() ? {} : { cluster: "" }) : null;
     } catch (error) {
       // If no node answers, the last status stays, and the header shows that it is old.
       if (error.status === 403) return;
@@ -50,20 +51,35 @@ export async function follow() {
   }
 }
 
+/** Whether an entry of the status is about another cluster than the views are. */
+export const isOfOther = (one) => Boolean(one.cluster) && one.cluster !== cluster();
+
+/** What tells the entries of the status apart. */
+export const keyOf = (one) => (isOfOther(one) ? `${one.cluster}/${one.queue}` : one.queue);
+
+/** The address of a view, in the cluster that an entry of the status is about. */
+export const within = (one, parts, query) => `${isOfOther(one) ? `${location.pathname}?chosen=${one.cluster}` : ""}${to(parts, query)}`;
+
+/** A link to the jobs of an entry's queue that match a filter. */
+const listed = (one, filter, text, kind) => h("a", { class: kind, href: within(one, ["jobs"], { queue: one.queue, ...filter }) }, text);
+
+/** After a number of dead jobs: "+" if the node had no time to count all. */
+export const orMore = () => (latest?.is_partial ? "+" : "");
+
 /** "payments", "payments and 2 others" */
 export const named = (failing) => `${failing[0].queue}${failing.length > 1 ? ` and ${many(failing.length - 1, "other")}` : ""}`;
 
 /** "since 13:42, 1.7 a second, all with the tag release:2.41.0" */
-const told = (one) => [`since ${clock(one.since).replace(/:\d\d$/, "")}`, `${rate(one.per_second)} a second`, shared(one)].filter(Boolean).join(", ");
+const told = (one) => [`since ${minute(one.since)}`, `${rate(one.per_second)} a second`, shared(one)].filter(Boolean).join(", ");
 
 /** The failures of a queue that fails now, in a list of troubles. name: what the text begins with. action: a button. */
 export const failingQueue = (one, name, action) =>
   h(
     "li",
-    { class: "trouble bad", "data-key": one.queue },
-    h("p", {}, name, ` ${told(one)}`, one.dead > 0 && [" · ", h("a", { class: "bad-text", href: to(["jobs"], { queue: one.queue, status: "DEAD" }) }, `${count(one.dead)} dead`)]),
+    { class: "trouble bad", "data-key": keyOf(one) },
+    h("p", {}, name, ` ${told(one)}`, one.dead > 0 && [" · ", listed(one, { died_from: one.since }, `${count(one.dead)}${orMore()} dead`, "bad-text")]),
     h("div", { class: "actions" }, action),
-    one.failure && h("a", { class: "error-line", href: to(["jobs"], { failure: one.failure }) }, one.error || "No error text"),
+    one.failure && h("a", { class: "error-line", href: within(one, ["jobs"], { failure: one.failure }) }, one.error || "No error text"),
   );
 
 /** "all with the tag release:2.41.0", "9 of 10 of consumer mailer-1"; "": nothing sets these jobs apart. */
@@ -75,14 +91,19 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
   ].join(", ");
 }
 
+const minute = (time) => clock(time).replace(/:\d\d$/, "");
+const waiting = (one) => listed(one, { status: ["QUEUED", "SCHEDULED", "BLOCKED"] }, `${many(one.depth, "job")} waiting`);
+
 const REASONS = {
-  dead: (one) => `${many(one.dead, "job")} died since ${clock(one.since).replace(/:\d\d$/, "")}`,
-  full: (one) => `full: ${many(one.depth, "job")} waiting`,
-  nearly_full: (one) => `nearly full: ${many(one.depth, "job")} waiting`,
-  paused: (one) => `paused, ${many(one.depth, "job")} waiting`,
+  dead: (one) => [listed(one, { died_from: one.since }, `${many(one.dead, "job")}${latest?.is_partial ? " or more" : ""} died`), ` since ${minute(one.since)}`],
+  expired: (one) => [one.expired ? listed(one, { status: "EXPIRED" }, `${many(one.expired, "job")} expired`) : "jobs expired", `, the last at ${minute(one.expired_at)}`],
+  parent_failed: (one) => [listed(one, { parent_failed: true }, `${many(one.parent_failed, "job")} blocked`), " by a parent that has failed"],
+  full: (one) => ["full: ", waiting(one)],
+  nearly_full: (one) => ["nearly full: ", waiting(one)],
+  paused: (one) => ["paused, ", waiting(one)],
   late: (one) => `the oldest job waits for ${span(Math.floor(one.oldest_age_seconds))}`,
-  unattended: () => "no consumer has taken one for a minute",
+  no_consumer: (one) => [listed(one, { status: "QUEUED" }, `${many(one.ready, "job")} ready`), ", and no consumer has taken one for a minute"],
 };
 
-/** "paused, 12 jobs waiting" */
-export const reasons = (one) => one.reasons.filter((reason) => reason in REASONS).map((reason) => REASONS[reason](one)).join("; ");
+/** "paused, 12 jobs waiting", as texts and links; none if no reason is known. */
+export const reasons = (one) => one.reasons.filter((reason) => reason in REASONS).flatMap((reason, at) => [at ? "; " : "", REASONS[reason](one)].flat());

@@ -1,0 +1,134 @@
+"""Copies the settings of a queue from its home to this cluster, before this cluster adds jobs to the queue.
+
+A job that depends on others is added in their cluster, whatever its queue. Without a copy, the queue would have no
+limits and no pause there. `cluster_router` then sends later changes of the queue to both clusters.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from cqueue.clusters import Clusters
+from cqueue.core.operations import Enqueue, SetQueue
+from cqueue.core.queries import GetQueue
+from cqueue.core.results import QueueState, Refusal
+from cqueue.core.settings import QueueSettings
+from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.ipc import OPERATE, PEEK, RESULT, encode
+from cqueue.web.auth.principal import principal_of
+from cqueue.web.http import Environ
+from cqueue.web.http.problems import Problem
+from cqueue.web.replica.cluster_forwarder import Forwarder, for_caller, path_of
+from cqueue.web.replica.cluster_router import ids_of
+from cqueue.web.schemas.fields import Flag, about
+from cqueue.web.schemas.queues import decode_queue
+
+ROUNDS_MAX: Final = 3
+"""After it has copied settings, a node reads them again, because an operator may have changed them meanwhile."""
+_NOT_COPIED: Final = ("push_url", "push_secret", "labels", "is_explicit")
+"""Any producer may read what is copied, so secrets and texts of operators stay at home."""
+_DEFAULTS: Final = QueueSettings()
+_MARKER: Final = "marker"
+"""The type of the job that `cqueue.relay` adds with the rows of an outbox."""
+
+
+class CopyAnswer(Struct):
+    """What another cluster copies of a queue. settings: in an internal format. is_pushed: it has a push target."""
+
+    settings: Annotated[str, about(None, "[false,false,60000]")]
+    is_pushed: Flag
+
+    @classmethod
+    def of(cls, settings: QueueSettings) -> CopyAnswer:
+        """The answer for a queue with these settings."""
+        shown = replace(settings, push_url="", push_secret="", labels={})
+        return cls(msgspec.json.encode(shown).decode(), bool(settings.push_url))
+
+
+def foreign_queues(operation: Enqueue, clusters: Clusters) -> list[str]:
+    """The queues of other clusters that get jobs here, because the request depends on jobs of this cluster."""
+    names = dict.fromkeys([new.queue for new in operation.jobs]) if ids_of(operation) else ()
+    return [name for name in names if clusters.of_queue(name) != clusters.own]
+
+
+def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue) -> None:
+    """Give the foreign queues of a request the settings that they have at home.
+
+    The rows of an outbox are committed already, so nothing here refuses them: they get what can be copied.
+
+    Raises:
+        Refused: a setting cannot work in this cluster.
+        Unavailable: the home of a queue does not answer, and this cluster has no copy yet.
+        Problem: this cluster cannot store the settings.
+    """
+    is_outbox = any(new.type == _MARKER and new.options and new.options.depends_on for new in operation.jobs)
+    names = foreign_queues(operation, forwarder.clusters)
+    if is_outbox:
+        copy_what_works(forwarder, environ, names)
+        return
+    for name in names:
+        _copy(forwarder, environ, name, is_strict=True)
+
+
+def copy_what_works(forwarder: Forwarder, environ: Environ, names: list[str]) -> None:
+    """Copy the settings of these queues, and of their dead-letter queues, as far as that is possible now."""
+    names, clusters = list(names), forwarder.clusters
+    for name in names:
+        if clusters.of_queue(name) != clusters.own:
+            with suppress(CqueueError, Problem):
+                following = _copy(forwarder, environ, name, is_strict=False).dead_letter_queue
+                if following and following not in names:
+                    names.append(following)
+
+
+def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool) -> QueueSettings:
+    """Copy the settings of one queue, and return them. is_strict: refuse those that cannot work here."""
+    clusters = forwarder.clusters
+    home, asked = clusters.of_queue(name), for_caller(environ, "GET", path_of("clusters/queues", name))
+    own = _run(forwarder, PEEK, GetQueue(name))
+    for _ in range(ROUNDS_MAX):
+        answer = forwarder.ask_soon(home, asked)
+        if answer is None and not own.is_explicit:
+            raise Unavailable(f"the cluster {home} has the settings of {name!r}, and does not answer", code="not_ready")
+        if answer is not None and answer.status.startswith("200"):
+            found = msgspec.json.decode(answer.body, type=CopyAnswer)
+            settings, is_pushed = msgspec.json.decode(found.settings, type=QueueSettings), found.is_pushed
+        else:
+            settings, is_pushed = _DEFAULTS, False
+        settings = settings if settings.is_explicit else own  # The home has none, as during a move.
+        if is_strict:
+            _check(clusters, name, settings.dead_letter_queue, lacks_target=is_pushed and not own.push_url)
+        changes = {key: value for key, value in asdict(settings).items() if value != getattr(own, key)}
+        changes = {key: value for key, value in changes.items() if key not in _NOT_COPIED}
+        if not changes:
+            break
+        own = _run(forwarder, OPERATE, SetQueue(name, **changes, reach=principal_of(environ).queues))
+    return own
+
+
+def _check(clusters: Clusters, name: str, dead_letter_queue: str, *, lacks_target: bool) -> None:
+    what = f"the jobs of {name!r} would be added in {clusters.own}, which has the jobs that they depend on"
+    if dead_letter_queue and (elsewhere := clusters.of_queue(dead_letter_queue)) != clusters.own:
+        why = f"its dead-letter queue {dead_letter_queue!r} is in {elsewhere}: place these queues in one cluster"
+        raise Refused(f"{what}, but {why}", code="several_clusters")
+    if lacks_target:
+        why = f"the secret of its push target cannot be copied: set the target with ?cluster={clusters.own}, too"
+        raise Refused(f"{what}, but {why}", code="several_clusters")
+
+
+def _run(forwarder: Forwarder, kind: int, request: GetQueue | SetQueue) -> QueueSettings:
+    """Read or change a queue of this cluster, and return its settings."""
+    _, outcome, index, data = forwarder.link.ask(kind, encode(request))
+    if outcome != RESULT:
+        raise Problem.of_failure(data, index)
+    state: QueueState | Refusal = decode_queue(data)
+    if isinstance(state, QueueState):
+        return state.settings
+    if state.code == "queue_not_found":
+        return _DEFAULTS
+    raise Problem(state.code, state.detail, index=index)
