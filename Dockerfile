@@ -19,7 +19,7 @@ RUN python -m venv --without-pip /opt/build \
 # What nothing here loads: rich asks pygments for colours of source code only, and markdown_it for Markdown; the page at
 # /docs needs one script of Swagger UI; gevent's event loops and resolver that are not its defaults; the old client of
 # websockets and that for trio; tests and sources of libraries. And what is compiled when it is wanted, as no node wants
-# it: what draws tables or reads workbooks, and the client that is awaited.
+# it: what draws tables or reads workbooks, and the clients that are awaited or use WebSockets.
 RUN cd /opt/cqueue/lib/python3*/site-packages \
     && rm -rf pygments pygments-*.dist-info pycparser pycparser-*.dist-info \
         markdown_it markdown_it_py-*.dist-info mdurl mdurl-*.dist-info \
@@ -29,6 +29,7 @@ RUN cd /opt/cqueue/lib/python3*/site-packages \
         websockets/legacy websockets/trio \
         rich/__pycache__ openpyxl/__pycache__ openpyxl/*/__pycache__ \
         aiohttp/__pycache__ attr/__pycache__ multidict/__pycache__ yarl/__pycache__ aiohappyeyeballs/__pycache__ \
+        websockets/asyncio/__pycache__ websockets/sync/__pycache__ urllib3/contrib/emscripten \
     && find . -name '*.[ch]' -delete -o -name '*.cpp' -delete -o -name '*.hpp' -delete -o -name '*.p[xy][xdi]' -delete
 
 COPY LICENSE pyproject.toml ./
