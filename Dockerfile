@@ -18,7 +18,7 @@ RUN python -m venv --without-pip /opt/build \
 
 # What nothing here loads: rich asks pygments for colours of source code only, and markdown_it for Markdown; the page at
 # /docs needs one script of Swagger UI; gevent's event loops and resolver that are not its defaults; the old client of
-# websockets and that for trio; tests and sources of libraries. And what is compiled when it is wanted, as no node wants
+# websockets and that for trio; watchfiles with anyio, as `cqueue worker --reload` is for development; tests and sources of libraries. And what is compiled when it is wanted, as no node wants
 # it: what draws tables or reads workbooks, and the clients that are awaited or use WebSockets.
 RUN cd /opt/cqueue/lib/python3*/site-packages \
     && rm -rf pygments pygments-*.dist-info pycparser pycparser-*.dist-info \
@@ -26,7 +26,7 @@ RUN cd /opt/cqueue/lib/python3*/site-packages \
         flask_swagger_ui/dist/swagger-ui.js flask_swagger_ui/dist/swagger-ui-standalone-preset.js \
         gevent/libuv gevent/libev/_corecffi*.so gevent/resolver/cares*.so multidict/_testcapi*.so \
         gevent/tests gevent/testing greenlet/tests zope/interface/tests zope/interface/*/tests \
-        websockets/legacy websockets/trio \
+        websockets/legacy websockets/trio watchfiles watchfiles-*.dist-info anyio anyio-*.dist-info \
         rich/__pycache__ openpyxl/__pycache__ openpyxl/*/__pycache__ \
         aiohttp/__pycache__ attr/__pycache__ multidict/__pycache__ yarl/__pycache__ aiohappyeyeballs/__pycache__ \
         websockets/asyncio/__pycache__ websockets/sync/__pycache__ urllib3/contrib/emscripten \
@@ -38,7 +38,7 @@ COPY cqueue cqueue
 RUN python -m pip --python /opt/build/bin/python wheel --no-build-isolation --no-deps --wheel-dir /opt/wheels . \
     && python -m pip --python /opt/cqueue/bin/python install --no-deps --no-index /opt/wheels/*.whl \
     && cd /opt/cqueue/lib/python3*/site-packages/cqueue \
-    && find simulation django worker -name __pycache__ -exec rm -r {} + \
+    && find simulation django tasks worker -name __pycache__ -exec rm -r {} + \
     && rm __pycache__/relay.* __pycache__/testing.*
 
 

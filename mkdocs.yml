@@ -45,6 +45,7 @@ nav:
       - Dependencies: dependencies.md
       - Limits and fairness: limits-and-fairness.md
       - Shared limits: limits.md
+      - Python tasks: tasks.md
       - Python client: client.md
       - Workers: worker.md
       - Jobs of several steps: steps.md

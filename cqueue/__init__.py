@@ -1,7 +1,6 @@
 """cqueue: a job queue that runs with one command and can be used with curl.
 
-    with cqueue.Client("localhost:3000") as client:
-        client.enqueue({"to": "ada@example.org"})
+`App` makes functions tasks. `Client` and `Worker` add and run jobs of any type, with JSON as their payload.
 
 Importing this package loads nothing else: each name below is imported on first use.
 """
@@ -17,19 +16,25 @@ if TYPE_CHECKING:
     from cqueue.client.models import Job
     from cqueue.client.sync_client import Client
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+    from cqueue.tasks.app import App
+    from cqueue.tasks.contexts import TaskContext, context
+    from cqueue.tasks.task import Call, Handle
     from cqueue.worker.context import Context
     from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended
     from cqueue.worker.step_errors import StoredError
     from cqueue.worker.worker import Worker
 
 __all__ = [
+    "App",
     "AsyncClient",
+    "Call",
     "Cancelled",
     "Client",
     "Context",
     "CqueueError",
     "Dead",
     "DecodeError",
+    "Handle",
     "Job",
     "JobFailed",
     "JobNotFinished",
@@ -39,9 +44,11 @@ __all__ = [
     "Retry",
     "StoredError",
     "Suspended",
+    "TaskContext",
     "Unavailable",
     "Worker",
     "__version__",
+    "context",
 ]
 
 __version__ = "0.6.0"
@@ -52,6 +59,9 @@ _NAMES = {
     "cqueue.client.models": ("Job",),
     "cqueue.client.sync_client": ("Client",),
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
+    "cqueue.tasks.app": ("App",),
+    "cqueue.tasks.contexts": ("TaskContext", "context"),
+    "cqueue.tasks.task": ("Call", "Handle"),
     "cqueue.worker.context": ("Context",),
     "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended"),
     "cqueue.worker.step_errors": ("StoredError",),

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack
 from urllib.parse import urlsplit
 
 import msgspec
@@ -31,10 +31,16 @@ from cqueue import __version__
 from cqueue.client import async_client, sync_client
 from cqueue.client.jobs import read_next
 from cqueue.client.models import Enqueued, Job
-from cqueue.client.request import Request, encode
+from cqueue.client.request import Request
 from cqueue.client.retry import RetryPolicy, Steps
+from cqueue.client.values import encode
 from cqueue.errors import CqueueError
+from cqueue.tasks import app
 from cqueue.worker.outcomes import Suspended
+from cqueue.worker.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    from cqueue.tasks.app_worker import AppWorker
 
 T = TypeVar("T")
 
@@ -145,6 +151,18 @@ class AsyncClient(async_client.AsyncClient):
     """`cqueue.AsyncClient` with spans."""
 
     _policy_type = TracedPolicy
+
+
+class App(app.App):
+    """`cqueue.App` whose calls and tasks have spans."""
+
+    _client_types = (Client, AsyncClient)
+
+    def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
+        """See `cqueue.App`."""
+        if process not in self._middleware:
+            self._middleware.insert(0, process)
+        return super().worker(**settings)
 
 
 @contextmanager

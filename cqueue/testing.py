@@ -14,8 +14,10 @@ from __future__ import annotations
 import socket
 import tempfile
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import Future
 from contextlib import contextmanager
+from contextvars import Token
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from socket import IPPROTO_TCP, TCP_NODELAY
@@ -23,24 +25,34 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import gevent
+import msgspec
 from gevent.pool import Pool
 from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
 from cqueue import ipc
+from cqueue.client.job_fields import Job, Step
 from cqueue.client.sync_client import Client
+from cqueue.client.values import encode
 from cqueue.config import Settings
 from cqueue.errors import Unavailable
 from cqueue.raft.clock import SystemClock
 from cqueue.replica import event_loop
+from cqueue.tasks.app import App
+from cqueue.tasks.contexts import TaskContext, current, made_up_job
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
+from cqueue.worker.context import done
+from cqueue.worker.settings import Connection
+from cqueue.worker.steps import NewStep
 
 if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIEnvironment
     from gevent._types import _AsyncWatcher
 
-__all__ = ["LocalQueue", "queue"]
+    from cqueue.worker.worker import Worker
+
+__all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
 
 _HOST: Final = "127.0.0.1"
 _CONNECT_S: Final = 0.005
@@ -72,10 +84,19 @@ class LocalQueue(Client):
         """
         self._replica.advance(seconds)
 
+    def run_due(self, target: App | Worker) -> None:
+        """Run all jobs of an app or a worker that are due, and those that they add, in this process.
+
+        A job with a delay, a retry after its backoff and the next slot of a schedule are due after `advance`.
+        """
+        worker = target.worker() if isinstance(target, App) else target
+        worker.configure(Connection((self.address,)), processes=1, max_jobs=None, max_memory_mib=None)
+        worker.run(until_empty=True)
+
 
 @contextmanager
 def queue() -> Iterator[LocalQueue]:
-    """Start an empty queue; it is deleted at the end of the `with` statement."""
+    """Start an empty queue; it is deleted at the end of the `with` statement. Until then, every `App` talks to it."""
     settings = Settings()
     with tempfile.TemporaryDirectory(prefix="cqueue-", dir=ipc.socket_directory()) as directory:
         path = Path(directory) / "inbox.sock"
@@ -84,7 +105,69 @@ def queue() -> Iterator[LocalQueue]:
             _Web(settings, path) as web,
             LocalQueue(web.address, replica) as local,
         ):
-            yield local
+            connection = Connection((web.address,))
+            App.test_nodes.append(connection)
+            try:
+                yield local
+            finally:
+                App.test_nodes.remove(connection)
+
+
+def context(payload: Any = None, *, steps: Mapping[str, Any] | None = None, **fields: Any) -> RecordingContext:
+    """A context with which a test calls a handler or a task directly, without a queue.
+
+    payload, fields: those of the job, such as `attempt=3`. steps: the results and answers that the job has already.
+    """
+    stored = tuple(Step(name, _as_json(value), datetime.now(UTC)) for name, value in (steps or {}).items())
+    return RecordingContext(made_up_job(**{"id": 1, "payload": _as_json(payload), "steps": stored, **fields}))
+
+
+def _as_json(value: Any) -> Any:
+    return msgspec.json.decode(encode(value))
+
+
+class RecordingContext(TaskContext):
+    """Records what a handler reports. Within `with`, it is also what `cqueue.context()` returns to a task.
+
+    lines: those of the job's log. reports: the progress, as percent and note. steps: the results that were stored, as
+    JSON. A wait whose answer the job does not have raises `Suspended`, as in a worker.
+    """
+
+    def __init__(self, job: Job) -> None:
+        super().__init__(self, 0, job)
+        self.lines: list[str] = []
+        self.reports: list[tuple[int | None, str | None]] = []
+        self.steps: dict[str, Any] = {}
+        self._tokens: list[Token[TaskContext]] = []
+
+    def __enter__(self) -> Self:
+        self._tokens.append(current.set(self))
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        current.reset(self._tokens.pop())
+
+    def _converted(self, name: str, value: Any, kind: Any) -> Any:
+        # A handler, which gets this context as its argument, has to see JSON as it does in a worker.
+        return super()._converted(name, value, kind) if self._tokens else value
+
+    def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
+        """See `Link`."""
+        for report in self.take_reports():
+            if "log" in report:
+                self.lines += report["log"]
+            else:
+                self.reports.append((report.get("percent"), report.get("note")))
+
+    def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:
+        """See `Link`."""
+        if step.result is not None:
+            self.steps[step.name] = msgspec.json.decode(step.result)
+        return done(result=True)
+
+    def read_parents(self, _job: Job | None) -> Future[list[Job]]:
+        """See `Link`."""
+        return done([])
 
 
 class MovableClock(SystemClock):

@@ -36,6 +36,7 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
     "Jobs": (
         ("enqueue", "enqueue"),
         ("jobs", "dequeue conclude fail release extend end-lease answer"),
+        ("worker", "worker"),
         ("work", "work"),
         ("queues", "push"),
         ("relay", "relay"),

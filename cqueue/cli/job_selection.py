@@ -54,7 +54,7 @@ QUEUE: Final = QueueName()
 queue_option: Final = click.option("--queue", type=QUEUE, metavar="NAME", help="Only jobs in this queue.")
 
 
-def _queues(_ctx: click.Context, param: click.Parameter, texts: Sequence[str]) -> Sequence[str] | dict[str, int]:
+def parse_queues(_ctx: click.Context, param: click.Parameter, texts: Sequence[str]) -> Sequence[str] | dict[str, int]:
     """Parse queue names into a list in their order, or into {name: weight} if any is `name/weight`."""
     # A slash separates the weight, because queue names cannot contain one.
     pairs = [text.partition("/") for text in texts]
@@ -76,7 +76,7 @@ queues_option: Final = click.option(
     default=("default",),
     show_default=True,
     metavar="NAME[/WEIGHT]",
-    callback=_queues,
+    callback=parse_queues,
     help="Queue to take jobs from; repeatable, in order of preference or with weights.",
 )
 """The queues of a dequeue."""

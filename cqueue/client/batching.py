@@ -21,9 +21,10 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from cqueue.client import jobs, retry
-from cqueue.client.request import Request, RetryMode, encode
+from cqueue.client.request import Request, RetryMode
 from cqueue.client.retry import Answer, Reply, RetryPolicy, Send
 from cqueue.client.sessions import AWAITED, KEY
+from cqueue.client.values import encode
 from cqueue.errors import OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:

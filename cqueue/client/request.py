@@ -14,6 +14,8 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from cqueue.client.values import encode
+
 T = TypeVar("T")
 
 
@@ -54,8 +56,6 @@ WholeSeconds = int | timedelta
 
 _WITH_SECONDS: Final = frozenset(("backoff", "changes", "job", "jobs", "wait"))
 """Fields that hold seconds, or contain fields that do, in addition to those whose name ends in "seconds"."""
-
-encode: Final = msgspec.json.Encoder().encode
 
 
 def reader(kind: type[T]) -> Callable[[bytes], T]:

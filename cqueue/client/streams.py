@@ -23,7 +23,7 @@ from cqueue.client.job_fields import Status
 from cqueue.client.job_reader import RawJob, jobs_of
 from cqueue.client.models import Event, Job, Outcome
 from cqueue.client.options import StreamOptions
-from cqueue.client.request import Request, WholeSeconds, encode, encode_fields, query, seconds_of, without_none
+from cqueue.client.request import Request, WholeSeconds, encode_fields, query, seconds_of, without_none
 from cqueue.client.retry import (
     CONNECT_S_MAX,
     HEADER,
@@ -39,6 +39,7 @@ from cqueue.client.retry import (
     Send,
 )
 from cqueue.client.sessions import AWAITED, KEY
+from cqueue.client.values import encode
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 if TYPE_CHECKING:

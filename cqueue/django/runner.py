@@ -26,7 +26,6 @@ from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, summary_of
-from cqueue.worker.steps import NewStep
 
 log = logs.of(__name__)
 
@@ -50,7 +49,7 @@ def job_context() -> Context:
 
     Outside of a worker, such as in tests, it reports nothing, and waits for nothing.
     """
-    return _context.get() or Context(_NoWorker(), 0, None)
+    return _context.get() or Context()
 
 
 @cache
@@ -79,27 +78,6 @@ def _call_with(context: Context | None, function: Callable[[], T]) -> T:
         return function()
     finally:
         _context.reset(token)
-
-
-class _NoWorker:
-    """The link of a context outside of a worker."""
-
-    def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
-        """Reports go nowhere."""
-
-    def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
-        """Steps are not kept."""
-        return _done(result=False)
-
-    def read_parents(self, _job: Job | None) -> Future[list[Job]]:
-        """There are none."""
-        return _done([])
-
-
-def _done(result: T) -> Future[T]:
-    future: Future[T] = Future()
-    future.set_result(result)
-    return future
 
 
 def _atomic_blocks() -> int:

@@ -10,12 +10,13 @@ import asyncio
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Literal, Protocol, cast
+from inspect import iscoroutinefunction
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
@@ -36,6 +37,10 @@ LOG_LINES_MAX: Final = 200
 """What a job keeps of each line, and how many lines. Source: docs/api/jobs.md#get-jobsidlog."""
 LOG_WITHIN_S: Final = 0.5
 """How long log lines may wait for others, to be sent together."""
+BATCHED_JOBS_MAX: Final = 20_000
+"""Jobs in all batches of a process. Beyond this number, batches begin after their `wait_s` without being full."""
+
+T = TypeVar("T")
 
 Reason = Literal["cancelled", "lease_lost", "timed_out", "stopping"]
 """Why a handler must stop: the job was cancelled, its lease was lost, its time limit passed, or the worker stops."""
@@ -54,10 +59,45 @@ class Link(Protocol):
         """Read the parents of a job."""
 
 
+class NoWorker:
+    """The link of a context outside of a worker. It sends no reports, and keeps no steps.
+
+    send_within, read_parents: functions that a test has given to `Context`.
+    """
+
+    def __init__(
+        self,
+        send_within: Callable[[float], object] | None = None,
+        read_parents: Callable[[], Future[list[Job]]] | None = None,
+    ) -> None:
+        self._send_within, self._read_parents = send_within, read_parents
+
+    def send_within(self, seconds: float, _slot: int, _job: Job | None) -> None:
+        """See `Link`."""
+        if self._send_within is not None:
+            self._send_within(seconds)
+
+    def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
+        """See `Link`."""
+        return done(result=False)
+
+    def read_parents(self, _job: Job | None) -> Future[list[Job]]:
+        """See `Link`."""
+        return done([]) if self._read_parents is None else self._read_parents()
+
+
+def done(result: T) -> Future[T]:
+    """A future that has this result already."""
+    future: Future[T] = Future()
+    future.set_result(result)
+    return future
+
+
 class Context(StepAndWaitMethods):
     """Lets a handler store steps, wait, report progress, log, read the results of parents, and notice when to stop.
 
-    job: None outside of a worker.
+    `Context()` belongs to no worker: it reports nothing, and its waits end at once. `Context(send_within,
+    read_parents)` is the form of version 0.4, with which tests call their handlers; see `NoWorker`.
     """
 
     __slots__ = (
@@ -65,7 +105,17 @@ class Context(StepAndWaitMethods):
         "reason",
     )
 
-    def __init__(self, link: Link, slot: int, job: Job | None) -> None:
+    def __init__(
+        self,
+        link: Link | Callable[[float], object] | None = None,
+        slot: int | Callable[[], Future[list[Job]]] | None = None,
+        job: Job | None = None,
+        *,
+        send_within: Callable[[float], object] | None = None,
+        read_parents: Callable[[], Future[list[Job]]] | None = None,
+    ) -> None:
+        if not isinstance(slot, int):
+            link, slot = NoWorker(send_within or cast("Any", link), read_parents or slot), 0
         self._cancelled: threading.Event | None = None
         self.reason: Reason | None = None
         """Why the handler must stop; None: it may continue."""
@@ -74,7 +124,8 @@ class Context(StepAndWaitMethods):
         self._log: deque[str] | None = None
         self._is_log_due = False
         self._steps: Steps | None = None
-        self._link, self._slot, self._job = link, slot, job
+        self._link: Link = link  # type: ignore[assignment] # a `cast` would cost a call for each job
+        self._slot, self._job = slot, job
 
     @property
     def cancelled(self) -> threading.Event:
@@ -218,13 +269,41 @@ Middleware = Around | Callable[[Job, Context], Iterator[Any]]
 """An `Around`, or a generator function with one `yield`, where the handler runs."""
 
 
+Lifespan = Callable[
+    [], AbstractContextManager[Any] | AbstractAsyncContextManager[Any] | Iterator[Any] | AsyncIterator[Any]
+]
+"""Makes a context manager around the jobs of a process, or is a generator function with one `yield`."""
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Whether a function, or the `__call__` of an object, is `async def`."""
+    return iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__)
+
+
+class Batching(NamedTuple):
+    """How jobs run together. function: gets what the handler has returned for each job, and the batch's context."""
+
+    function: Callable[[list[Any], Any], Any]
+    is_async: bool
+    size: int
+    wait_s: float
+    context_class: Callable[[Sequence[Context]], Any]
+
+
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A handler and its time limit in seconds; None: no limit."""
+    """A handler, and how to run it.
 
-    handler: Handler
+    timeout_s: its time limit; None: that of the worker. final: the exceptions after which a job is not retried.
+    batching: the handler is `async def`, and only prepares a job for its batch.
+    """
+
+    handler: Callable[[Job, Any], Any]
     is_async: bool
     timeout_s: float | None
+    final: tuple[type[Exception], ...] = ()
+    context_class: type[Context] = Context
+    batching: Batching | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -259,6 +338,9 @@ class Owner(Protocol):
 
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
         """Take an outcome, in the handler's thread; returns whether another job can have the room of this one now."""
+
+    def joined_batch(self, attempt: Attempt) -> bool:
+        """Let another job have the room of one that waits for its batch; returns whether the job still had room."""
 
     def settled(self, attempt: Attempt, outcome: Outcome) -> None:
         """Take the queue's response to the outcome of an attempt."""
@@ -295,7 +377,7 @@ class Attempts:
     def add(self, job: Job, entry: Entry, now_s: float) -> Attempt:
         """Hold one more attempt."""
         slots, slot = self._slots, self._free.pop()
-        attempt = self._held[slot] = Attempt(job, entry, Context(self._link, slot, job), slot, now_s)
+        attempt = self._held[slot] = Attempt(job, entry, entry.context_class(self._link, slot, job), slot, now_s)
         slots.ids[slot] = job.id
         slots.tokens[slot] = job.lease_token or 0
         slots.taken_s[slot] = now_s
@@ -351,7 +433,7 @@ class Plan:
     options: which jobs to dequeue. prefetch: None: depends on the rate at which jobs finish. entries: handlers by job
     type; None: the handler for all other types. replace: has another process replace this one, which then only
     finishes the jobs it holds; None: not possible. in_main_thread: calls a function in the main thread, which then runs
-    the handlers; None: they have threads of their own.
+    the handlers; None: they have threads of their own. lifespan: surrounds all jobs, in the handlers' event loop.
     """
 
     options: DequeueOptions
@@ -360,8 +442,17 @@ class Plan:
     prefetch: int | None
     grace_s: float
     cleanup_s: float
+    max_jobs: int | None = None
+    max_memory_mib: int | None = None
     until_empty: bool = False
+    lifespan: AbstractAsyncContextManager[Any] | None = None
     entries: dict[str | None, Entry] = field(default_factory=dict)
     middleware: list[Around] = field(default_factory=list)
     replace: Callable[[], None] | None = None
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
+
+    @property
+    def batched_jobs_max(self) -> int:
+        """How many jobs may be held in batches: those of the running batches, and of one more for each handler."""
+        sizes = sum(entry.batching.size for entry in self.entries.values() if entry.batching)
+        return min(sizes * (self.concurrency + 1), BATCHED_JOBS_MAX)

@@ -3,6 +3,7 @@
     take      lease as many jobs as fit: `concurrency` to run and `prefetch` to wait
     watch     fail attempts that exceed their time limit, and replace handlers that hang; return jobs that wait too long
     lose      stop handlers whose lease is lost or has expired locally; their outcome is not reported
+    retire    take no more jobs, and end when the held ones have ended; another process takes over
     stop      take no more jobs, return those not started, wait for the others, ask them to stop, return them
 
 Another process, `cqueue.worker.lease_keeper`, extends the leases. Only the queue knows whether a lease is valid; the
@@ -28,14 +29,16 @@ from cqueue.client.async_client import pages
 from cqueue.client.models import Change, Job, Left, Outcome
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
-from cqueue.worker import executors
 from cqueue.worker.context import Attempt, Attempts, Plan, Reason
 from cqueue.worker.executors import LoopExecutor, ThreadExecutor
 from cqueue.worker.keeper_process import KeeperProcess
 from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, Answer, by_cluster
+from cqueue.worker.lifespans import HeldLifespan
 from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled, ParentsGone
+from cqueue.worker.processes import memory_bytes
 from cqueue.worker.reporter import PAUSE_S, Reporters, code_of, is_decided
 from cqueue.worker.steps import NewStep
+from cqueue.worker.time_limits import TimeLimits
 from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of(__name__)
@@ -60,12 +63,6 @@ WINDOW_S: Final = 0.05
 AHEAD_S: Final = 0.25
 """Prefetch as many jobs as finish in this time."""
 AHEAD_JOBS_MAX: Final = 1_000
-CLEANUP_S_MIN: Final = 0.5
-"""Time for an event loop to cancel a task; a loop that needs longer is blocked."""
-HUNG_MAX: Final = 100
-"""The maximum number of hanging handlers in a process that cannot be replaced."""
-BLOCKED_S_MAX: Final = 30.0
-"""How long a hanging handler may block the event loop of such a process."""
 _REPORTED: Final = frozenset(("conclude", "retry", "retry_now", "give_up", "release", "release_later"))
 """The events with which the holder of a job ends its lease."""
 
@@ -90,7 +87,15 @@ class Engine:
         """The attempt that blocks the event loop of the handlers."""
         self._stalled_until_s = 0.0
         self._reported: deque[tuple[Attempt, AttemptOutcome]] = deque()
-        self._is_scheduled = self._is_taking = self._is_retiring = False
+        self._is_scheduled = self._is_taking = False
+        self._unreported_max = JOBS_MAX + plan.batched_jobs_max
+        """Held jobs that take no room, at which the engine stops taking more."""
+        self._jobs_allowed = math.inf if plan.max_jobs is None else plan.max_jobs
+        """How many more jobs this process may take."""
+        self._retiring = asyncio.Event()
+        self._is_replaced = False
+        self.is_worn_out = False
+        """Whether `run` has returned because of `max_jobs` or `max_memory_mib`, so that a new process has to follow."""
         self._warnings: set[asyncio.Task[None]] = set()
         self._has_jobs = asyncio.Event()
         self._stop_asked = asyncio.Event()
@@ -116,14 +121,17 @@ class Engine:
             RuntimeError: too many handlers hang.
         """
         plan = self._plan
-        steps = (self._take(), self._reporters.run(), self._watch(), self._stop_asked.wait())
+        lifespan = HeldLifespan(plan.lifespan, self._coroutines)
+        steps = (self._take(lifespan), self._reporters.run(), self._watch(), self._retire(), self._stop_asked.wait())
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in steps]
         others = []
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([*tasks, lifespan.ended], return_when=asyncio.FIRST_COMPLETED)
+            until_s = self._loop.time() + plan.grace_s
             await self._stop(tasks[0])
+            await lifespan.close(max(until_s - self._loop.time(), 0.0) + plan.cleanup_s)
         finally:
             self._functions.close()
             self._coroutines.close()
@@ -133,18 +141,19 @@ class Engine:
         ended = asyncio.wrap_future(self._coroutines.ended)
         await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.cleanup_s)
         (log.announce if self._left else log.info)("worker_stopped", jobs_left=len(self._held), **self._left)
-        for task in tasks:
-            if not task.cancelled():
-                task.result()
+        for future in (*tasks, lifespan.ended):
+            if future.done() and not future.cancelled():
+                future.result()
 
     # -- taking jobs -------------------------------------------------------------------------------
 
-    async def _take(self) -> None:
+    async def _take(self, lifespan: HeldLifespan) -> None:
         plan = self._plan
+        await lifespan.opened.wait()
         await self._keeper.ready()
         # Do not wait for jobs in the first request, so that it quickly shows whether a node responds.
         wait_s = 0.0
-        while not self._stop_asked.is_set() and not self._is_retiring:
+        while not self._stop_asked.is_set():
             self._changed.clear()
             room = self.begin_taking()
             if not room:
@@ -165,6 +174,7 @@ class Engine:
             if jobs:
                 self._put(jobs)
             elif plan.until_empty:
+                self._coroutines.hurry_batches()
                 left = await self._count_left()
                 if left is None or left.ready:
                     wait_s = HELD_BACK_S
@@ -173,14 +183,6 @@ class Engine:
                 else:
                     self._left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return
-        if self._is_retiring:
-            await self._finish_begun()
-
-    async def _finish_begun(self) -> None:
-        self._release_waiting()
-        while self._held and not self._stop_asked.is_set():
-            self._changed.clear()
-            await self._changed.wait()
 
     async def _count_left(self) -> Left | None:
         """The unfinished jobs in the queues of this worker; None: no node can tell at the moment."""
@@ -210,10 +212,15 @@ class Engine:
         # Handlers that have just ended still count, so that their report takes the next jobs.
         running = len(self._rooms) + len(self._reported)
         unreported = len(self._held) - running
-        if self._stop_asked.is_set() or self._is_retiring or unreported > JOBS_MAX or now_s < self._stalled_until_s:
+        if self._is_ending or unreported > self._unreported_max or now_s < self._stalled_until_s:
             return 0
         ahead = self._prefetch.ahead(now_s) if plan.prefetch is None else plan.prefetch
-        return max(0, min(plan.concurrency + ahead - running, JOBS_MAX, self._memory.slots - len(self._held)))
+        free_slots = self._memory.slots - len(self._held)
+        return max(0, int(min(plan.concurrency + ahead - running, JOBS_MAX, free_slots, self._jobs_allowed)))
+
+    @property
+    def _is_ending(self) -> bool:
+        return self._stop_asked.is_set() or self._retiring.is_set()
 
     def _put(self, jobs: Sequence[Job]) -> None:
         now_s, entries, add = self._loop.time(), self._plan.entries, self._held.add
@@ -228,13 +235,19 @@ class Engine:
             self._rooms[attempt] = None
         # Before handlers run: one that holds the GIL could prevent the lease keeper from starting.
         self._keeper.ensure()
-        if self._stop_asked.is_set() or self._is_retiring:
+        if self._is_ending:
             self._release([*functions, *coroutines])
             return
+        if self._plan.until_empty:
+            self._coroutines.hurry_batches(is_hurried=False)
         if functions:
             self._functions.put(functions)
         if coroutines:
             self._coroutines.put(coroutines)
+        self._jobs_allowed -= len(jobs)
+        if self._jobs_allowed <= 0:
+            log.info("worker_process_retires", why="max_jobs")
+            self._retiring.set()
 
     # -- callbacks of the executors, in their threads ------------------------------------------------
 
@@ -269,6 +282,16 @@ class Engine:
             self._is_scheduled = True
             self._call(self._take_reports)
         return has_room
+
+    def joined_batch(self, attempt: Attempt) -> bool:
+        """See `Owner`."""
+        has_room = self._free_room(attempt)
+        self._call(self._note_free_room)
+        return has_room
+
+    def _note_free_room(self) -> None:
+        self._prefetch.ended(1)
+        self._changed.set()
 
     def _free_room(self, attempt: Attempt) -> bool:
         return self._rooms.pop(attempt, self) is None  # atomic, so that only one caller succeeds
@@ -316,13 +339,18 @@ class Engine:
         count = 0
         while self._reported:
             attempt, ending = self._reported.popleft()
-            count += 1
+            count += attempt.entry.batching is None  # the job of a batch has counted when it gave up its room
             if attempt.entry.timeout_s is not None:
                 self._limits.end(attempt)
             self.end(attempt, ending)
         self._prefetch.ended(count)
         self._stalled_until_s = 0.0
         self._changed.set()
+        limit_mib = self._plan.max_memory_mib
+        if limit_mib is not None and not self._is_ending and (used_mib := memory_bytes() >> 20) >= limit_mib:
+            log.info("worker_process_retires", why="max_memory_mib", memory_mib=used_mib)
+            self._retiring.set()
+            self._release_waiting()
 
     def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
         """Set the outcome of an attempt and report it, unless it has one already or its lease is lost."""
@@ -479,14 +507,28 @@ class Engine:
 
     # -- stopping ----------------------------------------------------------------------------------
 
-    def retire(self, hanging: Attempt) -> bool:
-        """Have another process replace this one, which only finishes the jobs it has started; False: not possible."""
+    async def _retire(self) -> None:
+        """Once this process retires, return when its jobs have ended.
+
+        A process that has reached a limit is replaced only then, so that the worker never runs more jobs, or needs more
+        memory, than its settings say.
+        """
+        await self._retiring.wait()
+        self._coroutines.hurry_batches()
+        while self._held:
+            self._changed.clear()
+            await self._changed.wait()
+        self.is_worn_out = not self._is_replaced
+
+    def replace(self, hanging: Attempt) -> bool:
+        """Have another process replace this one now, because a handler hangs; False: that is not possible."""
         if self._plan.replace is None:
             return False
-        if not self._is_retiring:
-            self._is_retiring = True
+        if not self._is_replaced:
+            self._is_replaced = True
             self._plan.replace()
-            self._changed.set()
+            self._retiring.set()
+            self._release_waiting()
         if hanging is self.blocking:  # the other coroutines cannot continue here
             for attempt in self.coroutines():
                 self.interrupt(attempt, "stopping")
@@ -496,6 +538,7 @@ class Engine:
     async def _stop(self, taking: asyncio.Task[Any]) -> None:
         self.stop()
         log.info("worker_stopping", jobs=len(self._held))
+        self._coroutines.hurry_batches()
         await asyncio.wait([taking], timeout=LAST_ANSWER_S)
         taking.cancel()
         self._release_waiting()
@@ -524,93 +567,6 @@ class Engine:
                     await self._changed.wait()
 
 
-_Step = Callable[[Attempt, float], None]
-
-
-class TimeLimits(dict[Attempt, tuple[float, _Step]]):
-    """Enforces the time limits of handlers: the attempt fails, and a handler that does not end is replaced.
-
-        at the limit         ask the handler to stop; the attempt of a blocking one fails, and its thread is replaced
-        `cleanup_s` later    a handler that is still running hangs; the attempt of an `async def` fails now
-
-    The next job of an order key must not run beside the handler. So an attempt with such a key fails only when its
-    handler has ended, or hangs.
-
-    Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
-    holds for an event loop that a coroutine blocks. Until then the time of the other coroutines stands still.
-
-    The items are the running attempts that have, or had, a limit: when something happens to each next, and what.
-    """
-
-    def __init__(self, engine: Engine, cleanup_s: float) -> None:
-        super().__init__()
-        self._engine, self._cleanup_s = engine, max(cleanup_s, CLEANUP_S_MIN)
-        self._checked_s = 0.0
-        self._failing: set[Attempt] = set()
-        """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
-
-    def begin(self, attempt: Attempt, over_s: float) -> None:
-        """Record that a handler starts, and when its limit passes; called in its thread."""
-        self[attempt] = over_s, self._stop
-
-    def end(self, attempt: Attempt) -> None:
-        """Record that a handler has ended."""
-        self.pop(attempt, None)
-        if attempt in self._failing:
-            self._fail(attempt)
-
-    def enforce(self, now_s: float, blocking: Attempt | None) -> None:
-        """Process all limits that have passed. blocking: the attempt that blocks the event loop.
-
-        Raises:
-            RuntimeError: too many handlers hang, or one blocks the others for too long.
-        """
-        waiting = set() if blocking is None else {*self._engine.coroutines()} - {blocking}
-        for attempt, (due_s, step) in self.copy().items():
-            if attempt in waiting:
-                self[attempt] = due_s + now_s - self._checked_s, step
-            elif due_s <= now_s:
-                step(attempt, now_s)
-        self._checked_s = now_s
-
-    def _stop(self, attempt: Attempt, now_s: float) -> None:
-        self[attempt] = now_s + self._cleanup_s, self._hang
-        self._engine.interrupt(attempt, "timed_out")
-        if attempt in self._engine.coroutines():
-            return
-        if attempt.job.order_key:
-            self._failing.add(attempt)
-            self._engine.write_off(attempt)
-        else:
-            self._fail(attempt)
-
-    def _hang(self, attempt: Attempt, now_s: float) -> None:
-        self[attempt] = now_s + BLOCKED_S_MAX, self._end
-        self._fail(attempt)
-        hanging = sum(step == self._end for _, step in self.values())
-        job = attempt.job
-        log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=hanging)
-        if not self._engine.retire(attempt) and hanging >= HUNG_MAX:
-            raise RuntimeError(f"{HUNG_MAX} handlers hang: start this process again")
-
-    def _end(self, attempt: Attempt, _now_s: float) -> None:
-        self[attempt] = math.inf, self._end
-        if attempt is self._engine.blocking and not self._engine.retire(attempt):
-            raise RuntimeError(f"a handler of {attempt.job.type} blocks all coroutines: start this process again")
-
-    def _fail(self, attempt: Attempt) -> None:
-        """End an attempt. A handler can have `timed_out`, which gets the job and the error, and must not block."""
-        self._failing.discard(attempt)
-        if attempt.ending is None:
-            ending = executors.timed_out(attempt)
-            executors.log_failure(attempt, ending)
-            self._engine.end(attempt, ending)
-            timed_out = getattr(attempt.entry.handler, "timed_out", None)
-            if timed_out is not None:
-                timed_out(attempt.job, ending.fields["error"])
-        self._engine.write_off(attempt)
-
-
 class Prefetch:
     """Measures the rate at which jobs finish. All times are monotonic seconds."""
 
@@ -631,5 +587,5 @@ class Prefetch:
 
 
 def slots_of(plan: Plan) -> int:
-    """The maximum number of held jobs: running, waiting, being received, and being reported."""
-    return plan.concurrency + max(plan.prefetch or 0, AHEAD_JOBS_MAX) + 2 * JOBS_MAX
+    """The maximum number of held jobs: running, waiting, being received, being reported, and in batches."""
+    return plan.concurrency + max(plan.prefetch or 0, AHEAD_JOBS_MAX) + 2 * JOBS_MAX + plan.batched_jobs_max

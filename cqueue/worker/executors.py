@@ -25,15 +25,13 @@ from queue import Empty, SimpleQueue
 from types import CoroutineType
 from typing import Any, Final, NoReturn, cast
 
-from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
-from cqueue.worker import outcomes, processes
-from cqueue.worker.context import Around, Attempt, Middleware, Owner, Plan
-from cqueue.worker.outcomes import RELEASED, UNBEGUN, AttemptOutcome, Cancelled, Dead, Retry
+from cqueue.worker import failures, outcomes, processes
+from cqueue.worker.batches import Collector
+from cqueue.worker.context import Around, Attempt, Batching, Middleware, Owner, Plan
+from cqueue.worker.outcomes import RELEASED, UNBEGUN, AttemptOutcome, Cancelled
 from cqueue.worker.processes import BlockingCalls
 from cqueue.worker.step_callers import HANDLER_THREADS
-
-log = logs.of(__name__)
 
 _NOTHING: Final = ExitStack()
 """Reused by handlers without middleware, since creating one takes longer than the rest of `run_function`."""
@@ -125,9 +123,14 @@ class LoopExecutor:
         self._room, self._middleware, self._owner = plan.concurrency, plan.middleware, owner
         self._waiting: deque[Attempt] = deque()
         self._tasks: dict[Attempt, asyncio.Task[Any]] = {}
+        batchings = {entry.batching for entry in plan.entries.values() if entry.batching}
+        self._batches: dict[Batching | None, Collector] = {
+            batching: Collector(batching, plan.concurrency, self._free_room) for batching in batchings
+        }
         self._closing = self._is_over = False
         self._is_silent = False
         """Whether the loop has not run since the last call of `blocking`."""
+        self._context = copy_context()
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(BlockingCalls())
         self.ended: futures.Future[None] = futures.Future()
@@ -173,6 +176,15 @@ class LoopExecutor:
     def add_room(self) -> None:
         """Run one more handler at a time."""
         self._loop.call_soon_threadsafe(self._fill, 1)
+
+    def hurry_batches(self, *, is_hurried: bool = True) -> None:
+        """See `Collector.hurry`."""
+        for batches in self._batches.values():
+            self._loop.call_soon_threadsafe(partial(batches.hurry, is_hurried=is_hurried))
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> futures.Future[None]:
+        """Run a coroutine that is no handler in the event loop of the handlers."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def close(self) -> None:
         """See `ThreadExecutor`."""
@@ -222,13 +234,20 @@ class LoopExecutor:
                 self._owner.ended(attempt, UNBEGUN)
                 continue
             self._room -= 1
-            _current.set(attempt)  # the task gets a copy of this context
-            task = self._tasks[attempt] = self._loop.create_task(self._run_attempt(attempt))
+            # Not a copy of the current context, which may be that of another job.
+            context = self._context.copy()
+            context.run(_current.set, attempt)
+            task = self._tasks[attempt] = self._loop.create_task(self._run_attempt(attempt), context=context)
             task.add_done_callback(partial(self._over, attempt))
 
     async def _run_attempt(self, attempt: Attempt) -> AttemptOutcome:
         # Another handler may have blocked the event loop since this task was made.
-        return UNBEGUN if self._owner.has_expired(attempt) else await run_coroutine(attempt, self._middleware)
+        if self._owner.has_expired(attempt):
+            return UNBEGUN
+        return await run_coroutine(attempt, self._middleware, self._batches.get(attempt.entry.batching))
+
+    def _free_room(self, attempt: Attempt) -> None:
+        self._fill(self._owner.joined_batch(attempt))
 
     def _over(self, attempt: Attempt, task: asyncio.Task[AttemptOutcome]) -> None:
         del self._tasks[attempt]
@@ -265,45 +284,49 @@ def run_function(attempt: Attempt, middleware: Sequence[Around], wait_for: WaitF
     """Run a blocking handler. wait_for: runs a coroutine that the handler returned, and returns its result."""
     job, context = attempt.job, attempt.context
     result = None
-    try:
-        with ExitStack() if middleware else _NOTHING as stack:
-            for around in middleware:
-                stack.enter_context(around(job, context))
-            try:
-                result = attempt.entry.handler(job, context)
-                if processes.is_fork:
-                    sys.exit()
-                if type(result) is CoroutineType:
-                    result = wait_for(attempt, result)
-            finally:
-                if not processes.is_fork:
-                    context.end_steps()
-        return outcomes.concluded(result)
-    except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
-        return _ending_of(error, attempt)
+    with failures.scope_of(job):
+        try:
+            with ExitStack() if middleware else _NOTHING as stack:
+                for around in middleware:
+                    stack.enter_context(around(job, context))
+                try:
+                    result = attempt.entry.handler(job, context)
+                    if processes.is_fork:
+                        sys.exit()
+                    if type(result) is CoroutineType:
+                        result = wait_for(attempt, result)
+                finally:
+                    if not processes.is_fork:
+                        context.end_steps()
+        except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
+            return _ending_of(error, attempt)
+        return _ending_with(result, attempt)
 
 
-async def run_coroutine(attempt: Attempt, middleware: Sequence[Around]) -> AttemptOutcome:
-    """Run a handler that is a coroutine function."""
+async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches: Collector | None) -> AttemptOutcome:
+    """Run a handler that is a coroutine function. batches: those that the job joins after its handler."""
     # A task has a copy of the context, but would share the object in it that has the precision of decimals.
     if _DECIMALS.get(None) is not None:
         decimal.setcontext(decimal.getcontext().copy())
     job, context = attempt.job, attempt.context
     result = None
-    try:
-        with ExitStack() as stack:
-            for around in middleware:
-                stack.enter_context(around(job, context))
-            try:
-                result = await attempt.entry.handler(job, context)
-                if processes.is_fork:
-                    sys.exit()
-            finally:
-                if not processes.is_fork:
-                    await context.end_steps_async()
-        return outcomes.concluded(result)
-    except BaseException as error:  # noqa: BLE001 - as above
-        return _ending_of(error, attempt)
+    with failures.scope_of(job):
+        try:
+            with ExitStack() as stack:
+                for around in middleware:
+                    stack.enter_context(around(job, context))
+                try:
+                    result = await attempt.entry.handler(job, context)
+                    if batches is not None:
+                        result = await batches.join(attempt, result)
+                    if processes.is_fork:
+                        sys.exit()
+                finally:
+                    if not processes.is_fork:
+                        await context.end_steps_async()
+        except BaseException as error:  # noqa: BLE001 - as above
+            return _ending_of(error, attempt)
+        return _ending_with(result, attempt)
 
 
 def timed_out(attempt: Attempt) -> AttemptOutcome:
@@ -313,17 +336,30 @@ def timed_out(attempt: Attempt) -> AttemptOutcome:
     return outcomes.failed(f"timed out after {attempt.entry.timeout_s:g} s", **final)
 
 
+def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
+    """The outcome of a handler that has returned. It is a failure if the result cannot be stored."""
+    ending = outcomes.concluded(result)
+    if ending.verb == "fail":
+        failures.report(attempt, ending)
+    return ending
+
+
 def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
+    """The outcome of a handler that has raised."""
     if processes.is_fork:
         _leave(error)
     reason = attempt.context.reason
     if reason is None or not isinstance(error, Cancelled | asyncio.CancelledError):
-        ending = outcomes.raised(error)
-        if not getattr(error, "is_logged", False):  # the exceptions of `cqueue.django.runner`
-            log_failure(attempt, ending, error)
+        ending = outcomes.raised(error, attempt.entry.final)
+        if ending.verb == "fail":
+            failures.report(attempt, ending, error)
         return ending
-    # The queue makes a cancelled job CANCELLED whatever is reported.
-    return timed_out(attempt) if reason == "timed_out" else RELEASED
+    if reason != "timed_out":
+        return RELEASED  # the queue makes a cancelled job CANCELLED whatever is reported
+    ending = timed_out(attempt)
+    if attempt.entry.is_async and attempt.ending is None:  # `TimeLimits` reports the time limits of functions
+        failures.report(attempt, ending)
+    return ending
 
 
 def _leave(error: BaseException) -> NoReturn:
@@ -332,17 +368,3 @@ def _leave(error: BaseException) -> NoReturn:
         exit_now(error.code or 0)
     sys.excepthook(type(error), error, error.__traceback__)
     exit_now(EXIT_FAILED)
-
-
-def log_failure(attempt: Attempt, ending: AttemptOutcome, error: BaseException | None = None) -> None:
-    """Log a failed attempt. Exceptions that a handler raises on purpose (`Retry`, `Dead`) have no traceback."""
-    job = attempt.job
-    is_meant = isinstance(error, Retry | Dead) and error.__cause__ is None
-    log.warning(
-        "job_failed",
-        id=job.id,
-        type=job.type,
-        attempt=job.attempt,
-        error=ending.fields.get("error", "") if error is None or is_meant else outcomes.summary_of(error),
-        exc_info=False if error is None or is_meant else error,
-    )

@@ -95,7 +95,7 @@ class KeeperProcess:
             while self._pid is not None and not self.held.flags[2] and _is_running(self._pid):  # noqa: ASYNC110 - written by another process
                 await asyncio.sleep(READY_CHECK_S)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Stop it; leases are no longer extended."""
         if self._pid is not None and _is_running(self._pid):
             os.kill(self._pid, signal.SIGKILL)

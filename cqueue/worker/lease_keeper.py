@@ -18,6 +18,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from itertools import islice
 from types import MappingProxyType
@@ -158,7 +159,18 @@ class LeaseKeeper:
             error += ", beside others"
             apart_s = min(APART_S, APART_S_MAX / len(leases))
             each = {lease: {"retry_in_seconds": number * apart_s} for number, lease in enumerate(leases, 1)}
-        self._send("fail", leases, each, error=error)
+        self._report_dead(self._send("fail", leases, each, error=error))
+
+    def _report_dead(self, failed: Sequence[tuple[_Lease, Outcome]]) -> None:
+        """Report the jobs whose last attempt the keeper has failed, as the worker reports its own."""
+        if dead := [lease.id for lease, outcome in failed if outcome.status == "DEAD"]:
+            from cqueue.worker import failures  # noqa: PLC0415 - imported only when needed, like the client
+
+            self._log()
+            with suppress(Exception):  # the keeper has other jobs to settle, whatever the error
+                for job in map(self._connect().get, dead):
+                    failures.report_job(job, job.errors[-1].error or "", is_last=True)
+                failures.flush()
 
     # -- leases --------------------------------------------------------------------------------------
 
@@ -246,7 +258,7 @@ class LeaseKeeper:
 
     def _time_out(self, leases: Sequence[_Lease]) -> None:
         errors = {lease: {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s"} for lease in leases}
-        self._send("fail", leases, errors)
+        self._report_dead(self._send("fail", leases, errors))
 
     def _connect(self) -> Client:
         if self._client is None:

@@ -12,15 +12,16 @@ from __future__ import annotations
 import os
 import traceback
 from collections.abc import Mapping, Sequence
-from inspect import signature
-from pathlib import PurePath
+from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict
 
 import msgspec
 
+from cqueue.client import values
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Job
+from cqueue.client.values import encode
 
 ERROR_CHARS_MAX: Final = 65_536
 """Source: docs/api/jobs.md#report-on-a-job."""
@@ -30,8 +31,6 @@ UPGRADE_S: Final = 300.0
 """When to try again what older nodes do not know yet."""
 RETRY_S_MAX: Final = 31_622_400
 """366 days. Source: docs/api/jobs.md#report-on-a-job."""
-
-T = TypeVar("T")
 
 Verb = Literal["conclude", "fail", "release"]
 
@@ -79,8 +78,6 @@ class GivenBack(Exception):
     in_seconds: when other workers can get it.
     """
 
-    is_logged = True
-
     def __init__(self, in_seconds: float) -> None:
         super().__init__()
         self.in_seconds = in_seconds
@@ -101,8 +98,6 @@ class Suspended(BaseException):
     No `Exception`, so that handlers which catch those end, too. name: the step that the job waits for. seconds: for how
     long at most. waits: those of all branches of the handler; empty: the job goes on at once. None: only that one.
     """
-
-    is_logged = True
 
     def __init__(self, name: str, seconds: float, waits: Sequence[Wait] | None = None) -> None:
         super().__init__(f"until the job has the step {name}, or {seconds:g} s have passed")
@@ -126,41 +121,6 @@ RELEASED: Final = AttemptOutcome("release")
 UNBEGUN: Final = AttemptOutcome("release", MappingProxyType({"begun": False}))
 """The release of a job whose handler was never called."""
 CONCLUDED: Final = AttemptOutcome("conclude")
-
-
-def _encodable(value: Any) -> Any:
-    """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths."""
-    if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json")
-    if hasattr(value, "tolist"):
-        return value.tolist()
-    if isinstance(value, os.PathLike):
-        return os.fsdecode(value)
-    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-
-
-encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
-"""For results, also of steps."""
-
-
-def _decodable(kind: Any, value: Any) -> Any:
-    """Convert to types that msgspec cannot decode: pydantic models and paths."""
-    if hasattr(kind, "model_validate_json"):
-        # Results are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
-        by_name = {"by_name": True} if "by_name" in signature(kind.model_validate_json).parameters else {}
-        return kind.model_validate_json(encode(value), **by_name)
-    if issubclass(kind, PurePath):
-        return kind(value)
-    raise TypeError(f"{kind.__name__} cannot be made from JSON")
-
-
-def decode_as(value: Any, kind: type[T]) -> T:
-    """A JSON value as an instance of `kind`.
-
-    Raises:
-        TypeError, msgspec.ValidationError: it does not fit.
-    """
-    return msgspec.json.decode(encode(value), type=kind, dec_hook=_decodable)
 
 
 def concluded(result: Any) -> AttemptOutcome:
@@ -228,15 +188,15 @@ def text_of(text: str) -> str:
     return text.encode("utf-8", "replace").decode()
 
 
-def raised(error: BaseException) -> AttemptOutcome:
-    """The outcome of a handler that raised."""
+def raised(error: BaseException, final: tuple[type[Exception], ...] = ()) -> AttemptOutcome:
+    """The outcome of a handler that raised. final: the exceptions after which the job is not retried."""
     try:
-        return _failed_by(error)
+        return _failed_by(error, final)
     except Exception:  # noqa: BLE001 - the exception's own `__str__` may raise anything
         return failed(summary_of(error))
 
 
-def _failed_by(error: BaseException) -> AttemptOutcome:
+def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> AttemptOutcome:
     match error:
         case Retry(in_seconds=None):
             return failed(str(error))
@@ -249,7 +209,7 @@ def _failed_by(error: BaseException) -> AttemptOutcome:
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
             return failed(str(error), retryable=False)
         case _:
-            return failed(traceback_of(error))
+            return failed(traceback_of(error), **({"retryable": False} if isinstance(error, final) else {}))
 
 
 def summary_of(error: BaseException) -> str:
@@ -273,6 +233,7 @@ def traceback_of(error: BaseException) -> str:
     return "".join(printed.format()).rstrip("\n")
 
 
-_OWN: Final = __file__.removesuffix("outcomes.py")
-_CALLER: Final = f"{_OWN}executors.py"
+_FOLDER: Final = Path(__file__).parent
+_OWN: Final = (f"{_FOLDER}{os.sep}", f"{_FOLDER.with_name('tasks')}{os.sep}", values.__file__)
+_CALLER: Final = str(_FOLDER / "executors.py")
 """The module that calls handlers. What is above it in a stack does not concern the handler."""

@@ -3,7 +3,7 @@
 With `processes=1` a worker runs in the program's own process, otherwise in children. Their parent runs no jobs. It
 waits for signals and for its children in a single place, without handlers or threads.
 
-    a child reports RETIRES          one of its handlers hangs: start another child; this one finishes its jobs
+    a child reports RETIRES          it has reached a limit, or one of its handlers hangs: start another child
     a child reports DONE             it was asked to stop, or the queue was empty; it runs its exit functions
     a child reports FAILED           a restart would fail, too: stop all children, and return its exit code
     a child ends without a report    a handler or the kernel ended it: start another child
@@ -16,6 +16,7 @@ import logging
 import math
 import mmap
 import os
+import resource
 import signal
 import socket
 import sys
@@ -27,10 +28,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 from cqueue import logs
 from cqueue.processes import exit_now, fork
+from cqueue.worker import failures
 
 log = logs.of(__name__)
 
@@ -121,7 +124,7 @@ class Processes:
         except BaseException:
             self._reports[start] = FAILED
             raise
-        self._reports[start] = DONE
+        self._reports[start] = self._reports[start] or DONE
         return 0
 
     def _stop(self, number: int) -> None:
@@ -134,10 +137,11 @@ class Processes:
 
     def _check(self, pid: int) -> None:
         start = self._living[pid]
+        # Before the report is read, because a child may write its report and end between the two.
+        ended, status = os.waitpid(pid, os.WNOHANG)
         if self._reports[start] == RETIRES and not self._is_stopping:
             self._reports[start] = REPLACED
             self._starts_s.append(0.0)
-        ended, status = os.waitpid(pid, os.WNOHANG)
         if not ended:
             return
         del self._living[pid]
@@ -150,6 +154,14 @@ class Processes:
             self._stop(signal.SIGTERM)
         else:
             self._starts_s.append(time.monotonic() + RESTART_S)
+
+
+def memory_bytes() -> int:
+    """The resident memory of this process; on a system without /proc, the most that it has ever been."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def _send(pids: Iterable[int], number: signal.Signals) -> None:
@@ -264,6 +276,7 @@ def begin_anew() -> None:
     atexit._clear()
     atexit.register(logging.shutdown)
     atexit.register(_send_telemetry)
+    atexit.register(failures.flush)
     for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined] # private
         finalizer.atexit = False
     weakref.finalize._registered_with_atexit = False  # type: ignore[attr-defined]

@@ -28,10 +28,11 @@ from cqueue.client.job_reader import RawJob, jobs_of, reader_of
 from cqueue.client.jobs import with_next
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
-from cqueue.client.request import Request, RetryMode, encode
+from cqueue.client.request import Request, RetryMode
 from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
+from cqueue.client.values import encode
 from cqueue.errors import CqueueError, Refused, Unavailable
-from cqueue.worker import executors
+from cqueue.worker import failures
 from cqueue.worker import outcomes as endings
 from cqueue.worker.context import Attempt, Owner
 from cqueue.worker.lease_keeper import IDS_EACH, JOBS_MAX
@@ -236,7 +237,7 @@ class Reporter:
     def _fail(self, attempt: Attempt, ending: AttemptOutcome) -> None:
         """Report this instead of what the queue has refused."""
         attempt.ending = ending
-        executors.log_failure(attempt, ending)
+        failures.report(attempt, ending)
         self._retry([attempt])
 
     def _retry(self, attempts: Sequence[Attempt]) -> None:

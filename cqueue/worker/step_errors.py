@@ -22,7 +22,8 @@ from typing import Any, Final, NoReturn
 import msgspec
 from msgspec import Struct, field
 
-from cqueue.worker.outcomes import decode_as, encode, summary_of, text_of
+from cqueue.client.values import decode_as, encode
+from cqueue.worker.outcomes import summary_of, text_of
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192

@@ -36,8 +36,7 @@ class StepMethods:
             Cancelled: the handler must stop.
             Dead: the result cannot be stored, or another step has this name.
         """
-        steps = self._own_steps()
-        return complete(steps.step(name, partial(function, *args, **kwargs), self._retries, steps.blocking)).result()
+        return self._step(name, partial(function, *args, **kwargs))
 
     def step_as(self, name: str, kind: type[T], function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Like `step`, but convert the stored JSON to `kind`, at the first call and at later ones.
@@ -45,24 +44,29 @@ class StepMethods:
         Raises:
             Dead: the value does not fit `kind`. It stays stored.
         """
-        return self._own_steps().convert(name, self.step(name, function, *args, **kwargs), kind)
+        return self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind)
 
     async def step_async(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """`step` for handlers that are `async def`. The function may be `async def`, too."""
-        steps = self._own_steps()
-        with steps.branches.quietly():
-            returned = await steps.step(
-                name, partial(function, *args, **kwargs), self._retries, TaskCaller(steps.branches)
-            )
-        if returned.error is not None:
-            steps.branches.note_error()
-        return returned.result()
+        return await self._step_async(name, partial(function, *args, **kwargs))
 
     async def step_as_async(
         self, name: str, kind: type[T], function: Callable[P, Awaitable[T] | T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """`step_as` for handlers that are `async def`."""
-        return self._own_steps().convert(name, await self.step_async(name, function, *args, **kwargs), kind)
+        return self._own_steps().convert(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
+
+    def _step(self, name: str, call: Callable[[], object]) -> Any:
+        steps = self._own_steps()
+        return complete(steps.step(name, call, self._retries, steps.blocking)).result()
+
+    async def _step_async(self, name: str, call: Callable[[], object]) -> Any:
+        steps = self._own_steps()
+        with steps.branches.quietly():
+            returned = await steps.step(name, call, self._retries, TaskCaller(steps.branches))
+        if returned.error is not None:
+            steps.branches.note_error()
+        return returned.result()
 
 
 class RetryingSteps(StepMethods):

@@ -30,7 +30,8 @@ import msgspec
 from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
-from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Wait, decode_as, encode, summary_of
+from cqueue.client.values import decode_as, encode, is_plain
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Wait, summary_of
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Position, Returned, suspended_class
 from cqueue.worker.step_errors import ErrorRecord, causes_of, read_record, rebuild, record_of
 from cqueue.worker.wait_numbers import WaitCall, WaitNumbers
@@ -148,6 +149,8 @@ class Steps:
         """The steps that run, or have returned."""
         self._added: dict[str, bytes] = {}
         """The results that this call has stored."""
+        self._returned: dict[str, Any] = {}
+        """The same results as their functions returned them."""
         self._failed: Counter[str] = Counter()
         """How many calls of each step have raised."""
         self._numbers = WaitNumbers()
@@ -296,7 +299,7 @@ class Steps:
         earlier = last.before if last is not None and last.tries else None
         self._names.update([errors_name(name)] if last is not None and last.calls else ())
         self.has_advanced |= await caller.wait(self._store(NewStep(name, data, encode(earlier) if earlier else None)))
-        self._added[name], self._newest = data, name
+        self._added[name], self._returned[name], self._newest = data, result, name
         self._errors.pop(name, None)
         self._outcomes += 1
         return msgspec.json.decode(data)
@@ -312,6 +315,19 @@ class Steps:
         except (msgspec.ValidationError, TypeError) as error:
             self._left = self._left or Dead(f"the value of the step {name} does not fit its type: {error}")
             raise self._left from error
+
+    def check_plain(self, name: str) -> None:
+        """Check that JSON has not changed the type of a result which this call has stored.
+
+        Raises:
+            Dead: the handler would get another type than it expects. The result stays stored.
+        """
+        if not is_plain(result := self._returned.get(name)):
+            self._left = self._left or Dead(
+                f"the function of the step {name} has no return annotation, and its {type(result).__name__} is no plain"
+                " JSON: annotate the function, or name the type with `step_as`"
+            )
+            raise self._left
 
     # -- errors of steps ---------------------------------------------------------------------------
 

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import socket
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from inspect import iscoroutinefunction, signature
+from inspect import signature
 from queue import SimpleQueue
 from types import FunctionType
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, TypeVar, Unpack, overload
 
 from cqueue import logs
 from cqueue.client.extras import require
 from cqueue.client.options import DequeueOptions
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.processes import EXIT_FAILED
-from cqueue.worker.context import Entry, Handler, Middleware, Plan
+from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
 from cqueue.worker.engine import Engine, slots_of
 from cqueue.worker.executors import around_of
 from cqueue.worker.keeper_process import ANSWER_S_MIN, KeeperProcess
+from cqueue.worker.lifespans import opened_if_plain
 from cqueue.worker.processes import (
     EXIT_S,
     STOP_SIGNALS,
@@ -35,26 +38,24 @@ from cqueue.worker.processes import (
     limit_exit,
     start,
 )
+from cqueue.worker.settings import RANGES, Connection, WorkerSettings, check_timeout
 from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of(__name__)
 
 CONCURRENCY_DEFAULT: Final = 8
-CONCURRENCY_MAX: Final = 1_000
-PREFETCH_MAX: Final = 10_000
-PROCESSES_MAX: Final = 256
 LEASE_S_DEFAULT: Final = 30
-LEASE_S_MAX: Final = 86_400
 GRACE_S_DEFAULT: Final = 20.0
 """With `CLEANUP_S_DEFAULT` a worker ends within 25 s of SIGTERM; Kubernetes kills it after 30 s."""
 CLEANUP_S_DEFAULT: Final = 2.0
-TYPES_MAX: Final = 64
+TYPES_MAX: Final = 10_000
 """Job types with their own handlers. Source: docs/api/jobs.md#post-jobsdequeue."""
 SIGNALS_MAX: Final = 4_096
 """Signals to read at a time."""
 
 H = TypeVar("H", bound=Handler)
 M = TypeVar("M", bound=Middleware)
+L = TypeVar("L", bound=Lifespan)
 
 
 class Worker:
@@ -73,6 +74,8 @@ class Worker:
         timeout_s: default time limit of a handler, in seconds; None: no limit.
         grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
         cleanup_s: how long they may take after they were asked to stop, 0 to 86,400 seconds.
+        max_jobs: replace a process after so many jobs; None: never.
+        max_memory_mib: replace a process that has so much resident memory when a job ends; None: never.
         consumer: consumer name under which jobs are leased; default: host, process id and a random part.
 
     Raises:
@@ -92,40 +95,57 @@ class Worker:
         timeout_s: float | None = None,
         grace_s: float = GRACE_S_DEFAULT,
         cleanup_s: float = CLEANUP_S_DEFAULT,
+        max_jobs: int | None = None,
+        max_memory_mib: int | None = None,
         token: str | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
         consumer: str | None = None,
     ) -> None:
-        for name, value, least, most in (
-            ("concurrency", concurrency, 1, CONCURRENCY_MAX),
-            ("processes", processes, 1, PROCESSES_MAX),
-            ("prefetch", prefetch or 0, 0, PREFETCH_MAX),
-            ("lease_seconds", lease_seconds, 1, LEASE_S_MAX),
-            ("grace_s", grace_s, 0, LEASE_S_MAX),
-            ("cleanup_s", cleanup_s, 0, LEASE_S_MAX),
-        ):
-            if not least <= value <= most:
-                raise ValueError(f"{name}: expected {least} to {most:,}")
         if queue is not None and queues is not None:
             raise ValueError("queue and queues: expected one of them")
-        queues = queues or queue or "default"
-        if isinstance(queues, str):
-            queues = [queues]
-        options: DequeueOptions = {"queues": dict(queues) if isinstance(queues, Mapping) else list(queues)}
-        options["lease_seconds"] = lease_seconds
-        if tags:
-            options["tags"] = dict(tags)
-        self._plan = Plan(options, lease_seconds, concurrency, prefetch, grace_s, cleanup_s)
-        self._processes, self._timeout_s = processes, _check_timeout(timeout_s)
+        require("aiohttp", "Worker", "worker")
+        self._entries: dict[str | None, Entry] = {}
+        self._middleware: list[Around] = []
+        self._lifespan: Lifespan | None = None
         self._stop_asked = threading.Event()
         self._stop_engine: Callable[[], object] = int
-        self._nodes: Sequence[str] = nodes
-        self._connection = {"token": token, "ca_file": ca_file, "cert_file": cert_file, "key_file": key_file}
-        self._consumer = consumer
-        require("aiohttp", "Worker", "worker")
-        self._nodes = self._client().nodes  # reports an invalid address now, not when the worker runs
+        self.connection = Connection(nodes, token, ca_file, cert_file, key_file)
+        self.settings: WorkerSettings = {}
+        self.configure(
+            queues=queues or queue or "default",
+            tags=tags,
+            concurrency=concurrency,
+            processes=processes,
+            prefetch=prefetch,
+            lease_seconds=lease_seconds,
+            timeout_s=timeout_s,
+            grace_s=grace_s,
+            cleanup_s=cleanup_s,
+            max_jobs=max_jobs,
+            max_memory_mib=max_memory_mib,
+            consumer=consumer,
+        )
+
+    def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
+        """Change the connection or some settings before `run`, as `cqueue worker` does with its options.
+
+        Raises:
+            ValueError: a setting is invalid.
+        """
+        if unknown := changes.keys() - WorkerSettings.__optional_keys__:
+            raise TypeError(f"{min(unknown)}: a worker has no such setting")
+        settings = self.settings | changes
+        for name, (least, most) in RANGES.items():
+            value: Any = settings.get(name)
+            if value is not None and not least <= value <= most:
+                raise ValueError(f"{name}: expected {least} " + ("or more" if most == math.inf else f"to {most:,}"))
+        check_timeout(settings["timeout_s"])
+        queues = [settings["queues"]] if isinstance(settings["queues"], str) else settings["queues"]
+        settings["queues"] = dict(queues) if isinstance(queues, Mapping) else list(queues)
+        self.connection, self.settings = connection or self.connection, settings
+        self.nodes = self._client(self.connection.nodes).nodes  # reports an invalid address now, not in `run`
 
     @overload
     def job(self, handler: H, /) -> H: ...
@@ -142,33 +162,48 @@ class Worker:
         """
         if len(types) == 1 and callable(types[0]):
             return self.job()(types[0])
-        entry_timeout_s = _check_timeout(timeout_s) or self._timeout_s
+        check_timeout(timeout_s)
 
         def add(handler: H) -> H:
             _check_handler(handler)
-            is_async = iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)
-            entries, options = self._plan.entries, self._plan.options
             for name in types or (None,):
-                if name in entries:
-                    raise ValueError(f"{name or 'all other types'}: there is a handler already")
-                entries[name] = Entry(handler, is_async, entry_timeout_s)
-            if None in entries:
-                options.pop("types", None)
-                return handler
-            if len(entries) > TYPES_MAX:
-                raise ValueError(f"there are more than {TYPES_MAX} types with handlers")
-            options["types"] = [name for name in entries if name is not None]
+                self.register(name, Entry(handler, is_async(handler), timeout_s))
             return handler
 
         return add
+
+    def register(self, name: str | None, entry: Entry) -> None:
+        """For a framework: add the handler of a job type; None stands for all other types."""
+        if name in self._entries:
+            raise ValueError(f"{name or 'all other types'}: there is a handler already")
+        if name is not None and None not in self._entries and len(self._entries) == TYPES_MAX:
+            raise ValueError(f"there are more than {TYPES_MAX:,} types with handlers")
+        self._entries[name] = entry
 
     def middleware(self, middleware: M) -> M:
         """Run this around every handler: a generator function with one `yield`, or a context manager factory.
 
         The middleware added first is the outermost.
         """
-        self._plan.middleware.append(around_of(middleware))
+        self._middleware.append(around_of(middleware))
         return middleware
+
+    def lifespan(self, lifespan: L) -> L:
+        """Run this around the jobs of each process, to open and close pools. It may be `async def`.
+
+        It is a generator function with one `yield`, or a function that returns a context manager.
+
+        Raises:
+            ValueError: the worker has a lifespan already.
+        """
+        if self._lifespan is not None:
+            raise ValueError("there is a lifespan already")
+        self._lifespan = lifespan
+        return lifespan
+
+    def describe(self) -> list[str]:
+        """One line for each kind of job that the worker runs."""
+        return ["all other types" if name is None else name for name in self._entries]
 
     def run(self, *, until_empty: bool = False) -> None:
         """Run jobs until SIGTERM, SIGINT or `stop`; with `until_empty`, until no job that it could take is QUEUED.
@@ -181,18 +216,19 @@ class Worker:
             Refused: a node refuses to give jobs to this worker.
             SystemExit: a second signal arrived, or one of several processes ended with an error.
         """
-        if not self._plan.entries:
+        if not self._entries:
             raise ValueError("there is no handler: give a function to `Worker.job`")
+        plan, processes = self._plan(until_empty=until_empty), self.settings["processes"]
         if not until_empty:  # it may be silent for long
             log.announce(
                 "worker_started",
-                queues=list(self._plan.options["queues"]),
-                nodes=self._nodes,
-                concurrency=self._plan.concurrency,
-                processes=self._processes,
+                queues=list(plan.options["queues"]),
+                nodes=self.nodes,
+                concurrency=plan.concurrency,
+                processes=processes,
             )
-        if self._processes == 1:
-            self._run_here(until_empty=until_empty)
+        if processes == 1 and plan.max_jobs is None and plan.max_memory_mib is None:
+            self._run_process(plan)
             return
 
         # Import these before forking: once, and not in each process.
@@ -200,8 +236,7 @@ class Worker:
 
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 
-        body = partial(self._run_here, until_empty=until_empty)
-        code = Processes(self._processes, body, self._plan.grace_s + self._plan.cleanup_s).run()
+        code = Processes(processes, partial(self._run_process, plan), plan.grace_s + plan.cleanup_s).run()
         if code:
             sys.exit(code)
 
@@ -212,36 +247,67 @@ class Worker:
 
     def add_queue(self, name: str) -> None:
         """Take jobs of one more queue, from the next dequeue on. May be called from any thread; needs `processes=1`."""
-        queues = self._plan.options["queues"]
+        queues = self.settings["queues"]
         if isinstance(queues, dict):
             queues[name] = 1
         elif isinstance(queues, list):
             queues.append(name)
 
-    def _client(self, name: str | None = None) -> WatchedClient:
+    def _plan(self, *, until_empty: bool) -> Plan:
+        settings = self.settings
+        options: DequeueOptions = {"queues": settings["queues"], "lease_seconds": settings["lease_seconds"]}
+        if settings["tags"]:
+            options["tags"] = dict(settings["tags"])
+        if None not in self._entries:
+            options["types"] = [name for name in self._entries if name is not None]
+        return Plan(
+            options,
+            settings["lease_seconds"],
+            settings["concurrency"],
+            settings["prefetch"],
+            settings["grace_s"],
+            settings["cleanup_s"],
+            settings["max_jobs"],
+            settings["max_memory_mib"],
+            until_empty,
+            entries={name: _with_time_limit(entry, settings["timeout_s"]) for name, entry in self._entries.items()},
+            middleware=self._middleware,
+        )
+
+    def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:
         # Fail over from a node that hangs early enough to report results before their leases expire.
-        answer_s = min(ANSWER_S_DEFAULT, max(ANSWER_S_MIN, self._plan.lease_seconds / 3))
-        return WatchedClient(*self._nodes, **self._connection, consumer=name, answer_s=answer_s)
+        answer_s = min(ANSWER_S_DEFAULT, max(ANSWER_S_MIN, self.settings["lease_seconds"] / 3))
+        return WatchedClient(*nodes, **self.connection.credentials, consumer=name, answer_s=answer_s)
 
-    def _run_here(self, retire: Callable[[], None] | None = None, *, until_empty: bool) -> None:
-        """Run one engine, in a thread of its own: this one may have an event loop, as in a notebook.
-
-        retire: has another process replace this one; None: there are no others.
-        """
-        calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        """What this thread runs until the engine has ended."""
-        in_main_thread = calls.put if retire is not None and self._plan.concurrency == 1 else None
-        plan = replace(self._plan, until_empty=until_empty, replace=retire, in_main_thread=in_main_thread)
+    def _run_process(self, plan: Plan, retire: Callable[[], None] | None = None) -> None:
+        """Run the jobs of this process. retire: has another process replace this one; None: there are no others."""
+        consumer = self.settings["consumer"]
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}"
         keeper = KeeperProcess(
             slots_of(plan),
             plan.lease_seconds,
-            {**self._connection, "nodes": self._nodes},
-            unique if self._consumer is None else None,
+            {**self.connection.credentials, "nodes": self.nodes},
+            unique if consumer is None else None,
             is_replaceable=retire is not None,
         )
         if retire is not None:
             keeper.fork()
+        with closing(keeper), opened_if_plain(self._lifespan) as lifespan:
+            plan = replace(plan, replace=retire, lifespan=lifespan)
+            is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
+        if is_worn_out and retire is not None:
+            retire()
+
+    def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> bool:
+        """Run one engine, in a thread of its own: this one may have an event loop, as in a notebook.
+
+        Returns:
+            Whether the process has reached `max_jobs` or `max_memory_mib`.
+        """
+        calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        """What this thread runs until the engine has ended."""
+        in_main_thread = calls.put if plan.replace is not None and plan.concurrency == 1 else None
+        plan = replace(plan, in_main_thread=in_main_thread)
         others = set(threading.enumerate())
         end_s: float | None = 0.0
         code = EXIT_FAILED
@@ -252,29 +318,30 @@ class Worker:
             if in_main_thread is not None and not is_free.wait(EXIT_S):
                 leave(0)  # a handler does not end
 
-        with caught_signals(process_ends=retire is not None) as numbers:
-            client = self._client(self._consumer or unique)
+        with caught_signals(process_ends=plan.replace is not None) as numbers:
             running = start(lambda: asyncio.run(self._run(plan, client, keeper, numbers)), "cqueue-worker")
             running.add_done_callback(stop_calls)
             for call in iter(calls.get, None):
                 call()
             is_free.set()
             try:
-                end_s, code = running.result(), 0
+                (end_s, is_worn_out), code = running.result(), 0
             except SystemExit as exit_:
                 code = int(str(exit_.code))
                 raise
             finally:
                 if end_s is not None and threading.current_thread() is threading.main_thread():
                     limit_exit(set(threading.enumerate()) - others, end_s, code)
+        return is_worn_out
 
     async def _run(
         self, plan: Plan, client: WatchedClient, keeper: KeeperProcess, numbers: socket.socket | None
-    ) -> float | None:
+    ) -> tuple[float | None, bool]:
         """Run one engine. numbers: has the signals that arrive.
 
         Returns:
             The deadline for handler threads that still run, if a signal arrived or handlers did not end; else None.
+            And whether the process is worn out.
         """
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         loop.set_default_executor(BlockingCalls())
@@ -286,7 +353,7 @@ class Worker:
             def on_signals(numbers: socket.socket) -> None:
                 nonlocal end_s
                 for number in set(numbers.recv(SIGNALS_MAX)) & set(STOP_SIGNALS):
-                    end_s = end_s or loop.time() + self._plan.grace_s + self._plan.cleanup_s
+                    end_s = end_s or loop.time() + plan.grace_s + plan.cleanup_s
                     engine.stop()
                     # With several processes, their parent counts the signals.
                     if plan.replace is None and stops.add(number) and stops.count > 1 and task is not None:
@@ -304,10 +371,9 @@ class Worker:
                     sys.exit(128 + stops.last)
                 raise
             finally:
-                keeper.stop()
                 self._stop_engine = int
                 self._stop_asked.clear()
-        return end_s or (loop.time() if engine.has_left_handlers else None)
+        return end_s or (loop.time() if engine.has_left_handlers else None), engine.is_worn_out
 
 
 def _check_handler(handler: Handler) -> None:
@@ -322,7 +388,7 @@ def _check_handler(handler: Handler) -> None:
         raise TypeError(f"{name}: expected a function of (job, context): {error}") from None
 
 
-def _check_timeout(timeout_s: float | None) -> float | None:
-    if timeout_s is not None and not timeout_s > 0:
-        raise ValueError("timeout_s: expected more than 0")
-    return timeout_s
+def _with_time_limit(entry: Entry, default_s: float | None) -> Entry:
+    """The entry with the time limit of its attempts. A job in a batch gets the time in which it waits on top."""
+    limit_s = entry.timeout_s or default_s
+    return replace(entry, timeout_s=limit_s and limit_s + (entry.batching.wait_s if entry.batching else 0))

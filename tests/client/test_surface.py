@@ -215,7 +215,7 @@ def test_options_are_the_fields_of_the_request(kind: type, body: type) -> None:
 
 def test_all_public_names_can_be_imported() -> None:
     """Other names raise AttributeError."""
-    assert cqueue.__all__ == sorted(cqueue.__all__, key=lambda name: (name.startswith("_"), name))
+    assert cqueue.__all__ == sorted(cqueue.__all__)
     for name in cqueue.__all__:
         assert getattr(cqueue, name) is not None
     with pytest.raises(AttributeError, match="no attribute 'Cilent'"):

@@ -29,8 +29,8 @@ PYTHON: Final = re.compile(
 )
 """A Python example; name: the file to save it as, if the text right above names one."""
 COLOUR: Final = re.compile(r"\x1b\[[\d;]*m|\r")
-SERVES: Final = "serves http|one queue|Running tasks|Uvicorn running|celery@.* ready"
-"""What `cqueue serve`, `cqueue dev`, the worker for Django, Uvicorn and Celery say when they are ready."""
+SERVES: Final = "serves http|one queue|Running tasks|worker_started|Uvicorn running|celery@.* ready"
+"""What nodes, workers, Uvicorn and Celery print when they are ready."""
 DONE: Final = "-- that was the example --"
 FAILED: Final = "-- this failed: "
 

@@ -34,6 +34,48 @@ client.enqueue("hello", unique_key="a", )
 async def handle(job: Job, context: Context) -> None:
     context.reason
 """
+CALLS: Final = """
+# pyright: reportUnnecessaryTypeIgnoreComment=error
+from decimal import Decimal
+from typing import assert_type
+
+from billing import Order, Receipt, app, bill
+
+from cqueue import Handle, context
+
+@app.task(cron="0 6 * * *")
+async def report() -> int:
+    return 1
+
+@app.task(batch=10, wait_s=1)
+def lengths(orders: list[Order]) -> list[int | Exception]:
+    return [len(order.id) for order in orders]
+
+@app.task(batch=10)
+async def names(orders: list[Order]) -> list[str | Exception]:
+    return [order.id for order in orders]
+
+@app.task(batch=10)
+def store(orders: list[Order]) -> None: ...
+
+async def calls(order: Order) -> None:
+    assert_type(bill.using(delay_seconds=60).enqueue(order, urgent=True).result(), Receipt)
+    assert_type(await (await report.enqueue_async()).result_async(), int)
+    assert_type((bill(order), await report()), tuple[Receipt, int])
+    assert_type(app.enqueue_many([bill.call(order)]), list[Handle[Receipt]])
+    assert_type((lengths.enqueue(order).result(), names.enqueue(order).result()), tuple[int, str])
+    assert_type(store.enqueue(order), Handle[None])
+    assert_type(context().step("bill", bill, order), Receipt)
+    assert_type(await context().retrying(2).step_async("report", report), int)
+
+    bill.enqueue("A-17")  # type: ignore[arg-type]
+    bill.enqueue()  # type: ignore[call-arg]
+    bill.enqueue(order, urgnt=True)  # type: ignore[call-arg]
+    bill.using(delay_seconds="60")  # type: ignore[arg-type]
+    lengths.enqueue([order])  # type: ignore[arg-type]
+    total: Decimal = bill.enqueue(order).result()  # type: ignore[assignment]
+"""
+"""Calls of tasks. Both checkers have to refuse those at the end, because they report a needless `type: ignore`."""
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +90,7 @@ def examples(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 name = named[1] if named else re.sub(r"\W", "_", f"{page.stem}_{number}")
                 with (folder / f"{name}.py").open("x") as file:
                     file.write(code)
+    (folder / "calls.py").write_text(CALLS)
     (folder / "mypy.ini").write_text("[mypy]\nstrict = True\n[mypy-cqueue.*]\nfollow_imports = silent\n")
     settings = {"extraPaths": [str(ROOT)], "venvPath": str(SDKS), "venv": "examples"}
     (folder / "pyrightconfig.json").write_text(json.dumps(settings))

@@ -10,7 +10,8 @@ from typing import get_args
 import pytest
 
 from cqueue import Context, Worker
-from cqueue.worker import context, engine, lease_keeper, outcomes, reporter, subprocess_handler, worker
+from cqueue.worker import context, engine, lease_keeper, outcomes, reporter, subprocess_handler, time_limits, worker
+from cqueue.worker.settings import RANGES
 from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
 
@@ -44,18 +45,18 @@ def test_documented_defaults_and_limits_are_correct() -> None:
     """They are compared with the constants."""
     for figure in (
         f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |",
-        f"1 to {worker.CONCURRENCY_MAX:,} |",
-        f"1 to {worker.PROCESSES_MAX} |",
+        f"1 to {RANGES['concurrency'][1]:,} |",
+        f"1 to {RANGES['processes'][1]} |",
         f"| `prefetch` | as many as end in {engine.AHEAD_S:g} s, up to {engine.AHEAD_JOBS_MAX:,} |",
-        f"0 to {worker.PREFETCH_MAX:,} |",
+        f"0 to {RANGES['prefetch'][1]:,} |",
         f"| `lease_seconds` | {worker.LEASE_S_DEFAULT} |",
-        f"1 to {worker.LEASE_S_MAX:,} |",
+        f"1 to {RANGES['lease_seconds'][1]:,} |",
         f"| `grace_s` | {worker.GRACE_S_DEFAULT:.0f} |",
         f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:.0f} |",
         f"for {engine.STRANDED_S:.0f} s goes back to the queue",
-        f"{engine.HUNG_MAX} handlers hang",
-        f"blocked the event loop for {engine.BLOCKED_S_MAX:.0f} s more",
-        f"up to {worker.TYPES_MAX} of them",
+        f"{time_limits.HUNG_MAX} handlers hang",
+        f"blocked the event loop for {time_limits.BLOCKED_S_MAX:.0f} s more",
+        f"up to {worker.TYPES_MAX:,} of them",
         f"up to {context.NOTE_CHARS_MAX:,} characters",
         f"more than {outcomes.ERROR_CHARS_MAX:,} characters the end is kept",
         f"at most {lease_keeper.JOBS_MAX:,} jobs, and {reporter.REPORT_BYTES_MAX:,} bytes of results",

@@ -453,8 +453,8 @@ def test_invalid_handlers_are_refused_on_registration() -> None:
         worker.job("b", "a")(raises(Dead()))
     with pytest.raises(ValueError, match="timeout_s"):
         worker.job(timeout_s=-1)
-    with pytest.raises(ValueError, match="more than 64 types"):
-        worker.job(*(f"type{number}" for number in range(65)))(raises(Dead()))
+    with pytest.raises(ValueError, match="more than 10,000 types"):
+        worker.job(*(f"type{number}" for number in range(10_001)))(raises(Dead()))
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from cqueue import Context, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
-from cqueue.worker import engine
+from cqueue.worker import time_limits
 from cqueue.worker.reporter import is_decided
 from tests.worker.running import eventually, running
 
@@ -99,7 +99,7 @@ def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says so, and gives the other jobs back."""
-    monkeypatch.setattr(engine, "BLOCKED_S_MAX", 0.1)
+    monkeypatch.setattr(time_limits, "BLOCKED_S_MAX", 0.1)
     go = threading.Event()
     worker = Worker(q.address, timeout_s=0.1, grace_s=0, cleanup_s=0)
 

@@ -57,7 +57,7 @@ def test_no_job_is_taken_before_its_lease_can_be_extended(q: LocalQueue, monkeyp
     assert keeper.held.flags[2] == 0
     asyncio.run(keeper.ready())
     assert keeper.held.flags[2] == 1
-    keeper.stop()
+    keeper.close()
 
 
 def test_progress_is_reported_and_the_latest_report_counts(q: LocalQueue) -> None:

@@ -21,6 +21,11 @@ from cqueue.ipc import encode
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields, parameters
 
+TYPES_MAX: Final = 10_000
+LOOKUPS_MAX: Final = limits.DEQUEUE_NAMES_MAX * limits.DEQUEUE_JOBS_MAX
+"""The replica may look up every type for every job, so a dequeue with more types gets fewer jobs at a time."""
+
+TypeNames = Annotated[list[fields.TypeName], Meta(min_length=1, max_length=TYPES_MAX)]
 QueueNames = Annotated[list[fields.QueueName], Meta(min_length=1, max_length=limits.DEQUEUE_NAMES_MAX)]
 QueueWeights = Annotated[
     dict[str, int],
@@ -51,6 +56,7 @@ class WishBody(Struct, forbid_unknown_fields=True):
 class DequeueBody(WishBody):
     """Which jobs to hand out. Without `count` the response is a single job. wait: seconds, may be fractional."""
 
+    types: TypeNames | UnsetType = UNSET
     count: Count | UnsetType = UNSET
     wait: fields.WaitSeconds | UnsetType = UNSET
 
@@ -73,12 +79,13 @@ decode = msgspec.msgpack.Decoder(Refusal | Dequeued).decode
 
 def wish(body: WishBody, count: int, consumer: str | None, at: str = "") -> Dequeue:
     """The operation that hands out up to `count` matching jobs. at: JSON pointer to the body."""
+    types = fields.types_of(body.type, body.types, at)
     return Dequeue(
-        count,
+        min(count, LOOKUPS_MAX // max(len(types), 1)),
         fields.ms(body.lease_seconds),
         consumer,
         _queues(body, at),
-        fields.types_of(body.type, body.types, at) or None,
+        types or None,
         fields.tags_of(body.tags, f"{at}/tags"),
         _weights(body.queues, at) if isinstance(body.queues, dict) else None,
     )

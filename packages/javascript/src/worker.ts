@@ -68,7 +68,7 @@ interface Attempt {
 /** Frames that do not concern a handler. */
 const OWN = new RegExp(`^ +at .*(node:|${new URL(".", import.meta.url).href.replaceAll(/\W/g, "\\$&")})`);
 const CAUSES_MAX = 10;
-const TYPES_MAX = 64;
+const TYPES_MAX = 10_000;
 const TAKEN_JOBS_MAX = 1_000;
 const ERROR_CHARS_MAX = 65_536;
 /** How long a node may hold a dequeue that finds no job. */

@@ -301,7 +301,7 @@ class QueueTests(CqueueTestCase):
             while not workers:
                 pass
             added = add.using(queue_name="new").enqueue(1)
-            while "shop-new" not in workers[0]._plan.options["queues"]:
+            while "shop-new" not in workers[0].settings["queues"]:
                 pass
             add.enqueue(2)  # ends the request that waits for jobs of the old queues
             assert self.client.result(int(added.id)) == 1

@@ -1,0 +1,249 @@
+"""`cqueue worker`: imports an `App` or a `Worker` and runs it; with `--reload`, again after each change of the code."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from cqueue import logs
+from cqueue.cli.client import secret_in
+from cqueue.cli.command import Command, Decorator, Exit
+from cqueue.cli.job_selection import QUEUE, parse_queues
+from cqueue.client.extras import require
+from cqueue.errors import Unusable
+from cqueue.processes import die_with_parent
+
+if TYPE_CHECKING:
+    from cqueue.worker.worker import Worker
+
+_PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
+"""Has the pid of the process that watches the files, in the process that it has started."""
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_CHECK_MS: Final = 200
+"""How often the process that watches the files checks whether the worker has ended."""
+
+
+def _setting(flag: str, name: str, text: str, **details: Any) -> Decorator:
+    """An option with a variable. Without both, the worker keeps the value that its code has given it."""
+    variable = "CQUEUE_WORKER_" + flag.removeprefix("--").replace("-", "_").upper()
+    return click.option(flag, name, envvar=variable, show_envvar=True, help=text, **details)
+
+
+class _Listed(click.Option):
+    """A repeatable option whose variable separates the values by commas."""
+
+    def value_from_envvar(self, ctx: click.Context) -> list[str] | None:
+        text = self.resolve_envvar_value(ctx)
+        return [each.strip() for each in text.split(",")] if text else None
+
+
+def _tags(_ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, str]:
+    if wrong := [text for text in texts if ":" not in text]:
+        raise click.BadParameter(f"{wrong[0]!r} is not NAME:VALUE", param=param)
+    return dict(text.split(":", 1) for text in texts)
+
+
+_SECONDS: Final[dict[str, Any]] = {"type": float, "metavar": "SECONDS"}
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        ("cqueue worker shop.tasks:app", "run the tasks of `app` in the module shop.tasks"),
+        ("cqueue worker shop.tasks:app --reload", "the same, and restart when a source file changes"),
+        ("cqueue worker shop.tasks:app --queue billing --processes 4", "take one queue only, in four processes"),
+    ],
+    ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.INTERRUPTED),
+)
+@click.argument("target", metavar="MODULE:NAME")
+@_setting(
+    "--queue",
+    "queues",
+    "Queue to take jobs from; repeatable, in order of preference or with weights. By default, those of the tasks.",
+    cls=_Listed,
+    type=QUEUE,
+    multiple=True,
+    metavar="NAME[/WEIGHT]",
+    callback=parse_queues,
+)
+@_setting(
+    "--tag",
+    "tags",
+    "Only jobs with this tag; repeatable.",
+    cls=_Listed,
+    multiple=True,
+    metavar="NAME:VALUE",
+    callback=_tags,
+)
+@_setting("--concurrency", "concurrency", "Jobs at a time in each process; by default, 8.", type=int)
+@_setting("--processes", "processes", "Number of processes; by default, 1.", type=int)
+@_setting("--prefetch", "prefetch", "Jobs to hold beside the running ones; by default, as many as end soon.", type=int)
+@_setting("--lease-seconds", "lease_seconds", "Time until others get a killed worker's jobs; by default, 30.", type=int)
+@_setting("--timeout", "timeout_s", "Time limit of a job without its own; by default, none.", **_SECONDS)
+@_setting("--grace", "grace_s", "Time for running jobs to finish when the worker stops; by default, 20.", **_SECONDS)
+@_setting("--cleanup", "cleanup_s", "Time for a job to end after it was asked to stop; by default, 2.", **_SECONDS)
+@_setting("--max-jobs", "max_jobs", "Replace a process after so many jobs.", type=int)
+@_setting("--max-memory-mib", "max_memory_mib", "Replace a process that has so much memory after a job.", type=int)
+@_setting("--consumer", "consumer", "Name of the worker in its jobs; by default, host and process.", metavar="NAME")
+@_setting("--no-schedules", "no_schedules", "Do not set the schedules of the tasks.", is_flag=True)
+@_setting("--until-empty", "until_empty", "Exit when no job is ready.", is_flag=True)
+@_setting("--reload", "reload", "Restart when a Python file changes; for development.", is_flag=True)
+@_setting(
+    "--log-level",
+    "log_level",
+    "Minimum severity of log messages, unless the module sets up logging; by default, info.",
+    type=click.Choice(logs.LOG_LEVELS, case_sensitive=False),
+)
+@click.option("--node", metavar="URL", help="Nodes, separated by commas; by default, those of the code or CQUEUE_NODE.")
+@click.option("--token-file", metavar="FILE", help="File with the token; by default, that of the code or CQUEUE_TOKEN.")
+def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, **options: Any) -> None:
+    """Run the tasks of a Python module, until Ctrl-C or SIGTERM.
+
+    NAME is an App or a Worker in MODULE, which is imported from the current folder or from the installed packages. An
+    option or its variable overrides what the code has set.
+    """
+    from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
+
+    module, _, name = target.partition(":")
+    if not all(part.isidentifier() for part in (*module.split("."), name or "app")):
+        raise click.BadParameter(f"expected a module and a name, such as shop.tasks:app, but got {target}")
+    if "" not in sys.path:
+        sys.path.insert(0, str(Path.cwd()))
+    if parent := os.environ.pop(_PARENT_VARIABLE, None):
+        die_with_parent(int(parent))
+    elif reload:
+        sys.exit(_run_and_reload(module))
+    # Until the worker has its own handlers. The first process of a container would ignore the signal.
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(Exit.DONE))
+    found = _find_worker(module, name or "app")
+    log_level = options.pop("log_level")
+    if log_level or not logging.getLogger().handlers:
+        _set_up_logging(log_level or "info")
+    _configure(found, **options)
+    if isinstance(found, AppWorker):
+        found.sets_schedules = not no_schedules
+    click.echo("\n  ".join([f"Running {module}:{name or 'app'} with {', '.join(found.nodes)}:", *found.describe()]))
+    found.run(until_empty=until_empty)
+
+
+def _set_up_logging(level: str) -> None:
+    if logging.getLogger().handlers:
+        logging.getLogger().setLevel(level.upper())
+    else:
+        logs.configure(level, "auto")
+
+
+def _find_worker(module: str, name: str) -> Worker:
+    """Import a module, and return its worker of this name, or a worker for its app of this name."""
+    from cqueue.tasks.app import App  # noqa: PLC0415 - as above
+    from cqueue.worker.worker import Worker  # noqa: PLC0415
+
+    with _showing_traceback(module):
+        imported = import_module(module)
+    found = getattr(imported, name, None)
+    if isinstance(found, Worker):
+        return found
+    if not isinstance(found, App):
+        others = [f"{module}:{each}" for each, value in vars(imported).items() if isinstance(value, App | Worker)]
+        hint = f"; did you mean {' or '.join(others)}?" if others else ""
+        raise Unusable(f"{module} has no App or Worker with the name {name}{hint}", exit_code=Exit.USAGE)
+    try:
+        return found.worker()
+    except (TypeError, ValueError) as error:
+        raise Unusable(str(error), exit_code=Exit.USAGE) from error
+
+
+@contextmanager
+def _showing_traceback(module: str) -> Iterator[None]:
+    """Surrounds the import of a module. If the module's own code fails, print the traceback and exit."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - the module may raise anything
+        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+            text = f"there is no module {module} in {Path.cwd()}, or among the installed packages"
+            raise Unusable(text, exit_code=Exit.USAGE) from None
+        shown = traceback.TracebackException.from_exception(error)
+        own = (__file__, "<frozen importlib", str(import_module.__code__.co_filename))
+        shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(own)]
+        click.echo("".join(shown.format()), err=True, nl=False)
+        raise Unusable(f"{module} cannot be imported", exit_code=Exit.REFUSED) from None
+
+
+def _configure(found: Worker, *, node: str | None, token_file: str | None, **settings: Any) -> None:
+    connection = found.connection.completed()
+    if node is not None:
+        connection = connection._replace(nodes=(node,))
+    if token_file is not None:
+        connection = connection._replace(token=secret_in(Path(token_file).expanduser(), "--token-file"))
+    try:
+        found.configure(connection, **{name: value for name, value in settings.items() if value not in (None, (), {})})
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+
+
+# -- --reload --------------------------------------------------------------------------------------
+
+
+def _run_and_reload(module: str) -> int:
+    """Run this command in a child process, and replace the child after each change. Returns the last exit code.
+
+    The old child stops as after SIGTERM before the new one starts. If a child fails, for example because of a syntax
+    error, the next one starts after the next change.
+    """
+    require("watchfiles", "cqueue worker --reload", "worker")
+    from watchfiles import PythonFilter, watch  # noqa: PLC0415 - only with this option
+
+    def start() -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "cqueue", *sys.argv[1:]]
+        return subprocess.Popen(command, env={**os.environ, _PARENT_VARIABLE: str(os.getpid())})  # noqa: S603
+
+    def stop(number: int, _frame: object) -> None:
+        stopping.set()
+        if child is not None:
+            child.send_signal(number)
+
+    child: subprocess.Popen[bytes] | None = None
+    stopping, is_waiting = threading.Event(), False
+    for number in _STOP_SIGNALS:
+        signal.signal(number, stop)
+    # The first child starts when `watch` yields for the first time, so that no change is missed.
+    for changes in watch(
+        *_folders_of(module),
+        watch_filter=PythonFilter(ignore_paths=[sys.prefix]),
+        stop_event=stopping,
+        rust_timeout=_CHECK_MS,
+        yield_on_timeout=True,
+        ignore_permission_denied=True,
+    ):
+        if child is not None and changes:
+            click.echo(f"{min(path for _, path in changes)} has changed; restarting.")
+            child.terminate()
+            child.wait()
+        if (child is None or changes) and not stopping.is_set():
+            child, is_waiting = start(), False
+        if child is not None and child.poll() == 0:
+            break
+        if child is not None and child.returncode and not is_waiting:
+            click.echo("The worker has failed; it starts again when a file changes.")
+            is_waiting = True
+    return 0 if child is None else abs(child.wait())
+
+
+def _folders_of(module: str) -> set[Path]:
+    """The current folder, and the folder of the module's package if that is elsewhere."""
+    spec = find_spec(module.partition(".")[0])
+    folders = [] if spec is None else spec.submodule_search_locations or [str(Path(spec.origin or "").parent)]
+    return {Path.cwd(), *(Path(each) for each in folders if not Path(each).is_relative_to(Path.cwd()))}

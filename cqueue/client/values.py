@@ -1,0 +1,163 @@
+"""Converts Python values to JSON, and JSON to the type that an annotation names.
+
+Payloads, results, steps and the arguments of tasks all pass through here. msgspec does the work. This module adds what
+msgspec lacks: pydantic models, NumPy, paths, and unions whose members look alike in JSON, such as two dataclasses.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from functools import lru_cache, partial
+from inspect import signature
+from pathlib import PurePath
+from types import UnionType
+from typing import Annotated, Any, Final, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+T = TypeVar("T")
+
+Decode = Callable[[bytes], Any]
+"""Makes a value of one type from JSON. It raises `msgspec.ValidationError` if the JSON does not fit the type."""
+
+_SCALARS: Final = frozenset((str, int, float, bool, type(None)))
+
+
+def _encodable(value: Any) -> Any:
+    """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths."""
+    if hasattr(value, "model_dump"):
+        return value.model_dump(mode="json")
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    if isinstance(value, os.PathLike):
+        return os.fsdecode(value)
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
+encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
+
+
+def is_plain(value: Any) -> bool:
+    """Whether a value comes back from JSON as it is without the help of a type. Only a tuple changes, to a list."""
+    if isinstance(value, dict):
+        return all(type(name) is str and is_plain(each) for name, each in value.items())
+    if isinstance(value, list) or type(value) is tuple:
+        return all(map(is_plain, value))
+    return type(value) in _SCALARS
+
+
+def decode_as(value: Any, kind: type[T]) -> T:
+    """Convert a JSON value to an instance of `kind`.
+
+    Raises:
+        TypeError, msgspec.ValidationError: the value does not fit.
+    """
+    converted: T = decoder_of(kind)(encode(value))
+    return converted
+
+
+def decoder_of(kind: Any) -> Decode:
+    """The function that makes values of a type from JSON.
+
+    Raises:
+        TypeError: JSON cannot represent the type.
+    """
+    try:
+        # Python takes `A | B` and `B | A` for the same key, so their text is part of the key.
+        return _known_decoder(kind, repr(kind))
+    except TypeError:  # some annotations cannot be hashed
+        return _decoder(kind)
+
+
+def _decoder(kind: Any, _text: str = "") -> Decode:
+    return msgspec.json.Decoder(_for_msgspec(kind), dec_hook=_decodable).decode
+
+
+_known_decoder: Final = lru_cache(1_000)(_decoder)
+
+
+def _decodable(kind: Any, value: Any) -> Any:
+    """Convert to types that msgspec cannot decode."""
+    if isinstance(kind, _OwnType):
+        return kind.convert(value)
+    if hasattr(kind, "model_validate_json"):
+        # Models are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
+        by_name = {"by_name": True} if _accepts_names(kind) else {}
+        return kind.model_validate_json(encode(value), **by_name)
+    if issubclass(kind, PurePath):
+        return kind(value)
+    if kind is object:
+        return value
+    raise TypeError(f"{kind.__name__} cannot be made from JSON")
+
+
+@lru_cache(1_000)
+def _accepts_names(model: Any) -> bool:
+    return "by_name" in signature(model.model_validate_json).parameters
+
+
+# -- unions that msgspec refuses -------------------------------------------------------------------
+
+
+class _OwnType(type):
+    """Takes the place of a type that msgspec refuses. `convert` makes the values, which may be of any class."""
+
+    convert: Callable[[Any], Any]
+
+    def __instancecheck__(cls, _value: object) -> bool:
+        return True
+
+
+def _for_msgspec(kind: Any) -> Any:
+    """The same type, in which an `_OwnType` has replaced each union that msgspec refuses."""
+    try:
+        msgspec.json.Decoder(kind)
+    except TypeError:
+        origin, parts = get_origin(kind), get_args(kind)
+        if origin in {Union, UnionType}:
+            return _OwnType("Union", (), {"convert": partial(_one_of, parts)})
+        if origin is Annotated:
+            return Annotated[_for_msgspec(parts[0]), *parts[1:]]
+        if origin is not None:
+            return origin[tuple(part if part is ... else _for_msgspec(part) for part in parts)]
+        if hasattr(kind, "__value__"):  # an alias of the `type` statement, which may refer to itself
+            return _OwnType("Alias", (), {"convert": partial(decode_as, kind=kind.__value__)})
+        if is_dataclass(kind) or hasattr(kind, "__struct_fields__") or hasattr(kind, "__required_keys__"):
+            return _OwnType("Record", (), {"convert": partial(_record_of, kind)})
+        raise
+    return kind
+
+
+def _one_of(members: tuple[Any, ...], value: Any) -> Any:
+    """Convert a value to the member of a union that loses nothing of it, or else to the first member that fits."""
+    fitting, errors = [], []
+    for member in sorted(members, key=lambda member: member is str):  # every date and UUID would be a `str`
+        try:
+            fitting.append(decode_as(value, member))
+        except msgspec.ValidationError as error:
+            errors.append(f"{getattr(member, '__name__', member)}: {error}")
+    if not fitting:
+        raise ValueError(f"Expected one of the types of the union ({'; '.join(errors)})")
+    whole = [each for each in fitting if msgspec.json.decode(encode(each)) == value]
+    classes = sorted({type(each).__name__ for each in whole if not isinstance(each, dict)})
+    if isinstance(value, dict) and len(classes) > 1:
+        raise ValueError(f"{' and '.join(classes)} have the same JSON: tell them apart by a field with a `Literal`")
+    return (whole or fitting)[0]
+
+
+def _record_of(kind: Any, value: Any) -> Any:
+    """Make a dataclass, a `Struct` or a `TypedDict` that has such a union among its fields."""
+    fields = decode_as(value, _fields_of(kind))
+    if missing := getattr(kind, "__required_keys__", frozenset()) - fields.keys():
+        raise ValueError(f"Object missing required field `{min(missing)}`")
+    return kind(**fields)
+
+
+@lru_cache(1_000)
+def _fields_of(kind: Any) -> Any:
+    """A `TypedDict` with the fields of a record, all of them optional."""
+    hints = get_type_hints(kind)
+    names = hints if hasattr(kind, "__required_keys__") else signature(kind).parameters
+    return TypedDict(kind.__name__, {name: _for_msgspec(hints[name]) for name in names}, total=False)  # type: ignore[operator]

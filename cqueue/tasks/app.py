@@ -1,0 +1,224 @@
+"""`App`: the tasks of a program, and its connection to the queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
+from inspect import isasyncgenfunction, isgeneratorfunction
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+
+from cqueue.client.async_client import AsyncClient
+from cqueue.client.job_fields import JobOptions
+from cqueue.client.request import Seconds
+from cqueue.client.retry import TIMEOUT_S_DEFAULT
+from cqueue.client.sync_client import Client
+from cqueue.tasks.schedules import SCHEDULE_OPTIONS, timetable_of
+from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Call, Handle, Running, Task, check_options
+from cqueue.worker.context import Lifespan, Middleware, is_async
+from cqueue.worker.settings import Connection, WorkerSettings, check_timeout
+
+if TYPE_CHECKING:
+    from cqueue.tasks.app_worker import AppWorker
+
+P = ParamSpec("P")
+A = TypeVar("A")
+T = TypeVar("T")
+C = TypeVar("C", Client, AsyncClient)
+M = TypeVar("M", bound=Middleware)
+L = TypeVar("L", bound=Lifespan)
+
+BATCH_MAX: Final = 10_000
+WAIT_S_DEFAULT: Final = 1.0
+WAIT_S_MAX: Final = 3_600
+NAME_DEFAULT: Final = "default"
+
+
+class TaskOptions(JobOptions, total=False):
+    """The options of a task: those of its jobs, those below for the worker, and those of a schedule."""
+
+    name: str
+    """The `type` of its jobs; default: the name of the function."""
+    timeout_s: float
+    """Time limit of an attempt; default: that of the worker."""
+    final: type[Exception] | tuple[type[Exception], ...]
+    """Exceptions that make the job DEAD at once, without a retry."""
+    cron: str
+    """Run the task at these times, in crontab format: minute, hour, day of the month, month, day of the week."""
+    time_zone: str
+    """Time zone of `cron`, such as Europe/Berlin; default: UTC."""
+    every_seconds: Seconds
+    """Run the task at this interval, instead of `cron`."""
+    missed: Literal["skip", "once", "all"]
+    """What to do about times that were missed: skip them, run once for all, or run for each; default: once."""
+    missed_max: int
+    """With `missed` all, maximum number of missed times in a row that get a job; default: 100."""
+    overlap: Literal["start", "skip", "replace"]
+    """What to do if the last job is unfinished: start another, skip this time, or replace the job; default: start."""
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> AsyncTask[P, T]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, T], /) -> Task[P, T]: ...
+
+
+class _BatchDecorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[[list[A]], Coroutine[Any, Any, None] | None], /) -> BatchTask[A, None]: ...
+    @overload
+    def __call__(
+        self, function: Callable[[list[A]], Coroutine[Any, Any, Sequence[T | Exception]]], /
+    ) -> BatchTask[A, T]: ...
+    @overload
+    def __call__(self, function: Callable[[list[A]], Sequence[T | Exception]], /) -> BatchTask[A, T]: ...
+
+
+class App:
+    """The tasks of a program. Creating an app connects to nothing.
+
+    Args:
+        nodes: addresses of the nodes, as for `Client`; default: `CQUEUE_NODE`, or `http://localhost:3000`.
+        name: tells the schedules of this app from those of other apps that use the same nodes.
+        queue: the queue of the tasks that name none.
+        timeout_s: how long a call to the nodes is retried.
+        token, ca_file, cert_file, key_file: as for `Client`; default: `CQUEUE_TOKEN`, `CQUEUE_CA`, `CQUEUE_CERT` and
+            `CQUEUE_KEY`.
+    """
+
+    test_nodes: ClassVar[list[Connection]] = []
+    """The queues of `cqueue.testing` that are open. While there is one, all apps talk to the newest."""
+    _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
+
+    def __init__(
+        self,
+        *nodes: str,
+        name: str = NAME_DEFAULT,
+        queue: str = "default",
+        timeout_s: Seconds = TIMEOUT_S_DEFAULT,
+        token: str | None = None,
+        ca_file: str | None = None,
+        cert_file: str | None = None,
+        key_file: str | None = None,
+    ) -> None:
+        self.name, self._queue, self._timeout_s = name, queue, timeout_s
+        self.tasks: dict[str, BaseTask[..., Any]] = {}
+        """The tasks by name."""
+        self._connection = Connection(nodes, token, ca_file, cert_file, key_file)
+        self._clients: dict[type, tuple[Connection, Any]] = {}
+        self._middleware: list[Middleware] = []
+        self._lifespan: Lifespan | None = None
+
+    @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> AsyncTask[P, T]: ...  # type: ignore[overload-overlap]
+    @overload
+    def task(self, function: Callable[P, T], /) -> Task[P, T]: ...
+    @overload
+    def task(self, /, *, batch: int, wait_s: float = ..., **options: Unpack[TaskOptions]) -> _BatchDecorator: ...
+    @overload
+    def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
+    def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
+        """Make the decorated function a task. See `TaskOptions` for the options.
+
+        batch: the function gets a list of up to so many calls. wait_s: how long a call waits for others; default 1.
+
+        Raises:
+            TypeError: an option is not known.
+            ValueError: an option is invalid, or the app has a task of this name already.
+        """
+        check_options(options, TaskOptions.__optional_keys__ - {"type"} | {"batch", "wait_s"})
+        if function is None:
+            return partial(self.task, **options)
+        if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
+            raise TypeError(f"expected a function without `yield`, but got {function!r}; a name is given as name=")
+        name = options.get("name") or function.__name__
+        if (other := self.tasks.get(name)) is not None:
+            places = " and ".join(f"{each.__module__}.{each.__qualname__}" for each in (other.function, function))
+            raise ValueError(f"two tasks have the name {name}: {places}; give one of them another with name=")
+        of_jobs = cast("JobOptions", {"queue": self._queue} | {k: v for k, v in options.items() if k in JOB_OPTIONS})
+        rule = {option: value for option, value in options.items() if option in SCHEDULE_OPTIONS}
+        running = Running(*_checked(options), timetable_of(rule, self.name, name, of_jobs))
+        kind = BatchTask if running.batch else AsyncTask if is_async(function) else Task
+        self.tasks[name] = kind(self, function, name, of_jobs, running)
+        return self.tasks[name]
+
+    def middleware(self, middleware: M) -> M:
+        """Run this around every task in a worker; see `Worker.middleware`."""
+        self._middleware.append(middleware)
+        return middleware
+
+    def lifespan(self, lifespan: L) -> L:
+        """Run this around the jobs of each worker process, to open and close pools; see `Worker.lifespan`."""
+        if self._lifespan is not None:
+            raise ValueError("there is a lifespan already")
+        self._lifespan = lifespan
+        return lifespan
+
+    def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
+        """A worker for the tasks that the app has now. By default it takes jobs of all their queues in turn.
+
+        Raises:
+            TypeError: a function cannot be a task, for example because one of its annotations is unknown.
+        """
+        from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - a program that only enqueues needs no worker
+
+        worker = AppWorker(self, **settings)
+        for middleware in self._middleware:
+            worker.middleware(middleware)
+        if self._lifespan is not None:
+            worker.lifespan(self._lifespan)
+        return worker
+
+    def enqueue_many(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
+        """Add up to 10,000 calls in one request, all or none. A call is made by `task.call(…)`."""
+        listed = list(calls)
+        added = self.client.enqueue_many([call.job for call in listed], key=key) if listed else []
+        return list(map(Call.handle, listed, added))
+
+    async def enqueue_many_async(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
+        """`enqueue_many` for `async def`."""
+        listed = list(calls)
+        added = await self.async_client.enqueue_many([call.job for call in listed], key=key) if listed else []
+        return list(map(Call.handle, listed, added))
+
+    @property
+    def connection(self) -> Connection:
+        """How the app reaches the nodes."""
+        return self.test_nodes[-1] if self.test_nodes else self._connection
+
+    @connection.setter
+    def connection(self, connection: Connection) -> None:
+        if not self.test_nodes:
+            self._connection = connection
+
+    @property
+    def client(self) -> Client:
+        """The client of the app, for all other calls, such as `app.client.answer(…)`."""
+        return self._client_of(self._client_types[0])
+
+    @property
+    def async_client(self) -> AsyncClient:
+        """The same for `async def`."""
+        return self._client_of(self._client_types[1])
+
+    def _client_of(self, kind: type[C]) -> C:
+        """Clients are made on first use, so that a program can set its variables after it has imported its tasks."""
+        connection, known = self.connection, self._clients.get(kind)
+        if known is None or known[0] is not connection:
+            made = kind(*connection.nodes, **connection.completed().credentials, timeout_s=self._timeout_s)
+            known = self._clients[kind] = connection, made
+        return cast("C", known[1])
+
+
+def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exception], ...], int, float]:
+    """The options `timeout_s`, `final`, `batch` and `wait_s`."""
+    final, batch, wait_s = options.get("final", ()), options.get("batch", 0), options.get("wait_s", WAIT_S_DEFAULT)
+    final = final if isinstance(final, tuple) else (final,)
+    check_timeout(options.get("timeout_s"))
+    if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in final):
+        raise ValueError("final: expected a class of exceptions, or a tuple of such classes")
+    if options.keys() & {"batch", "wait_s"} and not (type(batch) is int and 1 <= batch <= BATCH_MAX):
+        raise ValueError(f"batch: expected a whole number from 1 to {BATCH_MAX:,}")
+    if not 0 <= wait_s <= WAIT_S_MAX:
+        raise ValueError(f"wait_s: expected 0 to {WAIT_S_MAX:,}")
+    return options.get("timeout_s"), final, batch, wait_s

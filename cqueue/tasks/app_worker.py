@@ -1,0 +1,78 @@
+"""`AppWorker`: a `Worker` whose handlers are the tasks of an app, and which sets the app's schedules first."""
+
+from __future__ import annotations
+
+from typing import Final, Unpack
+
+from cqueue import logs
+from cqueue.client.sync_client import Client
+from cqueue.errors import OutcomeUnknown, Unavailable
+from cqueue.tasks.app import NAME_DEFAULT, App
+from cqueue.tasks.schedules import set_schedules
+from cqueue.worker.outcomes import Dead
+from cqueue.worker.settings import Connection, WorkerSettings
+from cqueue.worker.worker import Worker
+
+log = logs.of(__name__)
+
+SCHEDULES_S: Final = 3.0
+"""How long one try to set the schedules takes while no node answers. A stop waits for the end of the try."""
+
+
+class AppWorker(Worker):
+    """Runs the tasks of an app. sets_schedules: False leaves the schedules to another worker, or to an operator."""
+
+    def __init__(self, app: App, **settings: Unpack[WorkerSettings]) -> None:
+        if not app.tasks:
+            raise ValueError("the app has no tasks: import the modules that define them before the worker is made")
+        self._app, self._tasks = app, list(app.tasks.values())
+        self.sets_schedules = True
+        super().__init__()
+        queues = {task.options["queue"]: 1 for task in self._tasks}
+        self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
+        self.configure(**settings)
+        for task in self._tasks:
+            self.register(task.name, task.entry())
+            if task.running.schedule is not None:
+                try:
+                    task.signature().arguments_of(None)
+                except Dead:
+                    raise TypeError(f"{task.name}(): a schedule gives no arguments, so all need defaults") from None
+
+    def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
+        """See `Worker`. The app gets the new connection, too, because tasks may enqueue other tasks."""
+        super().configure(connection, **changes)
+        if connection is not None:
+            self._app.connection = connection
+
+    def describe(self) -> list[str]:
+        """See `Worker`."""
+        lines = []
+        for task in self._tasks:
+            running, queue = task.running, task.options["queue"]
+            notes = [f"queue {queue}" + ("" if queue in self.settings["queues"] else " (not taken by this worker)")]
+            if running.batch:
+                notes.append(f"batches of {running.batch}")
+            notes += [f"{name} {value}" for name, value in (running.schedule or {}).items() if name != "job"]
+            lines.append(f"{task.name}: {', '.join(notes)}")
+        return lines
+
+    def run(self, *, until_empty: bool = False) -> None:
+        """Set the app's schedules, and then run jobs; see `Worker.run`."""
+        if self.sets_schedules:
+            self._set_schedules()
+        super().run(until_empty=until_empty)
+
+    def _set_schedules(self) -> None:
+        """Try until a node answers, as the worker does for its jobs."""
+        app = self._app.name
+        prefix = "" if app == NAME_DEFAULT else f"{app}."
+        schedules = {prefix + task.name: task.running.schedule for task in self._tasks if task.running.schedule}
+        with Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S) as client:
+            while not self._stop_asked.is_set():
+                try:
+                    set_schedules(client, app, schedules)
+                except (Unavailable, OutcomeUnknown) as error:
+                    log.warning("schedules_not_set", why=error.detail)
+                else:
+                    return

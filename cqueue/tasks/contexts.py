@@ -1,0 +1,106 @@
+"""`context()`: the context of the running task. It is a `Context` that also has the job, and whose steps have types."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from functools import partial
+from inspect import Parameter
+from typing import Any, Final, ParamSpec, TypeVar, cast, overload
+
+from cqueue.client.job_fields import BackoffOptions, Job
+from cqueue.tasks.signatures import result_type
+from cqueue.worker.context import Context
+from cqueue.worker.step_methods import RetryingSteps, StepMethods
+from cqueue.worker.steps import Retries
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class TypedSteps(StepMethods):
+    """Runs steps, and converts their stored results to the types that their functions are annotated with."""
+
+    __slots__ = ()
+
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a function and store its result. When the task runs again, the step returns the stored result.
+
+        Raises:
+            Cancelled: the task must stop.
+            Dead: the result cannot be stored or does not fit the function's annotation, or the name is used twice.
+        """
+        kind = result_type(function, f"the step {name}")
+        return cast("T", self._converted(name, self._step(name, partial(function, *args, **kwargs)), kind))
+
+    @overload
+    async def step_async(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    async def step_async(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def step_async(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """`step` for tasks that are `async def`. The function may be `async def`, too."""
+        kind = result_type(function, f"the step {name}")
+        return self._converted(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
+
+    def _converted(self, name: str, value: Any, kind: Any) -> Any:
+        if kind is not Parameter.empty:
+            return self._own_steps().convert(name, value, kind)
+        self._own_steps().check_plain(name)
+        return value
+
+
+class _TypedRetryingSteps(TypedSteps, RetryingSteps):
+    pass
+
+
+class TaskContext(TypedSteps, Context):
+    """Lets a task read its job, store steps, wait, report progress, log, and notice when to stop."""
+
+    __slots__ = ()
+
+    @property
+    def job(self) -> Job:
+        """The running job. In a plain call outside of a worker, this is a made-up job with the id 0."""
+        return self._job or made_up_job()
+
+    @property
+    def jobs(self) -> Sequence[Job]:
+        """The jobs of a batch, in the order of its list. For any other task, this has the one running job."""
+        return [self.job]
+
+    def retrying(
+        self,
+        max_attempts: int = 5,
+        *,
+        backoff: BackoffOptions | None = None,
+        on: type[Exception] | tuple[type[Exception], ...] = Exception,
+    ) -> TypedSteps:
+        """Steps with retries of their own; see `Context.retrying`."""
+        return _TypedRetryingSteps(self._own_steps(), Retries(max_attempts, backoff or {}, on))
+
+
+def made_up_job(**fields: Any) -> Job:
+    """A job in its first attempt that no queue has. fields: those that differ from the defaults."""
+    defaults = {"id": 0, "type": "", "status": "IN_PROGRESS", "queue": "default", "priority": 500, "payload": None}
+    attempt = {"created_at": datetime.now(UTC), "attempt": 1, "max_attempts": 5, "lease_token": 1}
+    return Job(**{**defaults, **attempt, **fields})
+
+
+current: Final[ContextVar[TaskContext]] = ContextVar("cqueue_task_context")
+
+
+def context() -> TaskContext:
+    """The context of the task that is running.
+
+    Raises:
+        RuntimeError: no task is running here. A thread that a task starts has to get the context as an argument.
+    """
+    try:
+        return current.get()
+    except LookupError:
+        raise RuntimeError(
+            "no task is running here: call context() in the function of a task, and pass the result on to threads"
+        ) from None

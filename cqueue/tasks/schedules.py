@@ -1,0 +1,55 @@
+"""Sets the schedules that the tasks of an app declare, and finds those that the code no longer has."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from cqueue import logs
+from cqueue.client.job_fields import JobOptions, Template
+from cqueue.client.queues import Timetable
+from cqueue.client.sync_client import Client
+from cqueue.errors import CqueueError, Refused
+
+log = logs.of(__name__)
+
+APP_TAG: Final = "app"
+"""The tag of a schedule's job that names the app which has set the schedule."""
+SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"}
+
+
+def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptions) -> Timetable | None:
+    """The schedule of a task; None: the task has none. rule: the options of `@app.task` that belong to a schedule.
+
+    Raises:
+        TypeError: the rule does not say when to run.
+    """
+    if not rule:
+        return None
+    if ("cron" in rule) == ("every_seconds" in rule):
+        raise TypeError(f"{task}: a schedule needs either cron or every_seconds")
+    job = {name: value for name, value in options.items() if name in Template.__optional_keys__}
+    job |= {"type": task, "payload": {}, "tags": {**options.get("tags", {}), APP_TAG: app}}
+    return cast("Timetable", {**rule, "job": job})
+
+
+def set_schedules(client: Client, app: str, schedules: Mapping[str, Timetable]) -> None:
+    """Set these schedules, and warn of the app's other ones. Setting a schedule again keeps its slots and its pause.
+
+    Raises:
+        Refused: a schedule is invalid, or the token may not set it.
+        Unavailable, OutcomeUnknown: no node has answered.
+    """
+    for name, timetable in schedules.items():
+        try:
+            client.set_schedule(name, **timetable)
+        except Refused as error:
+            hint = "; a worker with --no-schedules does not need to" if error.code == "insufficient_scope" else ""
+            raise Refused(f"the schedule {name} cannot be set: {error.detail}{hint}", code=error.code) from None
+    with suppress(CqueueError):  # the token of a consumer may not list them
+        for schedule in client.iter_schedules():
+            if schedule.name not in schedules and schedule.job.get("tags", {}).get(APP_TAG) == app:
+                remedy = f"cqueue schedule delete {shlex.quote(schedule.name)}"
+                log.warning("schedule_not_in_code", schedule=schedule.name, remove_with=remedy)

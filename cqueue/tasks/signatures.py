@@ -1,0 +1,187 @@
+"""Converts the arguments and the result of a function to and from JSON, by the annotations of the function."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
+from dataclasses import fields, is_dataclass
+from functools import partial, reduce
+from operator import or_
+from types import SimpleNamespace, UnionType
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+from msgspec import Raw
+
+from cqueue.client.values import Decode, decoder_of, encode, is_plain
+from cqueue.worker.outcomes import Dead
+
+_EMPTY: Final = inspect.Parameter.empty
+_UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
+"""What a conversion raises for a value that does not fit."""
+_HIDDEN: Final = b'"**********"'
+"""The JSON of a `SecretStr` of pydantic."""
+
+
+class Signature:
+    """The parameters and the result of a task. is_batch: the function takes a list, and a call has one item of it.
+
+    Raises:
+        TypeError: the function cannot be a task, for example because an annotation is unknown.
+    """
+
+    def __init__(self, name: str, function: Callable[..., Any], *, is_batch: bool) -> None:
+        self._name, self._signature = name, _signature_of(function)
+        parameters = self._signature.parameters.values()
+        self._decoders: dict[str, Decode | None] = {}
+        """For each parameter; None: it has no annotation."""
+        self._rest: str | None = None
+        """The name of the parameter `**kwargs`."""
+        for parameter in parameters:
+            what = f"{name}(): the parameter {parameter.name}"
+            if parameter.kind in {parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY}:
+                raise TypeError(f"{what} cannot be given by name, but a job stores the arguments of a task by name")
+            if parameter.kind is parameter.VAR_KEYWORD:
+                self._rest = parameter.name
+            kind = _resolve(parameter.annotation, function, what)
+            if parameter.default is None and kind is not _EMPTY:
+                kind = Union[kind, None]  # noqa: UP007 - not every annotation has the operator `|`
+            self._decoders[parameter.name] = _decoder(_item_of(kind, what) if is_batch else kind, what)
+        self._required = frozenset(each.name for each in parameters if each.default is _EMPTY) - {self._rest}
+        if is_batch and (len(parameters) != 1 or self._rest):
+            raise TypeError(f"{name}(): the function of a batch takes one parameter, the list of its calls")
+        what, kind = f"{name}(): the result", result_type(function, name)
+        self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what) or msgspec.json.decode
+
+    def payload_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Raw]:
+        """The payload of a call. Each argument is converted back, so that no worker gets a call that it cannot read.
+
+        Raises:
+            TypeError: the call is wrong.
+        """
+        try:
+            arguments = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._name}(): {error}") from None
+        arguments |= arguments.pop(self._rest or "", {})
+        payload = {}
+        for name, value in arguments.items():
+            try:
+                data, decode = encode(value), self._decoder_for(name)
+                if decode is not None:
+                    decode(data)
+            except _UNFIT as error:
+                raise TypeError(self._unfit(name, error)) from None
+            if decode is None and not is_plain(value):
+                why = f"it has no annotation, and this {type(value).__name__} is no plain JSON"
+                raise TypeError(self._unfit(name, why))
+            if _HIDDEN in data and _has_secret(value):
+                raise TypeError(
+                    self._unfit(name, "pydantic writes its secret as stars: pass an id of the secret instead")
+                )
+            payload[name] = Raw(data)
+        return payload
+
+    def arguments_of(self, payload: Any) -> dict[str, Any]:
+        """The arguments for a payload, by name. A job without a payload is a call without arguments.
+
+        Raises:
+            Dead: the payload does not fit.
+        """
+        if type(payload) is not dict:
+            if payload is not None:
+                raise Dead(f"{self._name}(): expected a payload that is an object with the arguments by name")
+            payload = {}
+        if not payload.keys() >= self._required:
+            raise Dead(f"{self._name}(): the payload lacks the argument {min(self._required - payload.keys())}")
+        arguments = {}
+        for name, value in payload.items():
+            try:
+                decode = self._decoder_for(name)
+                arguments[name] = value if decode is None else decode(encode(value))
+            except _UNFIT as error:
+                raise Dead(self._unfit(name, error)) from None
+        return arguments
+
+    def _decoder_for(self, name: str) -> Decode | None:
+        try:
+            return self._decoders[name]
+        except KeyError:
+            if self._rest is None:
+                raise TypeError("the function has no such parameter") from None
+            return self._decoders[self._rest]
+
+    def _unfit(self, name: str, why: object) -> str:
+        return f"{self._name}(): the argument {name} does not fit: {why}"
+
+
+def _has_secret(value: Any) -> bool:
+    """Whether a value has a secret of pydantic in it, at any depth."""
+    if hasattr(value, "model_dump"):
+        value = value.model_dump()
+    elif is_dataclass(value):
+        value = [getattr(value, field.name) for field in fields(value)]
+    parts = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple | set) else ()
+    return hasattr(value, "get_secret_value") or any(map(_has_secret, parts))
+
+
+def result_type(function: Callable[..., Any], name: str) -> Any:
+    """The type that a call of a function returns, or that its coroutine returns; `Parameter.empty`: it is not known."""
+    while isinstance(function, partial):
+        function = function.func
+    if isinstance(function, type):
+        return function
+    try:
+        annotation = _signature_of(function).return_annotation
+    except ValueError:  # a function that is written in C
+        return _EMPTY
+    kind = _resolve(annotation, function, f"{name}: the result")
+    return get_args(kind)[-1] if get_origin(kind) in {Awaitable, Coroutine} else kind
+
+
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 - new in this version
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:
+    """The type for an annotation, which may be a text. what: the parameter or result, for the error."""
+    if annotation is _EMPTY:
+        return _EMPTY
+    inner = inspect.unwrap(function)
+    names = getattr(inner, "__globals__", None) or getattr(inspect.getmodule(inner), "__dict__", {})
+    generics = {each.__name__: each for each in getattr(inner, "__type_params__", ())}
+    try:
+        holder = SimpleNamespace(__annotations__={"it": annotation})
+        return get_type_hints(holder, names, generics, include_extras=True)["it"]
+    except NameError as error:
+        hint = "define or import it at the top level of the module, and not under `TYPE_CHECKING`"
+        raise TypeError(f"{what} has an annotation that is needed at run time, but {error}: {hint}") from None
+
+
+def _decoder(kind: Any, what: str) -> Decode | None:
+    try:
+        return None if kind is _EMPTY else decoder_of(kind)
+    except (TypeError, NameError) as error:
+        raise TypeError(f"{what} has a type that cannot be made from JSON: {error}") from None
+
+
+def _item_of(kind: Any, what: str) -> Any:
+    """`A` for `list[A]`."""
+    if kind is _EMPTY or kind is list:
+        return _EMPTY
+    if get_origin(kind) not in {list, Sequence, MutableSequence}:
+        raise TypeError(f"{what} of a batch has to be a list, such as `list[Order]`")
+    return get_args(kind)[0]
+
+
+def _batch_result_of(kind: Any, what: str) -> Any:
+    """`T` for `list[T | Exception]`."""
+    item = kind if kind is type(None) else _item_of(kind, what)
+    members = get_args(item) if get_origin(item) in {Union, UnionType} else (item,)
+    results = [each for each in members if not (isinstance(each, type) and issubclass(each, BaseException))]
+    return reduce(or_, results) if results else _EMPTY

@@ -1,0 +1,256 @@
+"""What a decorated function becomes: a task, its calls, and the handles of their jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from functools import cache, update_wrapper
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+
+import msgspec
+
+from cqueue.client.job_fields import Job, JobOptions, NewJob, Status
+from cqueue.client.job_reader import DecodeError
+from cqueue.client.models import Enqueued
+from cqueue.client.request import Seconds
+from cqueue.client.values import encode
+from cqueue.tasks.contexts import TaskContext, current
+from cqueue.tasks.signatures import Signature
+from cqueue.worker.batches import BatchContext
+from cqueue.worker.context import Batching, Entry, is_async
+
+if TYPE_CHECKING:
+    from cqueue.client.queues import Timetable
+    from cqueue.tasks.app import App
+
+P = ParamSpec("P")
+A = TypeVar("A")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+JOB_OPTIONS: Final = JobOptions.__optional_keys__ - {"type"}
+"""The options of a task's jobs. Their `type` is always the name of the task."""
+
+
+def check_options(options: Mapping[str, Any], known: frozenset[str]) -> None:
+    """Raise `TypeError` if an option is not known, so that a mistyped name is found before a job is sent."""
+    for name in options.keys() - known:
+        similar = ["name"] if name == "type" else get_close_matches(name, known, 1)
+        raise TypeError(f"there is no option {name}" + (f"; did you mean {similar[0]}?" if similar else ""))
+
+
+@dataclass(frozen=True, slots=True)
+class Handle(Generic[T_co]):
+    """The job of a call. duplicate: nothing was added, because the job with this `id` holds the same `unique_key`."""
+
+    id: int
+    task: BaseTask[..., Any] = field(repr=False)
+    duplicate: bool = False
+
+    def result(self, timeout_s: Seconds | None = 60.0) -> T_co:
+        """Wait for the result, and convert it by the task's annotation. timeout_s: None waits without a limit.
+
+        Raises:
+            JobFailed: the job has ended without a result. The exception's text has the job's last error.
+            JobNotFinished: the job had no result in time. This is also a `TimeoutError`.
+            DecodeError: the result does not fit the annotation.
+        """
+        return self._converted(self.task.app.client.result(self.id, timeout_s))
+
+    def job(self) -> Job:
+        """Read the whole job, with its progress, errors and steps."""
+        return self.task.app.client.get(self.id)
+
+    def status(self) -> Status:
+        """Read the status of the job."""
+        return self.job().status
+
+    def cancel(self) -> Job:
+        """Cancel the job if it waits, or ask the task to stop if it runs."""
+        return self.task.app.client.cancel(self.id)
+
+    async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
+        """`result` for `async def`."""
+        return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
+
+    async def job_async(self) -> Job:
+        """`job` for `async def`."""
+        return await self.task.app.async_client.get(self.id)
+
+    async def status_async(self) -> Status:
+        """`status` for `async def`."""
+        return (await self.job_async()).status
+
+    async def cancel_async(self) -> Job:
+        """`cancel` for `async def`."""
+        return await self.task.app.async_client.cancel(self.id)
+
+    def _converted(self, result: Any) -> T_co:
+        data, decode = encode(result), self.task.signature().decode_result
+        try:
+            return cast("T_co", decode(data))
+        except msgspec.ValidationError as error:
+            raise DecodeError(f"the result of job {self.id} ({self.task.name})", data, str(error)) from None
+
+
+@dataclass(frozen=True, slots=True)
+class Call(Generic[T_co]):
+    """A checked call that has not been sent. job: the same call for `Client.enqueue_many`."""
+
+    task: BaseTask[..., Any]
+    job: NewJob
+
+    def handle(self, added: Enqueued) -> Handle[T_co]:
+        """The handle of the job that was added for this call."""
+        return Handle(added.id, self.task, added.duplicate)
+
+
+@dataclass(frozen=True, slots=True)
+class Running:
+    """How a worker runs a task; see `App.task`. batch: 0 for a task that takes one call at a time."""
+
+    timeout_s: float | None
+    final: tuple[type[Exception], ...]
+    batch: int
+    wait_s: float
+    schedule: Timetable | None
+
+
+class BaseTask(Generic[P, T]):
+    """What all tasks have. `P` are the parameters of a call, and `T` is the result of its job."""
+
+    def __init__(
+        self, app: App, function: Callable[..., Any], name: str, options: JobOptions, running: Running
+    ) -> None:
+        update_wrapper(self, function, updated=())  # type: ignore[arg-type] # each subclass is callable
+        self.app, self.function, self.name, self.options, self.running = app, function, name, options, running
+        self._key: str | None = None
+        # Made on first use, because annotations may name classes that the module defines later.
+        self.signature = cache(lambda: Signature(name, function, is_batch=running.batch > 0))
+
+    def __repr__(self) -> str:
+        return f"<task {self.name}>"
+
+    def __reduce__(self) -> str:
+        return self.function.__qualname__  # as for the function, so that a process pool can call a task
+
+    def using(self, *, key: str | None = None, **options: Unpack[JobOptions]) -> Self:
+        """The same task with other options for its jobs. key: the idempotency key of `enqueue`."""
+        check_options(options, JOB_OPTIONS)
+        changed = object.__new__(type(self))
+        vars(changed).update(vars(self), options=self.options | options, _key=key or self._key)
+        return changed
+
+    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[T]:
+        """Check a call without sending it, for `App.enqueue_many`.
+
+        Raises:
+            TypeError: the arguments do not fit the function.
+        """
+        if self._key is not None:
+            raise TypeError("key belongs to a request and not to a call: give it to `enqueue_many`")
+        return Call(self, self._job_of(args, kwargs))
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
+        """Add a job that calls the task with these arguments.
+
+        Raises:
+            TypeError: the arguments do not fit the function. Nothing was sent.
+            Refused, Unavailable, OutcomeUnknown: as for `Client.enqueue`.
+        """
+        job = self._job_of(args, kwargs)
+        added = self.app.client.enqueue(key=self._key, **job)
+        return Handle(added.id, self, added.duplicate)
+
+    async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
+        """`enqueue` for `async def`."""
+        job = self._job_of(args, kwargs)
+        added = await self.app.async_client.enqueue(key=self._key, **job)
+        return Handle(added.id, self, added.duplicate)
+
+    def handle(self, job_id: int) -> Handle[T]:
+        """The handle of a job of this task that was added earlier, for example by another process."""
+        return Handle(job_id, self)
+
+    def _job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NewJob:
+        return {**self.options, "type": self.name, "payload": self.signature().payload_of(args, kwargs)}
+
+    def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call the function in this process, with the context of the running task, or else with one of its own."""
+        own = current.get(None) or TaskContext()
+
+        async def call_async() -> Any:
+            token = current.set(own)
+            try:
+                return await self.function(*args, **kwargs)
+            finally:
+                current.reset(token)
+
+        if is_async(self.function):
+            return call_async()
+        token = current.set(own)
+        try:
+            return self.function(*args, **kwargs)
+        finally:
+            current.reset(token)
+
+    def entry(self) -> Entry:
+        """The handler with which a `Worker` runs the jobs of this task.
+
+        Raises:
+            TypeError: the function cannot be a task.
+        """
+        function, running, arguments_of = self.function, self.running, self.signature().arguments_of
+
+        # The worker gives each job its own context variables, so `current` needs no reset.
+        def run(job: Job, context: TaskContext) -> Any:
+            current.set(context)
+            return function(**arguments_of(job.payload))
+
+        async def prepare(job: Job, _context: TaskContext) -> Any:
+            (item,) = arguments_of(job.payload).values()
+            return item
+
+        def run_batch(items: list[Any], context: TaskContext) -> Any:
+            current.set(context)
+            return function(items)
+
+        if running.batch:
+            batching = Batching(run_batch, is_async(function), running.batch, running.wait_s, _BatchTaskContext)
+            return Entry(prepare, True, running.timeout_s, running.final, TaskContext, batching)
+        return Entry(run, is_async(function), running.timeout_s, running.final, TaskContext)
+
+
+class _BatchTaskContext(BatchContext, TaskContext):
+    @property
+    def job(self) -> Job:
+        raise RuntimeError("a batch has several jobs: use context().jobs")
+
+    @property
+    def jobs(self) -> Sequence[Job]:
+        return [cast("TaskContext", member).job for member in self.members]
+
+
+class Task(BaseTask[P, T]):
+    """A task whose function is a plain `def`."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call the function here and now, without a job."""
+        return cast("T", self._call_here(args, kwargs))
+
+
+class AsyncTask(BaseTask[P, T]):
+    """A task whose function is `async def`."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+        """Call the function here and now, without a job."""
+        return cast("Coroutine[Any, Any, T]", self._call_here(args, kwargs))
+
+
+class BatchTask(BaseTask[[A], T], Generic[A, T]):
+    """A task whose function takes a list. Each job has one item of the list, and gets one of the results."""
+
+    def __call__(self, items: list[A], /) -> Any:
+        """Call the function here and now with a whole list, without jobs."""
+        return self._call_here([items], {})

@@ -1,0 +1,186 @@
+"""Collects jobs of one type into batches, and calls one function for each batch.
+
+Each job of a batch stays an attempt of its own, with its lease, time limit, middleware and outcome. The attempt is a
+task of the handlers' event loop, which waits until the function of its batch has ended.
+
+A full batch takes the room of one job: the job that fills the batch keeps its room, and all earlier jobs give theirs
+up. So the worker goes on taking jobs while a batch is collected, and stops when `concurrency` full batches are held.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from copy import copy
+from inspect import isawaitable
+from typing import Any
+
+from cqueue.worker import processes
+from cqueue.worker.context import Attempt, Batching, Context
+from cqueue.worker.outcomes import Dead
+
+
+class BatchContext(Context):
+    """The context of a batch function. Progress and log lines go to all of its jobs.
+
+    `reason` is set when all of the jobs have to stop, because the function cannot leave out a single job.
+    """
+
+    def __init__(self, members: Sequence[Context]) -> None:
+        super().__init__()
+        self.members = members
+
+    def progress(self, percent: int | None = None, note: str | None = None) -> None:
+        """See `Context`."""
+        self.check()
+        for member in self.members:
+            if member.reason is None:
+                member.progress(percent, note)
+
+    def log(self, text: str) -> None:
+        """See `Context`."""
+        for member in self.members:
+            member.log(text)
+
+    def _own_steps(self) -> Any:
+        raise Dead("steps and waits belong to one job, so the function of a batch cannot have them")
+
+
+class _Batch:
+    """Jobs that are collected, and then run together."""
+
+    def __init__(self) -> None:
+        self.items: dict[Attempt, Any] = {}
+        self.is_due = False
+        self.variables = copy_context()
+        """The context variables of the job that has opened the batch, such as its trace."""
+        self.context: BatchContext | None = None
+        """Set when the function begins."""
+        self.running: asyncio.Task[None] | None = None
+        self.ended = asyncio.Event()
+        self.outcomes: dict[Attempt, Any] = {}
+        """The result or the exception of each job."""
+
+
+class Collector:
+    """Makes the batches of one handler. Its methods are called in the event loop of the handlers.
+
+    running_max: how many batches run at a time. free_room: lets another job take the room of an attempt.
+    """
+
+    def __init__(self, batching: Batching, running_max: int, free_room: Callable[[Attempt], None]) -> None:
+        self._batching, self._running_max, self._free_room = batching, running_max, free_room
+        self._waiting: list[_Batch] = []
+        """The batches that have not begun, oldest first. All but the last one are full."""
+        self._running = 0
+        self._is_hurried = False
+
+    def hurry(self, *, is_hurried: bool) -> None:
+        """Begin batches without waiting for more jobs, because no more will come; or wait for jobs again."""
+        self._is_hurried = is_hurried
+        self._begin_soon()
+
+    async def join(self, attempt: Attempt, item: Any) -> Any:
+        """Add a job to the next batch, and return the job's result or raise its exception."""
+        if not self._waiting or self._is_full(self._waiting[-1]):
+            self._waiting.append(_Batch())
+            asyncio.get_running_loop().call_later(self._batching.wait_s, self._make_due, self._waiting[-1])
+        batch = self._waiting[-1]
+        batch.items[attempt] = item
+        if not self._is_full(batch):
+            self._free_room(attempt)
+        if self._is_full(batch) or self._is_hurried:
+            self._begin_soon()
+        while not batch.ended.is_set():
+            try:
+                await batch.ended.wait()
+            except asyncio.CancelledError:
+                if not self._withdraw(batch, attempt):
+                    raise
+        outcome = batch.outcomes[attempt]
+        if isinstance(outcome, BaseException):
+            raise _copy_of(outcome)
+        return outcome
+
+    def _withdraw(self, batch: _Batch, attempt: Attempt) -> bool:
+        """Handle a job that has to stop. Returns whether the job has to wait for the end of the function anyway.
+
+        A job must not be reported while the function works on it, or the next job of its order key could begin.
+        """
+        reason = attempt.context.reason
+        if batch.context is None:
+            del batch.items[attempt]
+            if not batch.items:
+                self._waiting.remove(batch)
+            return False
+        if reason is not None and all(each.context.reason for each in batch.items):
+            batch.context.stop(reason)
+            if self._batching.is_async and batch.running is not None:
+                batch.running.cancel()
+        return reason is not None  # without a reason, the event loop is being closed
+
+    def _is_full(self, batch: _Batch) -> bool:
+        return len(batch.items) >= self._batching.size
+
+    def _make_due(self, batch: _Batch) -> None:
+        batch.is_due = True
+        self._begin()
+
+    def _begin_soon(self) -> None:
+        """Call `_begin` after the tasks that are ready, because their jobs may still join the batch."""
+        loop = asyncio.get_running_loop()
+        loop.call_soon(loop.call_soon, self._begin)
+
+    def _begin(self) -> None:
+        while self._waiting and self._running < self._running_max:
+            batch = self._waiting[0]
+            if not (batch.is_due or self._is_hurried or self._is_full(batch) or len(self._waiting) > 1):
+                return
+            del self._waiting[0]
+            self._running += 1
+            batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
+            batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
+            batch.running.add_done_callback(lambda _, batch=batch: self._end(batch))  # type: ignore[misc]
+
+    async def _run(self, batch: _Batch, context: BatchContext) -> None:
+        items, function = list(batch.items.values()), self._batching.function
+        try:
+            if self._batching.is_async:
+                returned = function(items, context)
+            else:
+                returned = await asyncio.wrap_future(processes.start(lambda: function(items, context), "cqueue-batch"))
+            if isawaitable(returned):
+                returned = await returned
+            batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(items)), strict=True))
+        except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
+            batch.outcomes = dict.fromkeys(batch.items, error)
+
+    def _end(self, batch: _Batch) -> None:
+        # A task that is cancelled before its first step has set no outcomes.
+        batch.outcomes = batch.outcomes or dict.fromkeys(batch.items, asyncio.CancelledError())
+        batch.ended.set()
+        self._running -= 1
+        self._begin()
+
+
+def _outcomes_of(returned: Any, count: int) -> Sequence[Any]:
+    """The result or exception of each job, from what the function of a batch has returned."""
+    if returned is None:
+        return [None] * count
+    if isinstance(returned, list | tuple) and len(returned) == count:
+        return returned
+    got = f"{len(returned)} results" if isinstance(returned, list | tuple) else f"a {type(returned).__name__}"
+    raise Dead(f"the function of a batch of {count} returned {got}: expected None, or a list with one result for each")
+
+
+def _copy_of(error: BaseException) -> BaseException:
+    """A copy of an exception for one job. Each `raise` extends the traceback, and Sentry takes an exception once."""
+    with suppress(Exception):  # not every class can be copied
+        own = copy(error)
+        if str(own) == str(error):
+            own.__cause__, own.__context__ = error.__cause__, error.__context__
+            own.__suppress_context__ = error.__suppress_context__
+            return own.with_traceback(error.__traceback__)
+    return error

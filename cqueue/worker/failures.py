@@ -1,0 +1,110 @@
+"""Reports failed attempts to the log, and the last failure of a job to Sentry.
+
+cqueue never imports Sentry. It uses the module only if the program has imported it and called `sentry_sdk.init`.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from cqueue import logs
+from cqueue.worker.outcomes import AttemptOutcome, Dead, Retry, summary_of
+
+if TYPE_CHECKING:
+    from cqueue.client.models import Job
+    from cqueue.worker.context import Attempt
+
+LOGGER: Final = "cqueue.worker.executors"
+"""The logger of `job_failed`, which the settings of programs may name."""
+log = logs.of(LOGGER)
+
+_LOGGERS_OF_FAILURES: Final = (LOGGER, "django.tasks", "django_tasks")
+"""Sentry 2 makes an event of each error in a log, which would be a second event for the same failure."""
+_NO_SCOPE: Final = nullcontext()
+
+
+class AttemptFailed(Exception):
+    """Stands in Sentry for a failure without an exception, such as a time limit."""
+
+
+def report(attempt: Attempt, ending: AttemptOutcome, error: BaseException | None = None) -> None:
+    """Report a failed attempt: as an error if the job has no further attempt, and otherwise as a warning."""
+    context = attempt.context
+    # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
+    counts = attempt.ending is None or attempt.ending is ending
+    counts = counts and context.reason not in {"cancelled", "lease_lost"}
+    is_last = counts and not (ending.fields.get("retryable", True) and context.has_attempts_left)
+    report_job(attempt.job, ending.fields.get("error", ""), error, is_last=is_last)
+
+
+def report_job(job: Job, text: str, error: BaseException | None = None, *, is_last: bool) -> None:
+    """The same for a job. text: what the job stores as its error."""
+    if is_last and (sentry := _sentry()):
+        # A framework that has logged an exception itself raises another one, to tell the worker what to store.
+        original = error.__context__ if error is not None and _is_logged(error) else error
+        sentry.capture_exception(original or AttemptFailed(text), tags=_tags_of(job))
+    if _is_logged(error):
+        return
+    # An exception that a handler raises on purpose needs no traceback.
+    is_meant = error is None or (isinstance(error, Retry | Dead) and error.__cause__ is None)
+    log.log(
+        logging.ERROR if is_last else logging.WARNING,
+        "job_failed",
+        id=job.id,
+        type=job.type,
+        attempt=job.attempt,
+        error=text if error is None or is_meant else summary_of(error),
+        exc_info=False if error is None or is_meant else error,
+    )
+
+
+def _is_logged(error: BaseException | None) -> bool:
+    return getattr(error, "is_logged", False)
+
+
+def scope_of(job: Job) -> AbstractContextManager[Any]:
+    """Surrounds an attempt, so that the user, tags and breadcrumbs that its handler gives Sentry end with it."""
+    sentry = _sentry() if "sentry_sdk" in sys.modules else None
+    return _NO_SCOPE if sentry is None else _own_scope(sentry, job)
+
+
+@contextmanager
+def _own_scope(sentry: Any, job: Job) -> Iterator[None]:
+    with sentry.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        for name, value in _tags_of(job).items():
+            scope.set_tag(name, value)
+        yield
+
+
+def _tags_of(job: Job) -> dict[str, str]:
+    return {"job_id": str(job.id), "job_type": job.type, "job_queue": job.queue}
+
+
+def flush() -> None:
+    """Send the events that Sentry still has. A forked process does not run the exit function that would do this."""
+    if sentry := _sentry():
+        sentry.flush()
+
+
+def _sentry() -> Any:
+    """The module `sentry_sdk` if the program has set it up, in version 2 or later; otherwise None."""
+    sentry = sys.modules.get("sentry_sdk")
+    if not hasattr(sentry, "is_initialized") or not sentry.is_initialized():  # type: ignore[union-attr]
+        return None
+    _ignore_loggers()
+    return sentry
+
+
+@cache
+def _ignore_loggers() -> None:
+    module = import_module("sentry_sdk.integrations.logging")
+    ignore = getattr(module, "ignore_logger_for_events", module.ignore_logger)  # the name in version 3
+    for name in _LOGGERS_OF_FAILURES:
+        ignore(name)

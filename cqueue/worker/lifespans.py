@@ -1,0 +1,70 @@
+"""Opens and closes the lifespan of a process, in which a program holds its pools and connections.
+
+A plain lifespan runs in the thread that calls `Worker.run`, around the engine. An `async` one runs in the event loop of
+the handlers, because a pool belongs to the loop in which it was made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from inspect import isasyncgenfunction, isgeneratorfunction
+from typing import Any, Final
+
+from cqueue import logs
+from cqueue.worker.context import Lifespan
+from cqueue.worker.executors import LoopExecutor
+
+log = logs.of(__name__)
+
+CLOSE_S_MIN: Final = 0.5
+
+
+@contextmanager
+def opened_if_plain(lifespan: Lifespan | None) -> Iterator[AbstractAsyncContextManager[Any] | None]:
+    """Enter a plain lifespan. For an `async` one, yield its context manager instead, which the engine has to enter."""
+    make: Any = lifespan
+    if isasyncgenfunction(make):
+        make = asynccontextmanager(make)
+    elif isgeneratorfunction(make):
+        make = contextmanager(make)
+    manager: Any = None if make is None else make()
+    if make is None or isinstance(manager, AbstractAsyncContextManager):
+        yield manager
+    elif hasattr(manager, "__enter__"):
+        with manager:
+            yield None
+    else:
+        raise TypeError("lifespan: expected a function with one `yield`, or one that returns a context manager")
+
+
+class HeldLifespan:
+    """An `async` lifespan as the engine sees it; None stands for one that does nothing.
+
+    One task enters and leaves the lifespan, as task groups and cancel scopes require. ended: done when that task has
+    ended, and has its exception.
+    """
+
+    def __init__(self, lifespan: AbstractAsyncContextManager[Any] | None, executor: LoopExecutor) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._over: Future[None] = Future()
+        self.opened = asyncio.Event()
+        if lifespan is None:
+            self.opened.set()
+        self.ended = asyncio.wrap_future(self._over if lifespan is None else executor.start(self._hold(lifespan)))
+
+    async def _hold(self, lifespan: AbstractAsyncContextManager[Any]) -> None:
+        async with lifespan:
+            self._loop.call_soon_threadsafe(self.opened.set)
+            await asyncio.shield(asyncio.wrap_future(self._over))
+
+    async def close(self, within_s: float) -> None:
+        """Leave the lifespan, or cancel it if it is still opening."""
+        self._over.set_result(None)
+        if not self.opened.is_set():
+            self.ended.cancel()
+        await asyncio.wait([self.ended], timeout=max(within_s, CLOSE_S_MIN))
+        if not self.ended.done():
+            log.warning("lifespan_not_closed", seconds=round(within_s, 1))

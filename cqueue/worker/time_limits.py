@@ -1,0 +1,109 @@
+"""Enforces the time limits of handlers for the engine."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from cqueue import logs
+from cqueue.worker import executors, failures
+from cqueue.worker.context import Attempt
+
+if TYPE_CHECKING:
+    from cqueue.worker.engine import Engine
+
+log = logs.of("cqueue.worker.engine")
+
+CLEANUP_S_MIN: Final = 0.5
+"""Time for an event loop to cancel a task; a loop that needs longer is blocked."""
+HUNG_MAX: Final = 100
+"""The maximum number of hanging handlers in a process that cannot be replaced."""
+BLOCKED_S_MAX: Final = 30.0
+"""How long a hanging handler may block the event loop of such a process."""
+
+_Step = Callable[[Attempt, float], None]
+
+
+class TimeLimits(dict[Attempt, tuple[float, _Step]]):
+    """Enforces the time limits of handlers: the attempt fails, and a handler that does not end is replaced.
+
+        at the limit         ask the handler to stop; the attempt of a blocking one fails, and its thread is replaced
+        `cleanup_s` later    a handler that is still running hangs; the attempt of an `async def` fails now
+
+    The next job of an order key must not run beside the handler. So an attempt with such a key fails only when its
+    handler has ended, or hangs.
+
+    Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
+    holds for an event loop that a coroutine blocks. Until then the time of the other coroutines stands still.
+
+    The items are the running attempts that have, or had, a limit: when something happens to each next, and what.
+    """
+
+    def __init__(self, engine: Engine, cleanup_s: float) -> None:
+        super().__init__()
+        self._engine, self._cleanup_s = engine, max(cleanup_s, CLEANUP_S_MIN)
+        self._checked_s = 0.0
+        self._failing: set[Attempt] = set()
+        """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
+
+    def begin(self, attempt: Attempt, over_s: float) -> None:
+        """Record that a handler starts, and when its limit passes; called in its thread."""
+        self[attempt] = over_s, self._stop
+
+    def end(self, attempt: Attempt) -> None:
+        """Record that a handler has ended."""
+        self.pop(attempt, None)
+        if attempt in self._failing:
+            self._fail(attempt)
+
+    def enforce(self, now_s: float, blocking: Attempt | None) -> None:
+        """Process all limits that have passed. blocking: the attempt that blocks the event loop.
+
+        Raises:
+            RuntimeError: too many handlers hang, or one blocks the others for too long.
+        """
+        waiting = set() if blocking is None else {*self._engine.coroutines()} - {blocking}
+        for attempt, (due_s, step) in self.copy().items():
+            if attempt in waiting:
+                self[attempt] = due_s + now_s - self._checked_s, step
+            elif due_s <= now_s:
+                step(attempt, now_s)
+        self._checked_s = now_s
+
+    def _stop(self, attempt: Attempt, now_s: float) -> None:
+        self[attempt] = now_s + self._cleanup_s, self._hang
+        self._engine.interrupt(attempt, "timed_out")
+        if attempt in self._engine.coroutines():
+            return
+        if attempt.job.order_key:
+            self._failing.add(attempt)
+            self._engine.write_off(attempt)
+        else:
+            self._fail(attempt)
+
+    def _hang(self, attempt: Attempt, now_s: float) -> None:
+        self[attempt] = now_s + BLOCKED_S_MAX, self._end
+        self._fail(attempt)
+        hanging = sum(step == self._end for _, step in self.values())
+        job = attempt.job
+        log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=hanging)
+        if not self._engine.replace(attempt) and hanging >= HUNG_MAX:
+            raise RuntimeError(f"{HUNG_MAX} handlers hang: start this process again")
+
+    def _end(self, attempt: Attempt, _now_s: float) -> None:
+        self[attempt] = math.inf, self._end
+        if attempt is self._engine.blocking and not self._engine.replace(attempt):
+            raise RuntimeError(f"a handler of {attempt.job.type} blocks all coroutines: start this process again")
+
+    def _fail(self, attempt: Attempt) -> None:
+        """End an attempt. A handler can have `timed_out`, which gets the job and the error, and must not block."""
+        self._failing.discard(attempt)
+        if attempt.ending is None:
+            ending = executors.timed_out(attempt)
+            failures.report(attempt, ending)
+            self._engine.end(attempt, ending)
+            timed_out = getattr(attempt.entry.handler, "timed_out", None)
+            if timed_out is not None:
+                timed_out(attempt.job, ending.fields["error"])
+        self._engine.write_off(attempt)

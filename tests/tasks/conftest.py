@@ -1,0 +1,17 @@
+"""Provides an app that talks to an empty queue, and the fixtures that start real processes."""
+
+from __future__ import annotations
+
+import pytest
+
+from cqueue import App
+from cqueue.testing import LocalQueue
+from tests.worker.conftest import cleanup, ports, q, start_command, start_node, still_clock
+
+__all__ = ["app", "cleanup", "ports", "q", "start_command", "start_node", "still_clock"]
+
+
+@pytest.fixture
+def app(q: LocalQueue) -> App:
+    """An app without tasks. Its own address leads nowhere, so it can reach only the queue of the test."""
+    return App("127.0.0.1:1")

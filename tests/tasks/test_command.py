@@ -1,0 +1,138 @@
+"""`cqueue worker` runs the tasks of a module, replaces its processes at their limits, and reloads changed code."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from cqueue.testing import LocalQueue
+from tests.cluster.fixtures import StartCommand
+from tests.cluster.harness import Command
+from tests.worker.running import END_S, eventually
+
+pytestmark = pytest.mark.cluster
+
+TASKS = """
+import os, pathlib, time
+from cqueue import App, Worker
+
+app = App("127.0.0.1:1")
+worker = Worker(concurrency=3)
+worker.job("plain")(lambda job, context: "handled")
+kept = []
+
+@app.lifespan
+def lifespan():
+    with open("events", "a", buffering=1) as events:
+        events.write(f"open {os.getpid()}\\n")
+        yield
+        events.write(f"close {os.getpid()}\\n")
+
+@app.task
+def pid(mib: int = 0) -> int:
+    kept.append(b"x" * (mib << 20))
+    return os.getpid()
+
+@app.task(queue="other")
+def version(after: str = ".") -> str:
+    while not pathlib.Path(after).exists():
+        time.sleep(0.02)
+    return "first"
+
+@app.task(cron="0 6 * * *")
+def report() -> int:
+    return pid.enqueue().id
+"""
+
+Start = Callable[..., Command]
+
+
+@pytest.fixture
+def start(start_command: StartCommand, q: LocalQueue, tmp_path: Path) -> Start:
+    """Starts `cqueue worker` in a folder with the module `shop`, for the queue of the test."""
+    (tmp_path / "shop.py").write_text(TASKS)
+
+    def start_worker(*arguments: str, **variables: str) -> Command:
+        command = ["env", "-C", str(tmp_path), str(Path(sys.executable).with_name("cqueue")), "worker", *arguments]
+        return start_command([*command, "--node", q.address], variables)
+
+    return start_worker
+
+
+def test_it_prints_and_runs_the_tasks_of_an_app(start: Start, q: LocalQueue) -> None:
+    """A variable sets the queues, and `--node` also holds for the calls that tasks make."""
+    report, other = q.enqueue(type="report"), q.enqueue(type="version", queue="other")
+    worker = start("shop:app", "--until-empty", CQUEUE_WORKER_QUEUE="default, spare")
+    assert worker.wait(END_S) == 0
+    lines = ["pid: queue default", "version: queue other (not taken by this worker)", "report: queue default, cron 0 6"]
+    assert f"Running shop:app with http://{q.address}:\n  " + "\n  ".join(lines) in worker.log
+    assert (q.result(q.result(report)), q.get(other).status) == (worker.pid, "QUEUED")
+    assert q.get_schedule("report").cron == "0 6 * * *"
+
+
+def test_it_runs_a_worker_with_the_settings_of_its_code(start: Start, q: LocalQueue) -> None:
+    """Unless options override them."""
+    worker = start("shop:worker", "--consumer", "ada", "--lease-seconds", "77")
+    added = q.enqueue(type="plain")
+    assert q.result(added) == "handled"
+    assert worker.stop() == 0
+    assert '"concurrency":3' in worker.log
+    assert q.history(added).changes[1].consumer == "ada"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "text"),
+    [
+        (["broken:app"], 1, 'broken.py", line 1, in <module>\n    import missing\nModuleNotFoundError'),
+        (["missing:app"], 2, "there is no module missing in"),
+        (["shop:ap"], 2, "did you mean shop:app or shop:worker?"),
+        (["shop/tasks.py"], 2, "such as shop.tasks:app"),
+        (["shop:app", "--concurrency", "0"], 2, "concurrency: expected 1 to 1,000"),
+    ],
+)
+def test_errors_name_their_cause(start: Start, tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
+    """Only an error in the module's code has a traceback."""
+    (tmp_path / "broken.py").write_text("import missing\n")
+    worker = start(*arguments)
+    assert worker.wait(END_S) == code
+    assert text in worker.log
+    assert worker.log.count("  File ") == (code == 1)
+
+
+@pytest.mark.parametrize(
+    ("limit", "mib", "jobs"), [(["--max-jobs", "3"], 0, 3), (["--max-memory-mib", "200", "--prefetch", "0"], 100, 2)]
+)
+def test_a_process_is_replaced_at_its_limit(
+    start: Start, q: LocalQueue, tmp_path: Path, *, limit: list[str], mib: int, jobs: int
+) -> None:
+    """Its lifespan closes before that of the next one opens, and no job loses an attempt."""
+    q.enqueue_many([{"type": "pid", "payload": {"mib": mib}}] * 6)
+    assert start("shop:app", "--until-empty", "--concurrency", "1", *limit).wait(END_S) == 0
+    assert {(job.status, job.attempt) for job in q.iter_jobs()} == {("CONCLUDED", 1)}
+    pids = Counter(job.result for job in q.iter_jobs())
+    assert set(pids.values()) == {jobs}
+    events = (tmp_path / "events").read_text().splitlines()
+    assert events[: 2 * len(pids)] == [f"{event} {pid}" for pid in pids for event in ("open", "close")]
+
+
+def test_it_reloads_in_order_and_survives_an_error(start: Start, q: LocalQueue, tmp_path: Path) -> None:
+    """A running job ends with the old code."""
+    worker = start("shop:app", "--reload")
+    running = q.enqueue({"after": "go"}, type="version", queue="other")
+    eventually(lambda: q.get(running).status == "IN_PROGRESS")
+    (tmp_path / "shop.py").write_text(TASKS + "syntax error\n")
+    eventually(lambda: "worker_stopping" in worker.log)
+    (tmp_path / "go").touch()
+    assert (q.result(running), q.get(running).attempt) == ("first", 1)
+
+    eventually(lambda: "SyntaxError" in worker.log and "starts again when a file changes" in worker.log)
+    (tmp_path / "shop.py").write_text(TASKS.replace("first", "second"))
+    assert q.result(q.enqueue(type="version", queue="other")) == "second"
+    worker.send_signal_to_group(signal.SIGINT)
+    assert worker.wait(END_S) == 0
+    worker.wait_gone()

@@ -1,0 +1,264 @@
+"""Arguments and results are converted by their annotations, and wrong calls are refused where they are made."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+from cqueue import App, Dead, DecodeError
+from cqueue.client.values import encode
+from cqueue.tasks.signatures import Signature
+from cqueue.testing import LocalQueue
+
+if TYPE_CHECKING:
+    from fractions import Fraction
+
+NOW = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
+ID = UUID(int=7)
+
+
+class Size(enum.Enum):
+    """An enum."""
+
+    SMALL = "s"
+
+
+@dataclass
+class Cat:
+    """Has some of the fields of a dog."""
+
+    name: str
+
+
+@dataclass
+class Dog:
+    """Has more fields than a cat."""
+
+    name: str
+    born: date
+
+
+@dataclass
+class Parrot:
+    """Has the same fields as a cat."""
+
+    name: str
+
+
+@dataclass
+class Home:
+    """Has a union that msgspec refuses, and refers to itself."""
+
+    pet: Cat | Dog
+    neighbours: list[Home] = field(default_factory=list)
+
+
+class Price(pydantic.BaseModel):
+    """A model with an alias."""
+
+    amount: Decimal = pydantic.Field(alias="Amount", gt=0)
+
+
+class Login(pydantic.BaseModel):
+    """A model with a secret."""
+
+    password: pydantic.SecretStr
+
+
+class Point(msgspec.Struct):
+    """A struct."""
+
+    at: datetime
+
+
+class Row(TypedDict):
+    """A typed dict."""
+
+    id: UUID
+    size: NotRequired[Size]
+
+
+PRICE = Price(Amount=Decimal("0.10"))
+
+
+def signature_for(kind: Any) -> Signature:
+    """The signature of a function with one parameter of this type, which it also returns."""
+
+    def echo(value):  # noqa: ANN001, ANN202
+        return value
+
+    echo.__annotations__ = {} if kind is ... else {"value": kind, "return": kind}
+    return Signature("echo", echo, is_batch=False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Cat, Cat("Tom")),
+        (Price, PRICE),
+        (Point, Point(NOW)),
+        (Row, {"id": ID, "size": Size.SMALL}),
+        (Decimal, Decimal("0.10000000000000000001")),
+        (timedelta, timedelta(days=2)),
+        (bytes, b"\xff"),
+        (Path, Path("a/b")),
+        (int, 2**70),
+        (dict[int, set[UUID]], {1: {ID}}),
+        (tuple[Price, ...], (PRICE,)),
+        (Price | None, None),
+        (Price | int, PRICE),
+        (Price | int, 3),
+        (Cat | Dog, Dog("Rex", NOW.date())),
+        (Dog | Cat, Cat("Tom")),
+        (str | UUID, ID),
+        (str | UUID, "text"),
+        (date | datetime, NOW),
+        (list[int] | list[Cat], [Cat("Tom")]),
+        (dict[str, list[Cat | Dog | None]], {"a": [None, Dog("Rex", NOW.date())]}),
+        (Home, Home(Cat("Tom"), [Home(Dog("Rex", NOW.date()))])),
+        (..., {"a": [1, None, "b"]}),
+    ],
+)
+def test_a_value_arrives_as_it_was_given(kind: Any, value: Any) -> None:
+    """As an argument and as a result."""
+    signature = signature_for(kind)
+    arrived = signature.arguments_of(msgspec.json.decode(encode(signature.payload_of([value], {}))))["value"]
+    returned = signature.decode_result(encode(value))
+    assert (arrived, type(arrived)) == (returned, type(returned)) == (value, type(value))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "why"),
+    [
+        (int, "5", "Expected `int`, got `str`"),
+        (float, float("nan"), "Expected `float`"),
+        (Dog, Cat("Tom"), "missing required field `born`"),
+        (Home, {}, "pet"),
+        (Price, {"amount": -1}, "greater than 0"),
+        (Literal["a"], "b", "Invalid enum value"),
+        (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
+        (Cat | Dog, 5, "one of the types of the union"),
+        (Cat | Parrot, Parrot("Polly"), "Cat and Parrot have the same JSON"),
+        (list[Login], [Login(password=pydantic.SecretStr("open"))], "secret"),
+        (Any, object(), "unsupported"),
+        (..., {"at": NOW}, "no annotation"),
+        (..., {1: 2}, "no annotation"),
+    ],
+)
+def test_a_value_that_would_not_arrive_is_refused(kind: Any, value: Any, why: str) -> None:
+    """The error names the task and the argument."""
+    with pytest.raises(TypeError, match=rf"(?s)echo\(\): the argument value does not fit: .*{why}"):
+        signature_for(kind).payload_of([value], {})
+
+
+def test_a_wrong_call_sends_nothing(app: App, q: LocalQueue) -> None:
+    """Nor do the right calls beside it in one request."""
+
+    @app.task
+    def feed(cat: Cat, *, grams: int = 50) -> None: ...
+
+    for args, kwargs in (((), {}), ((Cat("Tom"), 1), {}), ((Cat("Tom"),), {"gram": 1}), ((1,), {})):
+        with pytest.raises(TypeError, match=r"feed\(\)"):
+            feed.enqueue(*args, **kwargs)
+        with pytest.raises(TypeError, match=r"feed\(\)"):
+            app.enqueue_many(feed.call(*a, **k) for a, k in (((Cat("Tom"),), {}), (args, kwargs)))
+    assert list(q.iter_jobs()) == []
+
+
+@pytest.mark.parametrize(
+    ("payload", "why"),
+    [
+        (None, "lacks the argument cat"),
+        ([{"name": "Tom"}], "an object with the arguments by name"),
+        ({"cat": {"name": 1}}, "the argument cat does not fit: Expected `str`, got `int` - at `$.name`"),
+        ({"cat": {"name": "Tom"}, "colour": 1}, "the argument colour does not fit: the function has no such"),
+    ],
+)
+def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(
+    app: App, q: LocalQueue, payload: Any, why: str
+) -> None:
+    """As one does that was added before the signature changed."""
+
+    @app.task
+    def feed(cat: Cat) -> None: ...
+
+    added = q.enqueue(payload, type="feed")
+    q.run_due(app)
+    job = q.get(added)
+    assert (job.status, job.attempt) == ("DEAD", 1)
+    assert why in job.errors[0].error
+
+
+def test_a_payload_has_only_the_arguments_that_were_given(app: App, q: LocalQueue) -> None:
+    """By name, whatever the names are; those of `**rest` are beside the others."""
+
+    @app.task
+    def note(self: int, key: str = "none", queue: Size | None = None, **rest: date) -> list[str]:
+        return [repr(each) for each in (self, key, queue, rest)]
+
+    handle = note.enqueue(1, queue=Size.SMALL, rest=NOW.date(), due=NOW.date())
+    assert handle.job().payload == {"self": 1, "queue": "s", "rest": "2030-01-02", "due": "2030-01-02"}
+    q.run_due(app)
+    assert handle.result() == ["1", "'none'", repr(Size.SMALL), repr({"rest": NOW.date(), "due": NOW.date()})]
+
+
+def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> None:
+    """The error says what to change."""
+
+    def hidden(value: Fraction) -> None: ...
+    def many(*values: int) -> None: ...
+    def two(left: list[int], right: list[int]) -> None: ...
+    def single(value: int) -> None: ...
+
+    for function, options, why in (
+        (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
+        (many, {}, "parameter values cannot be given by name"),
+        (two, {"batch": 2}, "takes one parameter"),
+        (single, {"batch": 2}, "has to be a list"),
+        (single, {"cron": "* * * * *"}, "all need defaults"),
+    ):
+        app = App()
+        app.task(**options)(function)
+        with pytest.raises(TypeError, match=why):
+            app.worker()
+
+
+def test_a_result_that_does_not_fit_names_its_job(app: App, q: LocalQueue) -> None:
+    """Its JSON is still there."""
+
+    @app.task
+    def count() -> int:
+        return "many"
+
+    handle = count.enqueue()
+    q.run_due(app)
+    with pytest.raises(DecodeError, match=r"result of job 1 \(count\).*Expected `int`") as raised:
+        handle.result()
+    assert raised.value.raw == b'"many"'
+
+
+def test_a_client_takes_pydantic_models(q: LocalQueue) -> None:
+    """In payloads and in results."""
+    q.enqueue({"prices": [PRICE]})
+    job = q.conclude(q.dequeue(), result=PRICE)
+    assert (job.payload, job.result) == ({"prices": [{"amount": "0.10"}]}, {"amount": "0.10"})
+
+
+def test_an_optional_argument_may_be_none() -> None:
+    """Older programs write `limit: int = None`."""
+
+    def find(limit: int = None) -> None: ...  # noqa: RUF013
+
+    signature = Signature("find", find, is_batch=False)
+    assert signature.arguments_of({"limit": None}) == {"limit": None}
+    with pytest.raises(Dead):
+        signature.arguments_of({"limit": "1"})
