@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from copy import copy
 from datetime import UTC, datetime
 from functools import cache, partial
+from types import MethodType
 from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, reset_queries
@@ -62,7 +63,9 @@ def _pass_context_to_threads() -> None:
 
     def start_with_context(thread: threading.Thread) -> None:
         if _context.get() is not None:
-            thread.run = partial(_call_with, _context.get(), thread.run)  # type: ignore[method-assign]
+            # It has to stay a method, because Sentry wraps it, too, and passes the thread as an argument.
+            run = partial(_call_with, _context.get(), thread.run)
+            thread.run = MethodType(lambda _thread: run(), thread)  # type: ignore[method-assign]
         start(thread)
 
     def submit_with_context(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
