@@ -44,7 +44,9 @@ Settings = Mapping[str, str | int]
 
 def environment(**variables: str) -> dict[str, str]:
     """This process's environment without settings of cqueue, plus `variables`; logs are human-readable."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("CQUEUE_", "CFQUEUE_"))}
+    # Each start of Node.js would parse the machine's certificates, which no test needs.
+    dropped = ("CQUEUE_", "CFQUEUE_", "NODE_EXTRA_CA_CERTS")
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
     return {**kept, "CQUEUE_LOG_FORMAT": "console", **variables}
 
 

@@ -47,6 +47,8 @@ def test_two_commands_start_a_node_and_enqueue_a_job(
         checkout_image, ["make", "run"], environment={"CQUEUE_PORT": port}, network_mode=build_network, detach=True
     )
     try:
+        # Each request starts a process in the container, so it is not repeated while `make` installs.
+        eventually(lambda: b"serves http" in container.logs(), within_s=READY_S)
         first_job = ["python", "-c", CURL, f"http://localhost:{port}/jobs/enqueue"]
         answer = eventually(
             lambda: (done := container.exec_run(first_job)).exit_code == 0 and done.output, within_s=READY_S
