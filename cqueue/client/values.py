@@ -117,6 +117,8 @@ def _for_msgspec(kind: Any) -> Any:
     except TypeError:
         origin, parts = get_origin(kind), get_args(kind)
         if origin in {Union, UnionType}:
+            if bytes in parts and str in parts:
+                raise TypeError("bytes and str cannot be told apart in JSON, which has bytes as Base64") from None
             return _OwnType("Union", (), {"convert": partial(_one_of, parts)})
         if origin is Annotated:
             return Annotated[_for_msgspec(parts[0]), *parts[1:]]

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
+import reprlib
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, MutableSequence, Sequence
 from dataclasses import fields, is_dataclass
+from datetime import datetime
 from functools import partial, reduce
 from operator import or_
 from types import SimpleNamespace, UnionType
@@ -14,14 +16,12 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue.client.values import Decode, decoder_of, encode, is_plain
+from cqueue.client.values import Decode, decoder_of, encode
 from cqueue.worker.outcomes import Dead
 
 _EMPTY: Final = inspect.Parameter.empty
 _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 """What a conversion raises for a value that does not fit."""
-_HIDDEN: Final = b'"**********"'
-"""The JSON of a `SecretStr` of pydantic."""
 
 
 class Signature:
@@ -55,7 +55,7 @@ class Signature:
         self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what) or msgspec.json.decode
 
     def payload_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Raw]:
-        """The payload of a call. Each argument is converted back, so that no worker gets a call that it cannot read.
+        """The payload of a call. Each argument is converted back, to check that the worker will get an equal value.
 
         Raises:
             TypeError: the call is wrong.
@@ -68,18 +68,10 @@ class Signature:
         payload = {}
         for name, value in arguments.items():
             try:
-                data, decode = encode(value), self._decoder_for(name)
-                if decode is not None:
-                    decode(data)
+                data = encode(value)
+                _check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
             except _UNFIT as error:
                 raise TypeError(self._unfit(name, error)) from None
-            if decode is None and not is_plain(value):
-                why = f"it has no annotation, and this {type(value).__name__} is no plain JSON"
-                raise TypeError(self._unfit(name, why))
-            if _HIDDEN in data and _has_secret(value):
-                raise TypeError(
-                    self._unfit(name, "pydantic writes its secret as stars: pass an id of the secret instead")
-                )
             payload[name] = Raw(data)
         return payload
 
@@ -116,14 +108,29 @@ class Signature:
         return f"{self._name}(): the argument {name} does not fit: {why}"
 
 
-def _has_secret(value: Any) -> bool:
-    """Whether a value has a secret of pydantic in it, at any depth."""
-    if hasattr(value, "model_dump"):
-        value = value.model_dump()
-    elif is_dataclass(value):
-        value = [getattr(value, field.name) for field in fields(value)]
-    parts = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple | set) else ()
-    return hasattr(value, "get_secret_value") or any(map(_has_secret, parts))
+def _check_arrival(sent: Any, arrived: Any, path: str) -> None:
+    """Raise `ValueError` if JSON has changed a value. A tuple may become a list, and a subclass its base class."""
+    sent = sent.tolist() if hasattr(sent, "tolist") else sent
+    if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):
+        for name in names:
+            _check_arrival(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
+    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
+        for key, each in sent.items():
+            _check_arrival(each, arrived[key], f"{path}[{key!r}]")
+    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
+        for at, each in enumerate(sent):
+            _check_arrival(each, arrived[at], f"{path}[{at}]")
+    elif isinstance(sent, datetime) and isinstance(arrived, datetime):
+        pass  # JSON keeps the instant. In a repeated hour, Python would not take the two for equal.
+    elif sent != arrived:
+        raise ValueError(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
+
+
+def _field_names(record: Any) -> Iterable[str]:
+    """The fields of a dataclass, a struct or a pydantic model; none for other values."""
+    if is_dataclass(record):
+        return [field.name for field in fields(record)]
+    return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
 
 
 def result_type(function: Callable[..., Any], name: str) -> Any:

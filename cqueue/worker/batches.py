@@ -18,7 +18,7 @@ from inspect import isawaitable
 from typing import Any
 
 from cqueue.worker import processes
-from cqueue.worker.context import Attempt, Batching, Context
+from cqueue.worker.context import Attempt, Batching, Context, Owner
 from cqueue.worker.outcomes import Dead
 
 
@@ -67,11 +67,11 @@ class _Batch:
 class Collector:
     """Makes the batches of one handler. Its methods are called in the event loop of the handlers.
 
-    running_max: how many batches run at a time. free_room: lets another job take the room of an attempt.
+    running_max: how many batches run at a time. add_room: lets the event loop begin so many more jobs.
     """
 
-    def __init__(self, batching: Batching, running_max: int, free_room: Callable[[Attempt], None]) -> None:
-        self._batching, self._running_max, self._free_room = batching, running_max, free_room
+    def __init__(self, batching: Batching, running_max: int, owner: Owner, add_room: Callable[[int], None]) -> None:
+        self._batching, self._running_max, self._owner, self._add_room = batching, running_max, owner, add_room
         self._waiting: list[_Batch] = []
         """The batches that have not begun, oldest first. All but the last one are full."""
         self._running = 0
@@ -89,8 +89,9 @@ class Collector:
             asyncio.get_running_loop().call_later(self._batching.wait_s, self._make_due, self._waiting[-1])
         batch = self._waiting[-1]
         batch.items[attempt] = item
+        self._owner.mark_collected(attempt, is_collected=True)
         if not self._is_full(batch):
-            self._free_room(attempt)
+            self._add_room(self._owner.give_up_room(attempt))
         if self._is_full(batch) or self._is_hurried:
             self._begin_soon()
         while not batch.ended.is_set():
@@ -140,6 +141,8 @@ class Collector:
                 return
             del self._waiting[0]
             self._running += 1
+            for attempt in batch.items:
+                self._owner.mark_collected(attempt, is_collected=False)
             batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
             batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
             batch.running.add_done_callback(lambda _, batch=batch: self._end(batch))  # type: ignore[misc]
@@ -153,7 +156,7 @@ class Collector:
                 returned = await asyncio.wrap_future(processes.start(lambda: function(items, context), "cqueue-batch"))
             if isawaitable(returned):
                 returned = await returned
-            batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(items)), strict=True))
+            batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
             batch.outcomes = dict.fromkeys(batch.items, error)
 

@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
 from cqueue.client.request import without_none
-from cqueue.worker.lease_keeper import BEGUN, FREE, TAKEN, Answer, HeldJobs
+from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, Answer, HeldJobs
 from cqueue.worker.outcomes import AttemptOutcome, Cancelled, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.step_methods import StepAndWaitMethods
@@ -339,7 +339,10 @@ class Owner(Protocol):
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
         """Take an outcome, in the handler's thread; returns whether another job can have the room of this one now."""
 
-    def joined_batch(self, attempt: Attempt) -> bool:
+    def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
+        """Record that a job waits for its batch, so that it loses no attempt if the process dies; or that it runs."""
+
+    def give_up_room(self, attempt: Attempt) -> bool:
         """Let another job have the room of one that waits for its batch; returns whether the job still had room."""
 
     def settled(self, attempt: Attempt, outcome: Outcome) -> None:
@@ -395,6 +398,11 @@ class Attempts:
         # First write the state, then read the answer: see `HeldJobs`.
         slots.states[slot] = BEGUN
         return not slots.answers[slot] or slots.answer_to(slot, attempt.job.lease_token or 0) is None
+
+    def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
+        """See `Owner`."""
+        if attempt in self:
+            self._slots.states[attempt.slot] = COLLECTED if is_collected else BEGUN
 
     def forget(self, attempt: Attempt) -> None:
         """Stop holding an attempt, and free its slot."""

@@ -283,7 +283,11 @@ class Engine:
             self._call(self._take_reports)
         return has_room
 
-    def joined_batch(self, attempt: Attempt) -> bool:
+    def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
+        """See `Owner`."""
+        self._held.mark_collected(attempt, is_collected=is_collected)
+
+    def give_up_room(self, attempt: Attempt) -> bool:
         """See `Owner`."""
         has_room = self._free_room(attempt)
         self._call(self._note_free_room)

@@ -125,7 +125,7 @@ class LoopExecutor:
         self._tasks: dict[Attempt, asyncio.Task[Any]] = {}
         batchings = {entry.batching for entry in plan.entries.values() if entry.batching}
         self._batches: dict[Batching | None, Collector] = {
-            batching: Collector(batching, plan.concurrency, self._free_room) for batching in batchings
+            batching: Collector(batching, plan.concurrency, owner, self._fill) for batching in batchings
         }
         self._closing = self._is_over = False
         self._is_silent = False
@@ -245,9 +245,6 @@ class LoopExecutor:
         if self._owner.has_expired(attempt):
             return UNBEGUN
         return await run_coroutine(attempt, self._middleware, self._batches.get(attempt.entry.batching))
-
-    def _free_room(self, attempt: Attempt) -> None:
-        self._fill(self._owner.joined_batch(attempt))
 
     def _over(self, attempt: Attempt, task: asyncio.Task[AttemptOutcome]) -> None:
         del self._tasks[attempt]

@@ -116,7 +116,7 @@ class LeaseKeeper:
 
     def settle(self) -> None:
         """Report the jobs of a dead worker."""
-        waiting, begun = self._leases(TAKEN), self._leases(BEGUN)
+        waiting, begun = self._leases(TAKEN, COLLECTED), self._leases(BEGUN)
         done = [lease for lease in begun if self._held.done[lease.slot] == lease.token]
         begun = [lease for lease in begun if lease not in done]
         overdue = [lease for lease in begun if lease in self._overdue]
@@ -178,7 +178,7 @@ class LeaseKeeper:
         held = self._held
         due = [
             lease
-            for lease in (*self._leases(TAKEN), *self._leases(BEGUN))
+            for lease in self._leases(TAKEN, COLLECTED, BEGUN)
             if now_s - held.taken_s[lease.slot] >= self._lease_seconds / 6
             and held.answer_to(lease.slot, lease.token) in {None, Answer.CANCEL_REQUESTED}
         ]
@@ -248,12 +248,10 @@ class LeaseKeeper:
 
     # -- requests to the queue -------------------------------------------------------------------------
 
-    def _leases(self, state: int) -> list[_Lease]:
+    def _leases(self, *states: int) -> list[_Lease]:
         held = self._held
         return [
-            _Lease(slot, held.ids[slot], held.tokens[slot])
-            for slot, each in enumerate(held.states)
-            if each == state != FREE
+            _Lease(slot, held.ids[slot], held.tokens[slot]) for slot, each in enumerate(held.states) if each in states
         ]
 
     def _time_out(self, leases: Sequence[_Lease]) -> None:
@@ -317,6 +315,8 @@ def by_cluster(jobs: Iterable[T], id_of: Callable[[T], int]) -> dict[int, list[T
 FREE: Final = 0
 TAKEN: Final = 1
 BEGUN: Final = 2
+COLLECTED: Final = 3
+"""Between two times of `BEGUN`: the job waits for its batch, whose function has not been called."""
 
 STOPPING: Final = 1
 

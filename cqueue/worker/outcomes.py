@@ -209,7 +209,9 @@ def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> Atte
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
             return failed(str(error), retryable=False)
         case _:
-            return failed(traceback_of(error), **({"retryable": False} if isinstance(error, final) else {}))
+            # A `TaskGroup` raises the exceptions of its tasks as a group.
+            is_final = BaseExceptionGroup("", [error]).split(final)[1] is None
+            return failed(traceback_of(error), **({"retryable": False} if is_final else {}))
 
 
 def summary_of(error: BaseException) -> str:

@@ -93,11 +93,12 @@ def test_final_exceptions_are_not_retried(app: App, q: LocalQueue) -> None:
 
     @app.task(final=(LookupError, ValueError))
     def fail(kind: str) -> None:
-        raise {"key": KeyError, "other": OSError, "retry": Retry}[kind]("oh")
+        errors = [{"key": KeyError, "other": OSError, "retry": Retry}[each]("oh") for each in kind.split()]
+        raise errors[0] if len(errors) == 1 else ExceptionGroup("of tasks", errors)
 
-    handles = [fail.enqueue(kind) for kind in ("key", "other", "retry")]
+    handles = [fail.enqueue(kind) for kind in ("key", "other", "retry", "key key", "key other")]
     q.run_due(app)
-    assert [handle.status() for handle in handles] == ["DEAD", "SCHEDULED", "SCHEDULED"]
+    assert [handle.status() for handle in handles] == ["DEAD", "SCHEDULED", "SCHEDULED", "DEAD", "SCHEDULED"]
     with pytest.raises(JobFailed, match="KeyError: 'oh'") as raised:
         handles[0].result()
     assert str(raised.value).count("  File ") == 1

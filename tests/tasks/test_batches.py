@@ -151,3 +151,11 @@ def test_a_batch_has_a_time_limit(app: App, q: LocalQueue) -> None:
     handles = app.enqueue_many(stuck.call(number) for number in range(2))
     q.run_due(app)
     assert [handle.job().errors[0].error for handle in handles] == ["timed out after 0.1 s"] * 2
+
+
+def test_a_function_may_use_up_its_list(app: App, q: LocalQueue) -> None:
+    """Its results still belong to the jobs in their first order."""
+    task = app.task(name="pop", batch=3)(lambda items: [items.pop(0) for _ in range(len(items))])
+    handles = app.enqueue_many(task.call(number) for number in range(3))
+    q.run_due(app)
+    assert [handle.result() for handle in handles] == [0, 1, 2]

@@ -47,6 +47,9 @@ def version(after: str = ".") -> str:
 @app.task(cron="0 6 * * *")
 def report() -> int:
     return pid.enqueue().id
+
+@app.task(batch=10, wait_s=3600)
+def store(numbers: list[int]) -> None: ...
 """
 
 Start = Callable[..., Command]
@@ -136,3 +139,13 @@ def test_it_reloads_in_order_and_survives_an_error(start: Start, q: LocalQueue, 
     worker.send_signal_to_group(signal.SIGINT)
     assert worker.wait(END_S) == 0
     worker.wait_gone()
+
+
+def test_jobs_that_wait_for_their_batch_lose_no_attempt_when_the_worker_is_killed(start: Start, q: LocalQueue) -> None:
+    """They are ready again at once, so that the next worker can make a batch of them."""
+    added = q.enqueue_many([{"type": "store", "payload": {"numbers": number}} for number in range(3)])
+    later = q.enqueue(type="report")
+    worker = start("shop:app", "--concurrency", "1", "--prefetch", "0")
+    q.result(later)
+    worker.stop(signal.SIGKILL)
+    eventually(lambda: [(q.get(each).status, q.get(each).attempt) for each in added] == [("QUEUED", 0)] * 3)

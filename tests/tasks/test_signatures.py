@@ -62,6 +62,16 @@ class Home:
     neighbours: list[Home] = field(default_factory=list)
 
 
+@dataclass
+class Cents:
+    """Changes its field each time that it is made."""
+
+    amount: int
+
+    def __post_init__(self) -> None:
+        self.amount *= 100
+
+
 class Price(pydantic.BaseModel):
     """A model with an alias."""
 
@@ -148,10 +158,14 @@ def test_a_value_arrives_as_it_was_given(kind: Any, value: Any) -> None:
         (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
         (Cat | Dog, 5, "one of the types of the union"),
         (Cat | Parrot, Parrot("Polly"), "Cat and Parrot have the same JSON"),
-        (list[Login], [Login(password=pydantic.SecretStr("open"))], "secret"),
+        (list[Login], [Login(password=pydantic.SecretStr("open"))], r"value\[0\].password would arrive as"),
         (Any, object(), "unsupported"),
-        (..., {"at": NOW}, "no annotation"),
-        (..., {1: 2}, "no annotation"),
+        (..., {"at": NOW}, r"value\['at'\] would arrive as '2030-01-02T03:04:05Z'"),
+        (..., {1: 2}, "would arrive as"),
+        (float | None, float("inf"), "would arrive as None instead of inf"),
+        (str, b"ab", "would arrive as 'YWI='"),
+        (date | str, "2030-01-02", "would arrive as datetime.date"),
+        (Cents, Cents(1), "value.amount would arrive as 10000 instead of 100"),
     ],
 )
 def test_a_value_that_would_not_arrive_is_refused(kind: Any, value: Any, why: str) -> None:
@@ -217,11 +231,13 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
     def hidden(value: Fraction) -> None: ...
     def many(*values: int) -> None: ...
     def two(left: list[int], right: list[int]) -> None: ...
+    def either(value: bytes | str) -> None: ...
     def single(value: int) -> None: ...
 
     for function, options, why in (
         (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
         (many, {}, "parameter values cannot be given by name"),
+        (either, {}, "cannot be told apart"),
         (two, {"batch": 2}, "takes one parameter"),
         (single, {"batch": 2}, "has to be a list"),
         (single, {"cron": "* * * * *"}, "all need defaults"),
