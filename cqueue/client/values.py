@@ -7,8 +7,10 @@ msgspec lacks: pydantic models, NumPy, paths, and unions whose members look alik
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from dataclasses import is_dataclass
+import reprlib
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import fields, is_dataclass
+from datetime import datetime
 from functools import lru_cache, partial
 from inspect import signature
 from pathlib import PurePath
@@ -46,6 +48,40 @@ def is_plain(value: Any) -> bool:
     if isinstance(value, list) or type(value) is tuple:
         return all(map(is_plain, value))
     return type(value) in _SCALARS
+
+
+def check_arrival(sent: Any, arrived: Any, path: str, *, may_convert: bool = False) -> None:
+    """Raise `ValueError` if JSON has changed a value. A tuple may become a list, and a subclass its base class.
+
+    may_convert: a part may also arrive as another type, as a `UUID` does as a text, unless it arrives as None.
+    """
+    sent = sent.tolist() if hasattr(sent, "tolist") else sent
+    check = partial(check_arrival, may_convert=may_convert)
+    if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):
+        for name in names:
+            check(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
+    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
+        for key, each in sent.items():
+            check(each, arrived[key], f"{path}[{key!r}]")
+    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
+        for at, each in enumerate(sent):
+            check(each, arrived[at], f"{path}[{at}]")
+    elif not _may_differ(sent, arrived, may_convert=may_convert) and sent != arrived:
+        raise ValueError(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
+
+
+def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
+    if isinstance(sent, datetime) and isinstance(arrived, datetime):
+        return True  # JSON keeps the instant. In a repeated hour, Python would not take the two for equal.
+    is_converted = not isinstance(sent, type(arrived)) or isinstance(sent, Mapping)  # its keys have become texts
+    return may_convert and is_converted and arrived is not None
+
+
+def _field_names(record: Any) -> Iterable[str]:
+    """The fields of a dataclass, a struct or a pydantic model; none for other values."""
+    if is_dataclass(record):
+        return [field.name for field in fields(record)]
+    return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
 
 
 def decode_as(value: Any, kind: type[T]) -> T:
@@ -86,7 +122,9 @@ def _decodable(kind: Any, value: Any) -> Any:
         # Models are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
         by_name = {"by_name": True} if _accepts_names(kind) else {}
         return kind.model_validate_json(encode(value), **by_name)
-    if issubclass(kind, PurePath):
+    if get_origin(kind) is Iterable:
+        raise TypeError("an `Iterable` cannot be made from JSON: annotate it as a `list` or a `Sequence`")
+    if isinstance(kind, type) and issubclass(kind, PurePath):
         return kind(value)
     if kind is object:
         return value
@@ -151,10 +189,10 @@ def _one_of(members: tuple[Any, ...], value: Any) -> Any:
 
 def _record_of(kind: Any, value: Any) -> Any:
     """Make a dataclass, a `Struct` or a `TypedDict` that has such a union among its fields."""
-    fields = decode_as(value, _fields_of(kind))
-    if missing := getattr(kind, "__required_keys__", frozenset()) - fields.keys():
+    given = decode_as(value, _fields_of(kind))
+    if missing := getattr(kind, "__required_keys__", frozenset()) - given.keys():
         raise ValueError(f"Object missing required field `{min(missing)}`")
-    return kind(**fields)
+    return kind(**given)
 
 
 @lru_cache(1_000)

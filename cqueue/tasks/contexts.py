@@ -7,11 +7,12 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import partial
 from inspect import Parameter
-from typing import Any, Final, ParamSpec, TypeVar, cast, overload
+from typing import Any, Final, ParamSpec, TypeVar, cast, get_origin, overload
 
 from cqueue.client.job_fields import BackoffOptions, Job
 from cqueue.tasks.signatures import result_type
 from cqueue.worker.context import Context
+from cqueue.worker.outcomes import Dead
 from cqueue.worker.step_methods import RetryingSteps, StepMethods
 from cqueue.worker.steps import Retries
 
@@ -31,7 +32,7 @@ class TypedSteps(StepMethods):
             Cancelled: the task must stop.
             Dead: the result cannot be stored or does not fit the function's annotation, or the name is used twice.
         """
-        kind = result_type(function, f"the step {name}")
+        kind = _result_type_of(name, function)
         return cast("T", self._converted(name, self._step(name, partial(function, *args, **kwargs)), kind))
 
     @overload
@@ -42,14 +43,31 @@ class TypedSteps(StepMethods):
     async def step_async(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def step_async(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """`step` for tasks that are `async def`. The function may be `async def`, too."""
-        kind = result_type(function, f"the step {name}")
+        kind = _result_type_of(name, function)
         return self._converted(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
 
     def _converted(self, name: str, value: Any, kind: Any) -> Any:
-        if kind is not Parameter.empty:
-            return self._own_steps().convert(name, value, kind)
-        self._own_steps().check_plain(name)
-        return value
+        steps = self._own_steps()
+        if kind is Parameter.empty:
+            steps.check_plain(name)
+            return value
+        converted = steps.convert(name, value, kind)
+        steps.check_converted(name, converted)
+        return converted
+
+
+def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
+    """The type of the result of a step; see `result_type`.
+
+    Raises:
+        Dead: the function returns the handle of a job, which would be added although the step cannot be stored.
+    """
+    from cqueue.tasks.task import Handle  # noqa: PLC0415 - that module imports this one
+
+    kind = result_type(function, f"the step {name}")
+    if get_origin(kind) is Handle:
+        raise Dead(f"the step {name} would return a handle, which cannot be stored: let its function return the `id`")
+    return kind
 
 
 class _TypedRetryingSteps(TypedSteps, RetryingSteps):

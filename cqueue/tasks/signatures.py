@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import inspect
-import reprlib
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, MutableSequence, Sequence
-from dataclasses import fields, is_dataclass
-from datetime import datetime
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
 from functools import partial, reduce
 from operator import or_
 from types import SimpleNamespace, UnionType
@@ -16,10 +13,11 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue.client.values import Decode, decoder_of, encode
+from cqueue.client.values import Decode, check_arrival, decoder_of, encode
 from cqueue.worker.outcomes import Dead
 
 _EMPTY: Final = inspect.Parameter.empty
+_EXACT: Final = frozenset((str, int, bool))
 _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 """What a conversion raises for a value that does not fit."""
 
@@ -69,7 +67,7 @@ class Signature:
         for name, value in arguments.items():
             try:
                 data = encode(value)
-                _check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
+                check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
             except _UNFIT as error:
                 raise TypeError(self._unfit(name, error)) from None
             payload[name] = Raw(data)
@@ -96,6 +94,24 @@ class Signature:
                 raise Dead(self._unfit(name, error)) from None
         return arguments
 
+    def checked(self, result: Any) -> Any:
+        """The result of a call, unless JSON would change it without an error, as it does to a `SecretStr`.
+
+        Raises:
+            Dead: the caller would get another value.
+        """
+        if result is None or type(result) in _EXACT:
+            return result
+        try:
+            arrived = self.decode_result(encode(result))
+        except Exception:  # noqa: BLE001 - the worker reports that, or the call that reads the result
+            return result
+        try:
+            check_arrival(result, arrived, "the result", may_convert=True)
+        except ValueError as error:
+            raise Dead(f"{self._name}(): {error}") from None
+        return result
+
     def _decoder_for(self, name: str) -> Decode | None:
         try:
             return self._decoders[name]
@@ -106,31 +122,6 @@ class Signature:
 
     def _unfit(self, name: str, why: object) -> str:
         return f"{self._name}(): the argument {name} does not fit: {why}"
-
-
-def _check_arrival(sent: Any, arrived: Any, path: str) -> None:
-    """Raise `ValueError` if JSON has changed a value. A tuple may become a list, and a subclass its base class."""
-    sent = sent.tolist() if hasattr(sent, "tolist") else sent
-    if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):
-        for name in names:
-            _check_arrival(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
-    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
-        for key, each in sent.items():
-            _check_arrival(each, arrived[key], f"{path}[{key!r}]")
-    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
-        for at, each in enumerate(sent):
-            _check_arrival(each, arrived[at], f"{path}[{at}]")
-    elif isinstance(sent, datetime) and isinstance(arrived, datetime):
-        pass  # JSON keeps the instant. In a repeated hour, Python would not take the two for equal.
-    elif sent != arrived:
-        raise ValueError(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
-
-
-def _field_names(record: Any) -> Iterable[str]:
-    """The fields of a dataclass, a struct or a pydantic model; none for other values."""
-    if is_dataclass(record):
-        return [field.name for field in fields(record)]
-    return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
 
 
 def result_type(function: Callable[..., Any], name: str) -> Any:

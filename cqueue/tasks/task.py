@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from functools import cache, update_wrapper
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 import msgspec
@@ -19,6 +20,7 @@ from cqueue.tasks.contexts import TaskContext, current
 from cqueue.tasks.signatures import Signature
 from cqueue.worker.batches import BatchContext
 from cqueue.worker.context import Batching, Entry, is_async
+from cqueue.worker.outcomes import Dead
 
 if TYPE_CHECKING:
     from cqueue.client.queues import Timetable
@@ -201,25 +203,44 @@ class BaseTask(Generic[P, T]):
         Raises:
             TypeError: the function cannot be a task.
         """
-        function, running, arguments_of = self.function, self.running, self.signature().arguments_of
+        function, running = self.function, self.running
+        arguments_of, checked = self.signature().arguments_of, self.signature().checked
 
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
-            return function(**arguments_of(job.payload))
+            return _then(function(**arguments_of(job.payload)), checked)
 
         async def prepare(job: Job, _context: TaskContext) -> Any:
             (item,) = arguments_of(job.payload).values()
             return item
 
+        def check_item(result: Any) -> Any:
+            try:
+                return result if isinstance(result, BaseException) else checked(result)
+            except Dead as error:
+                return error
+
+        def check_items(results: Any) -> Any:
+            return [check_item(each) for each in results] if isinstance(results, list | tuple) else results
+
         def run_batch(items: list[Any], context: TaskContext) -> Any:
             current.set(context)
-            return function(items)
+            return _then(function(items), check_items)
 
         if running.batch:
             batching = Batching(run_batch, is_async(function), running.batch, running.wait_s, _BatchTaskContext)
             return Entry(prepare, True, running.timeout_s, running.final, TaskContext, batching)
         return Entry(run, is_async(function), running.timeout_s, running.final, TaskContext)
+
+
+def _then(returned: Any, check: Callable[[Any], Any]) -> Any:
+    """Check what a function has returned, or what its coroutine will return."""
+
+    async def awaited() -> Any:
+        return check(await returned)
+
+    return awaited() if type(returned) is CoroutineType else check(returned)
 
 
 class _BatchTaskContext(BatchContext, TaskContext):

@@ -30,7 +30,7 @@ import msgspec
 from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
-from cqueue.client.values import decode_as, encode, is_plain
+from cqueue.client.values import check_arrival, decode_as, encode, is_plain
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Wait, summary_of
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Position, Returned, suspended_class
 from cqueue.worker.step_errors import ErrorRecord, causes_of, read_record, rebuild, record_of
@@ -315,6 +315,19 @@ class Steps:
         except (msgspec.ValidationError, TypeError) as error:
             self._left = self._left or Dead(f"the value of the step {name} does not fit its type: {error}")
             raise self._left from error
+
+    def check_converted(self, name: str, converted: Any) -> None:
+        """Check that JSON has not changed the value of a result which this call has stored.
+
+        Raises:
+            Dead: the handler would go on with another value than the function has returned. The result stays stored.
+        """
+        try:
+            if name in self._returned:
+                check_arrival(self._returned[name], converted, f"the step {name}", may_convert=True)
+        except ValueError as error:
+            self._left = self._left or Dead(str(error))
+            raise self._left from None
 
     def check_plain(self, name: str) -> None:
         """Check that JSON has not changed the type of a result which this call has stored.

@@ -14,7 +14,7 @@ import msgspec
 import pydantic
 import pytest
 
-from cqueue import App, Dead, DecodeError
+from cqueue import App, Dead, DecodeError, context
 from cqueue.client.values import encode
 from cqueue.tasks.signatures import Signature
 from cqueue.testing import LocalQueue
@@ -260,6 +260,53 @@ def test_a_result_that_does_not_fit_names_its_job(app: App, q: LocalQueue) -> No
     with pytest.raises(DecodeError, match=r"result of job 1 \(count\).*Expected `int`") as raised:
         handle.result()
     assert raised.value.raw == b'"many"'
+
+
+@pytest.mark.parametrize("where", ["result", "async result", "batch", "step"])
+def test_a_result_that_json_would_change_makes_the_job_dead(app: App, q: LocalQueue, where: str) -> None:
+    """Otherwise the caller would go on with a wrong value, and no error."""
+
+    def ratio() -> float | None:
+        return float("inf")
+
+    async def ratio_async() -> float | None:
+        return ratio()
+
+    def ratios(numbers: list[int]) -> list[float | None]:
+        return [ratio() for _ in numbers]
+
+    def in_step() -> bool:
+        return context().step("ratio", ratio) is None
+
+    function = {"result": ratio, "async result": ratio_async, "batch": ratios, "step": in_step}[where]
+    handle = app.task(batch=1)(function).enqueue(1) if where == "batch" else app.task(function).enqueue()
+    q.run_due(app)
+    assert handle.status() == "DEAD"
+    assert "would arrive as None instead of inf" in handle.job().errors[-1].error
+
+
+def test_parts_of_a_result_without_a_type_arrive_as_json(app: App, q: LocalQueue) -> None:
+    """The work is done by then, so a loose annotation is no reason to fail."""
+
+    @app.task
+    def report() -> dict:
+        return {"id": ID, "by_day": {1: Decimal(2)}}
+
+    handle = report.enqueue()
+    q.run_due(app)
+    assert handle.result() == {"id": str(ID), "by_day": {"1": "2"}}
+
+
+def test_a_step_that_would_return_a_handle_adds_no_job(app: App, q: LocalQueue) -> None:
+    """The step could not be stored, so each redrive would add one more."""
+
+    @app.task
+    def first() -> None:
+        context().step("next", first.enqueue)
+
+    first.enqueue()
+    q.run_due(app)
+    assert [job.status for job in q.iter_jobs()] == ["DEAD"]
 
 
 def test_a_client_takes_pydantic_models(q: LocalQueue) -> None:
