@@ -11,6 +11,7 @@ import threading
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 
 _PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
 """Has the pid of the process that watches the files, in the process that it has started."""
-_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _CHECK_MS: Final = 200
 """How often the process that watches the files checks whether the worker has ended."""
 
@@ -116,6 +116,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     option or its variable overrides what the code has set.
     """
     from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
+    from cqueue.worker.processes import StopSignals  # noqa: PLC0415
 
     module, _, name = target.partition(":")
     if not all(part.isidentifier() for part in (*module.split("."), name or "app")):
@@ -124,10 +125,11 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
         sys.path.insert(0, str(Path.cwd()))
     if parent := os.environ.pop(_PARENT_VARIABLE, None):
         die_with_parent(int(parent))
+        StopSignals.has_reloader = True
     elif reload:
         sys.exit(_run_and_reload(module))
     # Until the worker has its own handlers. The first process of a container would ignore the signal.
-    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(Exit.DONE))
+    signal.signal(signal.SIGTERM, partial(_exit_at_signal, os.getpid()))
     found = _find_worker(module, name or "app")
     log_level = options.pop("log_level")
     if log_level or not logging.getLogger().handlers:
@@ -137,6 +139,14 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
         found.sets_schedules = not no_schedules
     click.echo("\n  ".join([f"Running {module}:{name or 'app'} with {', '.join(found.nodes)}:", *found.describe()]))
     found.run(until_empty=until_empty)
+
+
+def _exit_at_signal(own_pid: int, number: int, _frame: object) -> None:
+    """End the command without an error. A process that a task has forked dies of the signal as usual."""
+    if os.getpid() == own_pid:
+        sys.exit(Exit.DONE)
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
 
 
 def _set_up_logging(level: str) -> None:
@@ -206,18 +216,20 @@ def _run_and_reload(module: str) -> int:
     require("watchfiles", "cqueue worker --reload", "worker")
     from watchfiles import PythonFilter, watch  # noqa: PLC0415 - only with this option
 
+    from cqueue.worker.processes import STOP_SIGNALS, StopSignals  # noqa: PLC0415
+
     def start() -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", "cqueue", *sys.argv[1:]]
         return subprocess.Popen(command, env={**os.environ, _PARENT_VARIABLE: str(os.getpid())})  # noqa: S603
 
     def stop(number: int, _frame: object) -> None:
         stopping.set()
-        if child is not None:
-            child.send_signal(number)
+        if stops.add(number) and child is not None:
+            child.send_signal(number if stops.count == 1 else signal.SIGKILL)
 
     child: subprocess.Popen[bytes] | None = None
-    stopping, is_waiting = threading.Event(), False
-    for number in _STOP_SIGNALS:
+    stops, stopping, is_waiting = StopSignals(), threading.Event(), False
+    for number in STOP_SIGNALS:
         signal.signal(number, stop)
     # The first child starts when `watch` yields for the first time, so that no change is missed.
     for changes in watch(
@@ -236,10 +248,11 @@ def _run_and_reload(module: str) -> int:
             child, is_waiting = start(), False
         if child is not None and child.poll() == 0:
             break
-        if child is not None and child.returncode and not is_waiting:
+        if child is not None and child.returncode and not is_waiting and not stopping.is_set():
             click.echo("The worker has failed; it starts again when a file changes.")
             is_waiting = True
-    return 0 if child is None else abs(child.wait())
+    code = 0 if child is None else abs(child.wait())
+    return 128 + stops.last if stops.count > 1 else code
 
 
 def _folders_of(module: str) -> set[Path]:

@@ -7,7 +7,8 @@ the handlers, because a pool belongs to the loop in which it was made.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from inspect import isasyncgenfunction, isgeneratorfunction
@@ -23,8 +24,18 @@ CLOSE_S_MIN: Final = 0.5
 
 
 @contextmanager
-def opened_if_plain(lifespan: Lifespan | None) -> Iterator[AbstractAsyncContextManager[Any] | None]:
-    """Enter a plain lifespan. For an `async` one, yield its context manager instead, which the engine has to enter."""
+def opened_if_plain(
+    lifespan: Lifespan | None, close_s: float, give_up: Callable[[], None]
+) -> Iterator[AbstractAsyncContextManager[Any] | None]:
+    """Enter a plain lifespan. For an `async` one, yield its context manager instead, which the engine has to enter.
+
+    give_up: is called in another thread if a plain lifespan has not closed within `close_s` seconds.
+    """
+
+    def warn_and_give_up() -> None:
+        log.warning("lifespan_not_closed", seconds=round(max(close_s, CLOSE_S_MIN), 1))
+        give_up()
+
     make: Any = lifespan
     if isasyncgenfunction(make):
         make = asynccontextmanager(make)
@@ -34,8 +45,14 @@ def opened_if_plain(lifespan: Lifespan | None) -> Iterator[AbstractAsyncContextM
     if make is None or isinstance(manager, AbstractAsyncContextManager):
         yield manager
     elif hasattr(manager, "__enter__"):
-        with manager:
-            yield None
+        timer = threading.Timer(max(close_s, CLOSE_S_MIN), warn_and_give_up)
+        timer.daemon = True
+        try:
+            with manager:
+                yield None
+                timer.start()
+        finally:
+            timer.cancel()
     else:
         raise TypeError("lifespan: expected a function with one `yield`, or one that returns a context manager")
 

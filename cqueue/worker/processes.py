@@ -54,8 +54,8 @@ REPLACED: Final = 4
 """Written by the parent: another child has taken over from one that retires."""
 _STARTS_MAX: Final = 65_536
 
-Body = Callable[[Callable[[], None]], None]
-"""The body of a child. Its argument is a function that reports RETIRES to the parent."""
+Body = Callable[[Callable[..., None]], None]
+"""The body of a child. Its argument is a function that reports to the parent; by default, it reports RETIRES."""
 
 
 class Processes:
@@ -114,8 +114,8 @@ class Processes:
         begin_anew()
         parent = os.getppid()
 
-        def retire() -> None:
-            self._reports[start] = RETIRES
+        def retire(report: int = RETIRES) -> None:
+            self._reports[start] = self._reports[start] or report
             os.kill(parent, signal.SIGCHLD)
 
         try:
@@ -176,7 +176,13 @@ def _send(pids: Iterable[int], number: signal.Signals) -> None:
 
 
 class StopSignals:
-    """Counts requests to stop; the second one means to stop at once."""
+    """Counts requests to stop; the second one means to stop at once.
+
+    has_reloader: this process runs under `cqueue worker --reload`, which also sends a signal for each restart. So only
+    that process can count the requests.
+    """
+
+    has_reloader = False
 
     def __init__(self) -> None:
         self._last_s: dict[int, float] = {}
@@ -186,6 +192,7 @@ class StopSignals:
         """Count a signal; returns False for a repetition of the previous one."""
         now_s = time.monotonic()
         is_new = now_s - self._last_s.get(number, -SAME_SIGNAL_S) >= SAME_SIGNAL_S
+        is_new = is_new and not (self.has_reloader and self.count)
         self._last_s[number], self.last = now_s, number
         self.count += is_new
         return is_new

@@ -28,7 +28,9 @@ from cqueue.worker.executors import around_of
 from cqueue.worker.keeper_process import ANSWER_S_MIN, KeeperProcess
 from cqueue.worker.lifespans import opened_if_plain
 from cqueue.worker.processes import (
+    DONE,
     EXIT_S,
+    RETIRES,
     STOP_SIGNALS,
     BlockingCalls,
     Processes,
@@ -279,7 +281,7 @@ class Worker:
         answer_s = min(ANSWER_S_DEFAULT, max(ANSWER_S_MIN, self.settings["lease_seconds"] / 3))
         return WatchedClient(*nodes, **self.connection.credentials, consumer=name, answer_s=answer_s)
 
-    def _run_process(self, plan: Plan, retire: Callable[[], None] | None = None) -> None:
+    def _run_process(self, plan: Plan, retire: Callable[..., None] | None = None) -> None:
         """Run the jobs of this process. retire: has another process replace this one; None: there are no others."""
         consumer = self.settings["consumer"]
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}"
@@ -292,17 +294,26 @@ class Worker:
         )
         if retire is not None:
             keeper.fork()
-        with closing(keeper), opened_if_plain(self._lifespan) as lifespan:
+        is_worn_out = has_to_end = False
+
+        def give_up_closing() -> None:
+            if retire is not None:
+                retire(RETIRES if is_worn_out else DONE)
+            if has_to_end or retire is not None:  # otherwise the program goes on after `run`, in its own time
+                leave(0)
+
+        with closing(keeper), opened_if_plain(self._lifespan, plan.cleanup_s, give_up_closing) as lifespan:
             plan = replace(plan, replace=retire, lifespan=lifespan)
-            is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
+            has_to_end, is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
         if is_worn_out and retire is not None:
             retire()
 
-    def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> bool:
+    def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> tuple[bool, bool]:
         """Run one engine, in a thread of its own: this one may have an event loop, as in a notebook.
 
         Returns:
-            Whether the process has reached `max_jobs` or `max_memory_mib`.
+            Whether the process has a deadline to end, as after a signal. And whether it has reached `max_jobs` or
+            `max_memory_mib`.
         """
         calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         """What this thread runs until the engine has ended."""
@@ -332,7 +343,7 @@ class Worker:
             finally:
                 if end_s is not None and threading.current_thread() is threading.main_thread():
                     limit_exit(set(threading.enumerate()) - others, end_s, code)
-        return is_worn_out
+        return end_s is not None and threading.current_thread() is threading.main_thread(), is_worn_out
 
     async def _run(
         self, plan: Plan, client: WatchedClient, keeper: KeeperProcess, numbers: socket.socket | None

@@ -18,7 +18,7 @@ from tests.worker.running import END_S, eventually
 pytestmark = pytest.mark.cluster
 
 TASKS = """
-import os, pathlib, time
+import multiprocessing, os, pathlib, time
 from cqueue import App, Worker
 
 app = App("127.0.0.1:1")
@@ -32,6 +32,7 @@ def lifespan():
         events.write(f"open {os.getpid()}\\n")
         yield
         events.write(f"close {os.getpid()}\\n")
+        time.sleep(float(os.environ.get("CLOSE_S", "0")))
 
 @app.task
 def pid(mib: int = 0) -> int:
@@ -50,6 +51,14 @@ def report() -> int:
 
 @app.task(batch=10, wait_s=3600)
 def store(numbers: list[int]) -> None: ...
+
+@app.task
+def terminated() -> int:
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
 """
 
 Start = Callable[..., Command]
@@ -139,6 +148,31 @@ def test_it_reloads_in_order_and_survives_an_error(start: Start, q: LocalQueue, 
     worker.send_signal_to_group(signal.SIGINT)
     assert worker.wait(END_S) == 0
     worker.wait_gone()
+
+
+def test_the_first_signal_during_a_reload_lets_running_jobs_finish(start: Start, q: LocalQueue, tmp_path: Path) -> None:
+    """The signal with which the restart has begun does not count as the user's."""
+    worker = start("shop:app", "--reload")
+    running = q.enqueue({"after": "go"}, type="version", queue="other")
+    eventually(lambda: q.get(running).status == "IN_PROGRESS")
+    (tmp_path / "shop.py").write_text(TASKS + "\n")
+    eventually(lambda: "worker_stopping" in worker.log)
+    worker.send_signal_to_group(signal.SIGINT)
+    (tmp_path / "go").touch()
+    assert (worker.wait(END_S), q.get(running).result) == (0, "first")
+
+
+def test_a_lifespan_that_does_not_close_holds_up_neither_a_replacement_nor_a_stop(start: Start, q: LocalQueue) -> None:
+    """And a process that a task has forked dies of SIGTERM as usual."""
+    q.enqueue_many([{"type": "pid"}] * 2)
+    options = ("--cleanup", "0", "--concurrency", "1")
+    assert start("shop:app", "--until-empty", "--max-jobs", "1", *options, CLOSE_S="600").wait(END_S) == 0
+    assert len({job.result for job in q.iter_jobs(status="CONCLUDED")}) == 2
+
+    worker = start("shop:app", *options, CLOSE_S="600")
+    assert q.result(q.enqueue(type="terminated")) == -signal.SIGTERM
+    worker.send_signal(signal.SIGTERM)
+    assert (worker.wait(END_S), "lifespan_not_closed" in worker.log) == (0, True)
 
 
 def test_jobs_that_wait_for_their_batch_lose_no_attempt_when_the_worker_is_killed(start: Start, q: LocalQueue) -> None:
