@@ -73,8 +73,10 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
         self[attempt] = now_s + self._cleanup_s, self._hang
+        # Look first: an interrupted coroutine may end at once in its own thread, and then reports the failure itself.
+        is_coroutine = attempt in self._engine.coroutines()
         self._engine.interrupt(attempt, "timed_out")
-        if attempt in self._engine.coroutines():
+        if is_coroutine:
             return
         if attempt.job.order_key:
             self._failing.add(attempt)
