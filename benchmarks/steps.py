@@ -23,9 +23,9 @@ from benchmarks.schedules import Node
 from cqueue.config import Settings
 from cqueue.core import limits
 from cqueue.core import operations as ops
-from cqueue.core.jobs import GroupKeys, Unique
+from cqueue.core.jobs import GroupKeys, Job, Unique
 from cqueue.core.operations import SetQueue
-from cqueue.core.queries import GetStats, ListJobs, ListQueues
+from cqueue.core.queries import GetChildren, GetGraph, GetStats, ListJobs, ListQueues
 
 ROUND_MS_MAX: Final = 100.0
 FEW: Final = 10_000
@@ -82,7 +82,54 @@ def _measure(jobs: int) -> list[Figure]:
                     Figure(f"{what}, in all among {depth:,}", sum(node.rounds_ms), "ms"),
                     Figure(f"{what}, memory among {depth:,}", _memory_mb("VmHWM") - before_mb, "MB"),
                 ]
+            if depth == jobs:
+                figures += _of_children(node)
     return figures
+
+
+def _of_children(node: Node) -> list[Figure]:
+    """The longest iteration in the life of a parent with as many children as it may have, and how its cost grows."""
+    few_ms, most_ms = (_life_of_a_parent(node, count) for count in (limits.SPAWN_JOBS_MAX, limits.CHILDREN_MAX))
+    return [
+        scale.at_most("a parent with 10,000 children, longest iteration", max(most_ms), "ms", ROUND_MS_MAX),
+        Figure("a parent with 1,000 children, in all", sum(few_ms), "ms"),
+        Figure("a parent with 10,000 children, in all", sum(most_ms), "ms"),
+    ]
+
+
+def _life_of_a_parent(node: Node, count: int) -> list[float]:
+    """The time of each iteration while children are added, drawn, cancelled, redriven, concluded and read."""
+
+    def take(queue: str, most: int = 1) -> list[Job]:
+        node.ask(ops.Dequeue(most, 60_000, None, (queue,)))
+        jobs: list[Job] = node.result.jobs
+        return jobs
+
+    gc.collect()
+    node.rounds_ms.clear()
+    node.ask(ops.Enqueue([ops.NewJob("parent", b"1", "parents")]))
+    [parent] = take("parents")
+    part = [ops.NewJob("child", b"1", "children")] * limits.SPAWN_JOBS_MAX
+    for offset in range(0, count, len(part)):
+        node.ask(ops.Spawn([ops.Spawning(parent.id, parent.lease_token, part, "all", offset)]))
+    node.ask(ops.Release([ops.Held(parent.id, None, limits.DELAY_MS_MAX, "all")]))
+    for request in (GetGraph(parent.id), ops.Cancel([parent.id]), ops.Redrive([parent.id])):
+        node.ask(request)
+    concluded = 0
+    while concluded < count:
+        # Children that the cancel has not reached yet would be asked to stop.
+        jobs = [] if node.machine.state.is_behind else take("children", limits.DEQUEUE_JOBS_MAX)
+        node.ask(ops.Conclude([ops.Conclusion(job.id, job.lease_token, b"1") for job in jobs]))
+        concluded += len(jobs)
+    take("parents")
+    after = 0
+    while after is not None:
+        node.ask(GetChildren(parent.id, "all", after))
+        after = node.result.next
+    node.ask(ops.Conclude([ops.Conclusion(parent.id)]))
+    while node.machine.state.is_behind:
+        node.ask(ops.Conclude([]))
+    return list(node.rounds_ms)
 
 
 def _memory_mb(name: str) -> float:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from cqueue.tasks.app import App
     from cqueue.tasks.contexts import TaskContext, context
     from cqueue.tasks.task import Call, Handle
+    from cqueue.worker.children import ChildFailed, ChildrenFailed
     from cqueue.worker.context import Context
     from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended
     from cqueue.worker.step_errors import StoredError
@@ -29,6 +30,8 @@ __all__ = [
     "AsyncClient",
     "Call",
     "Cancelled",
+    "ChildFailed",
+    "ChildrenFailed",
     "Client",
     "Context",
     "CqueueError",
@@ -62,6 +65,7 @@ _NAMES = {
     "cqueue.tasks.app": ("App",),
     "cqueue.tasks.contexts": ("TaskContext", "context"),
     "cqueue.tasks.task": ("Call", "Handle"),
+    "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),
     "cqueue.worker.context": ("Context",),
     "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended"),
     "cqueue.worker.step_errors": ("StoredError",),

@@ -22,7 +22,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from socket import IPPROTO_TCP, TCP_NODELAY
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import gevent
 import msgspec
@@ -42,7 +42,8 @@ from cqueue.tasks.app import App
 from cqueue.tasks.contexts import TaskContext, current, made_up_job
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
-from cqueue.worker.context import done
+from cqueue.worker.children import Gathering
+from cqueue.worker.context import NoWorker, done
 from cqueue.worker.settings import Connection
 from cqueue.worker.steps import NewStep
 
@@ -164,6 +165,10 @@ class RecordingContext(TaskContext):
         if step.result is not None:
             self.steps[step.name] = msgspec.json.decode(step.result)
         return done(result=True)
+
+    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> NoReturn:
+        """See `Link`."""
+        NoWorker().gather_children(slot, job, wanted)
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
         """See `Link`."""

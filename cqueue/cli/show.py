@@ -65,7 +65,8 @@ def record_of(job: Job) -> Pairs:
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
     for step in job.steps:
-        pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
+        value = "timed out" if step.timed_out else _shortened(step.value_json)
+        pairs.append((f"{'children' if step.has_children else 'step'} {step.name}", value))
     pairs += [(f"failed {each.name}", _shortened(msgspec.json.encode(each.error))) for each in job.step_errors]
     if [wait.names for wait in job.waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
         pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in job.waits]
@@ -223,6 +224,10 @@ def _why(found: Explanation, job: Job | None) -> str:
         # What is missing comes first: without a consumer, being the next one says nothing.
         names = ["no_consumer", *(["before"] if found.ahead else [])]
     reasons = [_REASONS.get(name, name).format(*values, job=job, type=kind) for name in names]
+    if found.children is not None:
+        ids = found.children.first_failed
+        failed = f" ({', '.join(map(str, ids))}{', …' if found.children.failed > len(ids) else ''})" if ids else ""
+        reasons.append(f"children: {found.children}{failed}")
     if found.unset_limit:
         reasons.append(f"nothing limits it: there is no shared limit {found.unset_limit}")
     return "; ".join(reasons)
@@ -250,6 +255,7 @@ _REASONS: Final = {
     "shared_rate_limit": "its shared limit has reached its rate",
     "delayed": "it is delayed",
     "asleep": "it waits for an answer, or sleeps",
+    "children": "it waits for its children",
     "backing_off": "an attempt failed; it waits for the next",
     "held": "a consumer holds it",
     "cancel_requested": "its consumer was asked to stop",
@@ -337,7 +343,7 @@ def _as_json(event: Event) -> dict[str, Any]:
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue graph 17", "show all jobs connected to job 17 by dependencies"),
+        ("cqueue graph 17", "show all jobs connected to job 17"),
         ("cqueue graph 17 --json | jq '.jobs[] | select(.status == \"DEAD\")'", "print the dead jobs of a graph"),
     ],
 )
@@ -345,24 +351,35 @@ def _as_json(event: Event) -> dict[str, Any]:
 @output.header_option
 @read_options
 def graph(nodes: NodeOptions, job_id: int, freshness: Any, *, as_json: bool) -> None:
-    """Show a job and all jobs connected to it by dependencies, as a tree.
+    """Show a job and all jobs connected to it as dependents or children, as a tree.
 
-    Each job is below every job that it depends on; its own dependents are shown only once. Without a terminal, prints
-    a line for each job: id, status, type, queue, and the IDs that it depends on.
+    Each job is below its parent and below every job that it depends on; what is below it is shown only once. Without a
+    terminal, prints a line for each job: id, status, type, queue, and the IDs that it depends on. If there are
+    children, each line also has the ID of the job's parent, and how its own children stand.
     """
     found = ask(nodes, queries.graph(job_id, **freshness), as_json=as_json)
     if found is None:
         return
     if output.for_person():
         for guides, node, is_shown in tree_of(found):
-            output.branch(guides, node.id, () if is_shown else (node.type, node.status), is_marked=node.id == job_id)
+            texts = (node.type, node.status, *([str(node.children)] if node.children else []))
+            output.branch(guides, node.id, () if is_shown else texts, is_marked=node.id == job_id)
     else:
-        rows = [
-            (node.id, node.status, node.type, node.queue, ",".join(map(str, node.depends_on))) for node in found.jobs
-        ]
-        output.table(("id", "status", "type", "queue", "depends on"), rows)
+        has_children = any(node.parent_id or node.children for node in found.jobs)
+        columns = ("id", "status", "type", "queue", "depends on", *(("parent", "children") if has_children else ()))
+        output.table(columns, [_row_of(node)[: len(columns)] for node in found.jobs])
     if not found.complete:
         output.words("there are more: these are the nearest")
+
+
+def _row_of(node: Node) -> tuple[Any, ...]:
+    depends_on = ",".join(map(str, node.depends_on))
+    return node.id, node.status, node.type, node.queue, depends_on, node.parent_id, node.children and str(node.children)
+
+
+def _above(node: Node) -> set[int]:
+    """The ids of the jobs below which this one is shown."""
+    return {*node.depends_on, *([node.parent_id] if node.parent_id else [])}
 
 
 def tree_of(graph: Graph) -> Iterator[tuple[str, Node, bool]]:
@@ -370,10 +387,10 @@ def tree_of(graph: Graph) -> Iterator[tuple[str, Node, bool]]:
     nodes = {node.id: node for node in graph.jobs}
     below: dict[int, list[int]] = {}
     for node in graph.jobs:
-        for parent_id in node.depends_on:
+        for parent_id in _above(node):
             below.setdefault(parent_id, []).append(node.id)
     shown: set[int] = set()
-    roots = [node.id for node in graph.jobs if nodes.keys().isdisjoint(node.depends_on)]
+    roots = [node.id for node in graph.jobs if nodes.keys().isdisjoint(_above(node))]
     # Not recursive: a chain of jobs may exceed Python's recursion limit.
     coming = [(job_id, "", "") for job_id in reversed(roots)]
     while coming:

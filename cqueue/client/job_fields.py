@@ -185,6 +185,8 @@ class Step(Struct, frozen=True):
     """Whether the time to wait for an answer was over. The value is then null."""
     with_errors: bool = False
     """Whether the consumer that stored this result also stores the errors of steps."""
+    has_children: bool = False
+    """Whether the value has the ids of children, as pairs of a first and a last id."""
 
     @property
     def value_json(self) -> bytes:
@@ -295,6 +297,10 @@ class Job(Struct, frozen=True):
     """All of its waits that have begun and not ended."""
     uncounted_attempts: int = 0
     """How many attempts no longer count for `max_attempts`, because a step has stored a result since."""
+    parent_id: int | None = None
+    """The job whose child it is."""
+    enqueued: tuple[int, ...] = ()
+    """After a report with `enqueue`: the ids of those jobs."""
 
     @property
     def payload_json(self) -> bytes:

@@ -114,10 +114,18 @@ def _jobs(body: bytes) -> list[Job]:
 
 
 def conclude(
-    job: WhichJob, *, result: Any = UNSET, lease_token: int | None = None, key: str | None = None
+    job: WhichJob,
+    *,
+    result: Any = UNSET,
+    enqueue: Iterable[NewJob] = (),
+    lease_token: int | None = None,
+    key: str | None = None,
 ) -> Request[Job]:
-    """Mark a job as done. result: any JSON value, stored with the job."""
-    fields = {} if result is UNSET else {"result": result}
+    """Mark a job as done. result: any JSON value, stored with the job.
+
+    enqueue: up to 1,000 jobs that are added if, and only if, this call concludes the job.
+    """
+    fields = ({} if result is UNSET else {"result": result}) | _brought(enqueue)
     return _settle(job, "conclude", fields, lease_token, key)
 
 
@@ -163,6 +171,9 @@ def release(
     delay_seconds: Seconds | None = None,
     wait_for: str | None = None,
     begun: bool | None = None,
+    enqueue: Iterable[NewJob] = (),
+    children: str | None = None,
+    offset: int | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -170,9 +181,12 @@ def release(
 
     wait_for: a step: the job is handed out again as soon as it has it. Without `delay_seconds`, it waits for 366 days.
     begun: False: no work on the job has begun, so it has used up neither a rate limit nor the expiry of its queue.
+
+    enqueue: up to 1,000 jobs that are added with the release. children: they are children under this step, and the job
+    is handed out again when all have ended. offset: how many children `progress` has added before these.
     """
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
-    return _settle(job, "release", fields, lease_token, key)
+    return _settle(job, "release", fields | _brought(enqueue, children, offset), lease_token, key)
 
 
 def release_many(
@@ -223,14 +237,19 @@ def progress(
     note: str | None = None,
     log: Sequence[str] | None = None,
     steps: Mapping[str, Any] | None = None,
+    enqueue: Iterable[NewJob] = (),
+    children: str | None = None,
+    offset: int | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
     """Report the progress of a job. Stop working if the result has `cancel_requested`.
 
     log: up to 100 lines to add to the job's log. steps: JSON values by name, which the job keeps for its next consumer.
+    enqueue, children, offset: instead of the other arguments, add children as `release` does, but keep the job.
     """
-    return _settle(job, "progress", _reported(percent, note, log, steps), lease_token, key)
+    fields = _reported(percent, note, log, steps) | _brought(enqueue, children, offset)
+    return _settle(job, "progress", fields, lease_token, key)
 
 
 def progress_many(
@@ -251,6 +270,10 @@ def _reported(
 ) -> dict[str, Any]:
     named = [{"name": name, "value": value} for name, value in steps.items()] if steps else None
     return without_none({"percent": percent, "note": note, "log": log, "steps": named})
+
+
+def _brought(jobs: Iterable[NewJob], children: str | None = None, offset: int | None = None) -> dict[str, Any]:
+    return without_none({"enqueue": list(jobs) or None, "children": children, "offset": offset})
 
 
 _IDEMPOTENT: Final = frozenset(("conclude", "extend", "progress"))

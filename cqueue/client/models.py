@@ -33,7 +33,7 @@ class Outcome(Struct, frozen=True):
     """The outcome for one job of a batch: its new status, or the code of the error.
 
     cancel_requested: its consumer should stop. cancelled_dependents: how many other jobs are cancelled because they
-    depend on it.
+    depend on it. enqueued: the ids of the jobs that a report has brought.
     """
 
     id: int
@@ -41,6 +41,7 @@ class Outcome(Struct, frozen=True):
     code: str | None = None
     cancel_requested: bool = False
     cancelled_dependents: int = 0
+    enqueued: tuple[int, ...] = ()
 
 
 class Swept(Struct, frozen=True):
@@ -59,12 +60,14 @@ class Swept(Struct, frozen=True):
 class Page(Struct, frozen=True):
     """One page of jobs. next: the cursor of the next page; None: this is the last one.
 
-    gone: in a list of parents, the ids of all that are no longer kept.
+    gone: in a list of parents, the ids of all that are no longer kept; in a list of children, those that would be on
+    this page. unfinished: in a list of children, how many of them all are still to end.
     """
 
     jobs: tuple[Job, ...]
     next: str | None
     gone: tuple[int, ...] = ()
+    unfinished: int = 0
 
 
 class Left(Struct, frozen=True):
@@ -121,12 +124,30 @@ class JobLog(Struct, frozen=True):
     forgotten: int
 
 
+class Tally(Struct, frozen=True):
+    """How the children of a job stand. Those that are no longer kept count only for `total`.
+
+    first_failed: the ids of the first ten that have failed.
+    """
+
+    total: int
+    concluded: int
+    failed: int
+    unfinished: int
+    first_failed: tuple[int, ...]
+
+    def __str__(self) -> str:
+        gone = self.total - self.concluded - self.failed - self.unfinished
+        others = [f"{count:,} {what}" for count, what in ((self.failed, "failed"), (gone, "no longer kept")) if count]
+        return ", ".join([f"{self.concluded:,} of {self.total:,} done", *others])
+
+
 class Explanation(Struct, frozen=True):
     """Explains why a job is not running.
 
     reasons: such as `queue_paused`. until: when the reason ends by itself. ahead: how many jobs are handed out
     before it. waits_for: the jobs that block it. unset_limit: the shared limit that it names, but that does not
-    exist: it limits nothing.
+    exist: it limits nothing. children: how its children stand, if it has any.
     """
 
     id: int
@@ -136,20 +157,26 @@ class Explanation(Struct, frozen=True):
     ahead: int = 0
     waits_for: tuple[int, ...] = ()
     unset_limit: str | None = None
+    children: Tally | None = None
 
 
 class Node(Struct, frozen=True):
-    """One job of a graph. depends_on: its parents, also those that are no longer kept."""
+    """One job of a graph. depends_on: the jobs that it depends on, also those that are no longer kept.
+
+    parent_id: the job whose child it is. children: how its own children stand, if it has any.
+    """
 
     id: int
     type: str
     status: Status
     queue: str
     depends_on: tuple[int, ...] = ()
+    parent_id: int | None = None
+    children: Tally | None = None
 
 
 class Graph(Struct, frozen=True):
-    """Jobs connected by dependencies, parents first.
+    """Jobs that are connected as dependents or children, by ascending id.
 
     id: of the job that was asked for. complete: there are no further jobs.
     """

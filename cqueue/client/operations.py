@@ -148,6 +148,7 @@ class Operations(StreamOperations):
     log = operation(queries.log)
     explain = operation(queries.explain)
     parents = operation(queries.parents)
+    children = operation(queries.children)
     graph = operation(queries.graph)
     list_jobs = operation(queries.list_jobs)
     count_jobs = operation(queries.count_jobs)

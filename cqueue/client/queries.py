@@ -99,8 +99,21 @@ def parents(job: WhichJob, *, cursor: str | None = None, **freshness: Unpack[Fre
     return Request("GET", query(path("jobs", id_of(job), "parents"), {**freshness, "cursor": cursor}), read_page)
 
 
+def children(
+    job: WhichJob,
+    name: str | None = None,
+    *,
+    cursor: str | None = None,
+    limit: int | None = None,
+    **freshness: Unpack[Freshness],
+) -> Request[Page]:
+    """List one page of the children of a job, with their results. name: only those under this step."""
+    parameters = {**freshness, "name": name, "cursor": cursor, "limit": limit}
+    return Request("GET", query(path("jobs", id_of(job), "children"), parameters), read_page)
+
+
 def graph(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[Graph]:
-    """Read a job and all jobs connected to it by dependencies."""
+    """Read a job and all jobs connected to it as dependents or children."""
     return Request("GET", query(path("jobs", id_of(job), "graph"), freshness), reader(Graph))
 
 

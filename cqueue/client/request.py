@@ -54,7 +54,7 @@ class Request(NamedTuple, Generic[T]):
 Seconds = float | timedelta
 WholeSeconds = int | timedelta
 
-_WITH_SECONDS: Final = frozenset(("backoff", "changes", "job", "jobs", "wait"))
+_WITH_SECONDS: Final = frozenset(("backoff", "changes", "enqueue", "job", "jobs", "wait"))
 """Fields that hold seconds, or contain fields that do, in addition to those whose name ends in "seconds"."""
 
 

@@ -50,14 +50,19 @@ def is_plain(value: Any) -> bool:
     return type(value) in _SCALARS
 
 
-def check_arrival(sent: Any, arrived: Any, path: str, *, may_convert: bool = False) -> None:
+def check_arrival(
+    sent: Any, arrived: Any, path: str, *, may_convert: bool = False, keeps_classes: bool = False
+) -> None:
     """Raise `ValueError` if JSON has changed a value. A tuple may become a list, and a subclass its base class.
 
     may_convert: a part may also arrive as another type, as a `UUID` does as a text, unless it arrives as None.
+    keeps_classes: a subclass must not become its base class.
     """
     sent = sent.tolist() if hasattr(sent, "tolist") else sent
-    check = partial(check_arrival, may_convert=may_convert)
+    check = partial(check_arrival, may_convert=may_convert, keeps_classes=keeps_classes)
     if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):
+        if keeps_classes and type(sent) is not type(arrived):
+            raise ValueError(f"{path} would arrive as a {type(arrived).__name__} instead of a {type(sent).__name__}")
         for name in names:
             check(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
     elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():

@@ -83,6 +83,8 @@ def level_of(operation: ops.Operation) -> int:
     """The lowest level at which all nodes understand `operation` completely."""
     while isinstance(operation, ops.Idempotent | ops.Scoped):
         operation = operation.operation
+    if isinstance(operation, ops.Spawn):
+        return V0_6
     parts: list[object] = []
     if isinstance(operation, ops.Enqueue | ops.SetSchedule):
         news = operation.jobs if isinstance(operation, ops.Enqueue) else [operation.settings.job]

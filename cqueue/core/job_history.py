@@ -68,6 +68,8 @@ CHANGE_BYTES: Final = 150
 """For each stored change. From feature level 5 on, the first one of a job counts twice."""
 STEP_BYTES: Final = 250
 """For each step of a job, and each name that it waits for, plus the length of its name and value."""
+CHILD_BYTES: Final = 400
+"""For a job that is the child of another one."""
 TAG_KEY_BYTES: Final = 80
 """For each distinct tag among the ready jobs of a queue."""
 GROUP_KEYS_BYTES: Final = 75
@@ -104,6 +106,8 @@ class Usage:
         if job.details is not None:
             self.bytes += sign * (_options_bytes(job.details) + len(job.details.changes) * CHANGE_BYTES)
             self.histories += sign * bool(job.details.changes)
+            if job.details.origin is not None:
+                self.bytes += sign * CHILD_BYTES
             if job.details.log is not None:
                 self.bytes += sign * len(job.details.log.lines) * LOG_LINE_BYTES
                 self.later_bytes += sign * sum([wide_bytes(line.text) for line in job.details.log.lines])

@@ -250,13 +250,13 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     value: JSON text. attempt: that stored it; 0: it is an answer or a timeout.
 
     kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
-    a result of a consumer that stores no errors.
+    a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.children`.
     """
 
     value: bytes
     at_ms: int
     attempt: int = 0
-    kind: Literal["", "result", "error", "retry", "answer", "timeout"] = ""
+    kind: Literal["", "result", "error", "retry", "answer", "timeout", "children"] = ""
 
     @property
     def is_error(self) -> bool:
@@ -285,6 +285,18 @@ class Wait(Struct, array_like=True, frozen=True, gc=False):
     ends_ms: int
     is_of_dead_letter: bool = False
     number: int = 0
+
+
+class Origin(Struct, array_like=True, frozen=True, gc=False):
+    """The job that has started this one as its child.
+
+    group: the id of the first child under the same step. is_kept: the parent may still read the outcome, so retention
+    does not apply.
+    """
+
+    parent_id: int
+    group: int
+    is_kept: bool = True
 
 
 WITH_ERRORS: Final = "\0"
@@ -388,6 +400,7 @@ class Details(Struct, array_like=True, gc=False):
         uncounted_attempts: the attempts before the one that last stored a result of a step.
         is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
         is_debounced: whether its request would have replaced a waiting job with its unique key.
+        origin: the job whose child it is; None: it is no child.
     """
 
     tags: dict[str, str] | None = None
@@ -422,6 +435,7 @@ class Details(Struct, array_like=True, gc=False):
     uncounted_attempts: int = 0
     is_postponed: bool = False
     is_debounced: bool = False
+    origin: Origin | None = None
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -529,6 +543,11 @@ class Job(Struct, array_like=True, gc=False):
     def parents(self) -> Parents | None:
         """The jobs it depends on; None for most jobs."""
         return None if self.details is None else self.details.parents
+
+    @property
+    def origin(self) -> Origin | None:
+        """The job whose child it is; None for most jobs."""
+        return None if self.details is None else self.details.origin
 
     @property
     def has_steps(self) -> bool:

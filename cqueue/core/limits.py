@@ -30,6 +30,12 @@ STEP_CHARS_MAX = 128
 """The name of a step."""
 STEPS_BYTES_MAX = 1024 * 1024
 """The values of all steps of a job."""
+SPAWN_JOBS_MAX = 1_000
+"""New jobs in one report on a job."""
+CHILDREN_MAX = 10_000
+"""Children of a job under one step."""
+FAILED_CHILDREN_SHOWN = 10
+"""Ids of failed children in an explanation; it has only the number of the others."""
 TAGS_MAX = 16
 """Tags per job."""
 TAG_CHARS_MAX = 128

@@ -169,6 +169,11 @@ class Enqueue(Struct, array_like=True, frozen=True, tag=1):
     jobs: Annotated[list[NewJob], Meta(min_length=1)]
 
     @property
+    def new_jobs(self) -> list[NewJob]:
+        """The jobs to add, under the name that `Spawn` has for them."""
+        return self.jobs
+
+    @property
     def has_parents(self) -> bool:
         """Whether a job depends on others."""
         return any(new.options is not None and new.options.depends_on is not None for new in self.jobs)
@@ -326,6 +331,41 @@ class Progress(Struct, array_like=True, frozen=True, tag=8):
     jobs: list[Report]
 
 
+class Spawning(Struct, array_like=True, frozen=True, gc=False):
+    """New jobs that the consumer of one job brings.
+
+    step: the jobs are children under this step; "": they are independent. offset: how many children come before these.
+    Children that the step has already are not added again.
+
+    conclusion, held: the job is also concluded, or released; with neither, its lease goes on.
+    """
+
+    id: int
+    lease_token: int
+    jobs: Annotated[list[NewJob], Meta(min_length=1)]
+    step: str = ""
+    offset: Amount = 0
+    conclusion: Conclusion | None = None
+    held: Held | None = None
+
+
+class Spawn(Struct, array_like=True, frozen=True, tag=26):
+    """For each leased job, add its new jobs and apply the report, or do neither.
+
+    A repeated conclusion adds nothing, and neither does a report that ends the lease of a job which is to be cancelled.
+    The caller must be allowed to enqueue the jobs: the state machine does not check that.
+
+    Refusals: those of `Enqueue`, `step_exists`, `steps_full`, `invalid_field` (an option that children cannot have).
+    """
+
+    jobs: list[Spawning]
+
+    @property
+    def new_jobs(self) -> list[NewJob]:
+        """The jobs to add."""
+        return [new for item in self.jobs for new in item.jobs]
+
+
 class Cancel(Struct, array_like=True, frozen=True, tag=9):
     """A waiting job is CANCELLED at once; the consumer of one in progress is asked to stop. Repeating it is allowed."""
 
@@ -418,7 +458,7 @@ class Answer(Struct, array_like=True, frozen=True, tag=25):
     value: bytes
 
 
-OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease
+OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease | Spawn
 """What consumers report on the jobs that they hold."""
 PerJob = Answer | OnHeldJob | Cancel | Redrive | Purge | Update
 

@@ -125,19 +125,33 @@ class GetParents(Struct, array_like=True, frozen=True, tag=76):
     after: int = 0
 
 
+class GetChildren(Struct, array_like=True, frozen=True, tag=89):
+    """The children of a job, in the order of the requests that added them.
+
+    Answer: `Page`, or `Refusal` not_found, gone or step_not_found.
+
+    step: only those under this step; "": all. after: continue after this id; 0: from the first.
+    """
+
+    id: int
+    step: str = ""
+    after: int = 0
+    count: Count = limits.PAGE_JOBS_MAX
+
+
 class GetGraph(Struct, array_like=True, frozen=True, tag=77):
-    """A job and all jobs connected to it by dependencies. Answer: `Graph`, or `Refusal` not_found or gone."""
+    """A job and all jobs connected to it as dependents or children. Answer: `Graph`, or `Refusal` not_found or gone."""
 
     id: int
 
 
-JobQuery = GetJob | GetHistory | Explain | GetParents | GetGraph
+JobQuery = GetJob | GetHistory | Explain | GetParents | GetChildren | GetGraph
 
 
 class ScopedQuery(Struct, array_like=True, frozen=True, tag=72):
     """Answer `query` with only the queues that match `reach`; a job in another queue is `not_found`.
 
-    Parents are shown in any queue: the client that added the dependency had access to them.
+    Parents and children are shown in any queue: the client that named or added them had access to them.
     """
 
     reach: Reach

@@ -31,7 +31,7 @@ from cqueue.core.results import (
 from cqueue.core.state import State
 
 ID_BYTES: Final = 40
-"""The memory of each number in the receipt of an enqueue with duplicates."""
+"""The memory of each number in the receipt of an enqueue with duplicates, or of a report with new jobs."""
 LEASE_BYTES: Final = 200
 """The memory of each job in the receipt of a dequeue."""
 OUTCOME_BYTES: Final = 60
@@ -104,7 +104,9 @@ def listed_bytes(receipt: Receipt) -> int:
     if isinstance(receipt, HandedOut):
         return len(receipt.jobs) * LEASE_BYTES
     if isinstance(receipt, SettledJobs):
-        return sum([REFUSAL_BYTES if isinstance(each, Refusal) else OUTCOME_BYTES for each in receipt.outcomes])
+        done = [each for each in receipt.outcomes if not isinstance(each, Refusal)]
+        ids_bytes = sum([len(each.enqueued) for each in done]) * ID_BYTES
+        return len(done) * OUTCOME_BYTES + (len(receipt.outcomes) - len(done)) * REFUSAL_BYTES + ids_bytes
     return 0
 
 

@@ -46,12 +46,14 @@ class Dequeued(Struct, array_like=True, frozen=True, tag=3):
 class Done(Struct, array_like=True, frozen=True, tag=2):
     """The status of one job after an operation. cancel_requested: its consumer should stop.
 
-    dependents: how many other jobs are CANCELLED because this one was.
+    dependents: how many other jobs are CANCELLED because this one was. enqueued: the ids of the jobs that a
+    report has brought, in the order of the request.
     """
 
     status: Status
     cancel_requested: bool = False
     dependents: int = 0
+    enqueued: tuple[int, ...] = ()
 
 
 Outcome = Done | Refusal
@@ -93,7 +95,8 @@ class Page(Struct, array_like=True, frozen=True, tag=7):
     next: continue `after` this id; None: this is the last page. newest: the newest id given so far.
     The size of a page is limited like that of a dequeue answer
     (`limits.DEQUEUE_PAYLOAD_BYTES_MAX`). matched: number of jobs, if only that was asked for. gone: in a list of
-    parents, the ids of all that are no longer kept.
+    parents, the ids of all that are no longer kept; in a list of children, those among the ids of this page.
+    unfinished: in a list of children, how many of them all are still to end.
     """
 
     jobs: list[Job]
@@ -101,6 +104,7 @@ class Page(Struct, array_like=True, frozen=True, tag=7):
     newest: int = 0
     matched: int = 0
     gone: list[int] = []
+    unfinished: int = 0
 
 
 class History(Struct, array_like=True, frozen=True, tag=8):
@@ -110,13 +114,26 @@ class History(Struct, array_like=True, frozen=True, tag=8):
     forgotten: int = 0
 
 
+class Tally(Struct, array_like=True, frozen=True):
+    """How the children of a job stand. Those that are no longer kept count only for `total`.
+
+    first_failed: the lowest ids of the failed children.
+    """
+
+    total: int
+    concluded: int
+    failed: int
+    unfinished: int
+    first_failed: list[int]
+
+
 class Explanation(Struct, array_like=True, frozen=True, tag=9):
     """Explains why a job is not running.
 
     reasons: codes listed in docs/api/jobs.md. until_ms: when the last of them ends by itself; 0:
     none does. ahead: number of jobs in its queue, of its type and with its keys, that are earlier.
     waits_for: ids of the jobs that block it. unset_limit: the shared limit that it names, if that does not exist.
-    attended_ms: for a QUEUED job, until when a consumer may have had jobs of its queue.
+    attended_ms: for a QUEUED job, until when a consumer may have had jobs of its queue. children: None: it has none.
     """
 
     status: Status
@@ -126,6 +143,7 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     waits_for: tuple[int, ...] = ()
     unset_limit: str = ""
     attended_ms: int = 0
+    children: Tally | None = None
 
 
 class QueueState(Struct, array_like=True, frozen=True, tag=10):
@@ -190,14 +208,20 @@ class Accepted(Struct, array_like=True, frozen=True, tag=12):
     """The operation was done; there is nothing to return."""
 
 
-class Node(Struct, array_like=True, frozen=True, gc=False):
-    """One job of a graph. depends_on: ids of its parents, some of which may not be in the graph."""
+class Node(Struct, array_like=True, frozen=True):
+    """One job of a graph.
+
+    depends_on: the ids of the jobs that it depends on. parent_id: the job whose child it is; 0: none. Some of these
+    jobs may not be in the graph.
+    """
 
     id: int
     type: str
     status: Status
     queue: str
     depends_on: tuple[int, ...] = ()
+    parent_id: int = 0
+    children: Tally | None = None
 
 
 class Graph(Struct, array_like=True, frozen=True, tag=19):

@@ -1,7 +1,8 @@
 """Whether there is room for jobs, and which finished ones are deleted.
 
-A queue keeps as many finished jobs, and as long, as its settings say. Parents are kept regardless, because their
-children may read their results: those of unfinished jobs always, and those of redrivable jobs while there is memory.
+A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
+because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
+children of a job are kept for the same reason, until the job is concluded or deleted.
 """
 
 from __future__ import annotations
@@ -13,8 +14,17 @@ from itertools import islice
 from typing import Final
 
 from cqueue.core import limits
+from cqueue.core.children import groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
-from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, carried, labels_bytes, memory_of, options_needed
+from cqueue.core.job_history import (
+    BASE_BYTES,
+    BEYOND_SIZE_BYTES,
+    CHILD_BYTES,
+    carried,
+    labels_bytes,
+    memory_of,
+    options_needed,
+)
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, REDRIVABLE, WAITING, Job, Parents, Status
 from cqueue.core.operations import NewJob, Reach, reaches
 from cqueue.core.queues import Finished, Queue
@@ -41,6 +51,13 @@ def make_deletable(state: State, job: Job) -> None:
     state.deletable_bytes += memory_of([job])
 
 
+def apply_to(state: State, job: Job) -> None:
+    """Make a job deletable that has just finished, or was just kept for another job, unless it is still needed."""
+    if is_listed(state, job):
+        make_deletable(state, job)
+        keep_newest(state, state.queues[job.queue], 1)
+
+
 def exempt(state: State, job: Job) -> None:
     """Undo `make_deletable`."""
     _line_of(state, job).discard(job.id)
@@ -52,7 +69,7 @@ def resized(state: State, job: Job) -> Iterator[None]:
     """While the size of a job changes, which may be a deletable one."""
     before_bytes = memory_of([job])
     yield
-    state.deletable_bytes += memory_of([job]) - before_bytes if _is_listed(state, job) else 0
+    state.deletable_bytes += memory_of([job]) - before_bytes if is_listed(state, job) else 0
 
 
 def load_finished(state: State, job_ids: list[int]) -> None:
@@ -141,7 +158,7 @@ def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False
     """Exempt the parents of an unfinished job from retention. was_redrivable: the job had ended without success."""
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
-        if parent is not None and _is_listed(state, parent):
+        if parent is not None and is_listed(state, parent):
             exempt(state, parent)
         state.dependencies.count(parent_id, 1, -was_redrivable)
         if parent is not None and (parent.details is None or not parent.details.is_parent):
@@ -153,9 +170,8 @@ def release_parents(state: State, job: Job) -> None:
     for parent_id in job.parents.ids if job.parents else ():
         state.dependencies.count(parent_id, -1, job.status in REDRIVABLE)
         parent = state.jobs.get(parent_id)
-        if parent is not None and _is_listed(state, parent):
-            make_deletable(state, parent)
-            keep_newest(state, state.queues[parent.queue], 1)
+        if parent is not None:
+            apply_to(state, parent)
 
 
 def _stop_sparing(state: State, parents: Parents) -> None:
@@ -163,7 +179,7 @@ def _stop_sparing(state: State, parents: Parents) -> None:
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         is_last = state.rules >= V0_6 and state.dependencies.redrivable(parent_id) == 1
-        if parent is None or not is_last or not _is_listed(state, parent):
+        if parent is None or not is_last or not is_listed(state, parent):
             state.dependencies.count(parent_id, 0, -1)
             continue
         exempt(state, parent)
@@ -183,15 +199,18 @@ def spare_parents(state: State) -> None:
                 _line_of(state, job).add([job.id])
 
 
-def _is_listed(state: State, job: Job) -> bool:
+def is_listed(state: State, job: Job) -> bool:
     """Whether a job stands in one of the lists of `_line_of`."""
-    return job.status in FINISHED and not state.dependencies.is_needed(job.id)
+    details = job.details
+    if details is None or job.status not in FINISHED:
+        return job.status in FINISHED
+    return not (details.origin is not None and details.origin.is_kept) and not state.dependencies.is_needed(job.id)
 
 
 def delete_job(state: State, job: Job) -> None:
     """Delete a finished job, or one that `transitions.purge` ended, and its queue if that is no longer of use."""
     queue = state.queues[job.queue]
-    if _is_listed(state, job):
+    if is_listed(state, job):
         exempt(state, job)
     _delete(state, [job.id], queue)
     if queue.is_forgettable:
@@ -230,6 +249,9 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
                 state.uniques.leave(job.queue, job.details.unique.key, job.id)
             state.bytes -= carried(job) - len(job.payload) - len(job.result or b"")
             state.dead_debounced.discard(job)
+            state.children.note(job, is_deleted=True)
+            if job.details.steps and job.status != CONCLUDED:
+                state.children.plan("drop", groups_of(job).values())
             if job.parents is not None:
                 if job.status in REDRIVABLE:
                     _stop_sparing(state, job.parents)
@@ -237,12 +259,19 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
 
 
 def check_capacity(
-    state: State, news: list[NewJob], keys: int, replaced: Job | None, reach: Reach | None = None
+    state: State,
+    news: list[NewJob],
+    keys: int,
+    replaced: Job | None,
+    reach: Reach | None = None,
+    *,
+    ignores_depth: bool = False,
 ) -> Refusal | None:
     """The refusal if there are too many jobs, queues or keys, or None.
 
     keys: how many of the jobs take a unique key. replaced: a job that leaves its queue for the new ones. reach: queues
-    that the caller may access; None: all, or those of few jobs.
+    that the caller may access; None: all, or those of few jobs. ignores_depth: `max_depth` does not
+    apply, as for children and the jobs that these bring. Otherwise jobs that wait for them could fill a queue for good.
     """
     leaves = replaced.queue if replaced is not None and replaced.status in WAITING else None
     if state.live - (leaves is not None) + len(news) > state.max_jobs:
@@ -252,7 +281,7 @@ def check_capacity(
         queue = state.queues.get(name)
         if queue is None:
             names.append(name)
-        elif 0 < queue.settings.max_depth < queue.depth - (leaves == name) + len(alike):
+        elif not ignores_depth and 0 < queue.settings.max_depth < queue.depth - (leaves == name) + len(alike):
             return Refusal("queue_full", f"the queue {name} holds its maximum of {queue.settings.max_depth} jobs")
     if names and (refusal := check_queues(state, names, reach)) is not None:
         return refusal
@@ -275,9 +304,9 @@ def check_queues(state: State, names: list[str], reach: Reach | None) -> Refusal
     return None
 
 
-def check_memory(state: State, news: list[NewJob], *, has_options: bool) -> Refusal | None:
+def check_memory(state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False) -> Refusal | None:
     """The refusal if the jobs would take too much memory, or None. Deletes finished jobs to make room."""
-    added_bytes = needed(state, news)
+    added_bytes = needed(state, news) + are_children * len(news) * CHILD_BYTES
     if has_options and state.rules >= V0_3:
         added_bytes += options_needed(news)
     if state.taken_bytes + added_bytes > state.max_bytes and not make_room(state, added_bytes):

@@ -17,6 +17,7 @@ from msgspec import Raw, Struct
 from msgspec.structs import astuple
 
 from cqueue.core import expiry, id_ranges, queue_limits
+from cqueue.core.children import Sweep
 from cqueue.core.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
@@ -81,6 +82,7 @@ class Snapshot(Struct, array_like=True):
     rules: int = V0_4
     clients: list[ClientSession] = []
     memory_bytes: int = 0
+    sweeps: list[Sweep] = []
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -114,6 +116,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.rules,
         keys.dump_sessions(),
         state.memory_bytes,
+        list(state.children.sweeps),
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -182,6 +185,8 @@ def _load_state(snapshot: Snapshot) -> State:
         state.schedules.put(schedule)
     state.queues = {record.name: Queue.load(record, state.jobs, state.usage) for record in snapshot.queues}
     state.dependencies.ended.extend(snapshot.ended)
+    for sweep in snapshot.sweeps:
+        state.children.add(sweep)
     try:
         _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues])
     except (KeyError, AttributeError) as error:
@@ -279,6 +284,7 @@ def _load_details(state: State, job: Job, details: Details) -> None:
     if job.status == IN_PROGRESS and details.unique is not None:
         state.uniques.lease(job, details.unique)
     state.dependencies.load(job)
+    state.children.note(job)
     state.dead_debounced.add(job)
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.change_feed import Feed, FeedEvent
+from cqueue.core.children import Children
 from cqueue.core.deduplication import Deliveries
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
 from cqueue.core.figures import MINUTE_MS
@@ -87,6 +88,7 @@ class State:
     schedules: Schedules = field(default_factory=Schedules)
     uniques: UniqueKeys = field(init=False)
     dependencies: Dependencies = field(default_factory=Dependencies)
+    children: Children = field(default_factory=Children)
     dead_debounced: DeadDebounced = field(default_factory=DeadDebounced)
     order_keys: OrderKeys = field(init=False)
     shared_limits: SharedLimits = field(default_factory=SharedLimits)
@@ -186,6 +188,11 @@ class State:
     def due_max(self) -> int:
         """How many due items of each kind, and dependents of ended jobs, an entry processes."""
         return limits.SWEEP_JOBS_MAX if self.rules < V0_4 else min(limits.DUE_JOBS_MAX, limits.SWEEP_JOBS_MAX)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether earlier entries have left work to the next one."""
+        return bool(self.dependencies.ended or self.switching or self.children.sweeps)
 
     @property
     def timers(self) -> tuple[TimerWheel[Any], ...]:

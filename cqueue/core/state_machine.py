@@ -22,6 +22,7 @@ from cqueue.core.deduplication import Sessions
 from cqueue.core.feature_level import V0_6
 from cqueue.core.handlers import queries
 from cqueue.core.handlers.blocking import notify_dependents, start_next
+from cqueue.core.handlers.children import sweep_children, wake_parents
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
 from cqueue.core.handlers.queue_settings import drop_limit, drop_queue, note_push, set_bounds, set_limit, set_queue
@@ -155,7 +156,7 @@ class StateMachine:
     def next_due_ms(self) -> int | None:
         """Log time of the next change caused by time alone, possibly in the past; None: nothing is due."""
         times_ms = [due_ms for timer in self.state.timers if (due_ms := timer.next_ms()) is not None]
-        if self.state.dependencies.ended or self.state.switching:
+        if self.state.is_behind:
             times_ms.append(self.state.now_ms)
         return min(times_ms, default=None)
 
@@ -163,7 +164,7 @@ class StateMachine:
         """A lower bound for `next_due_ms`, cheap enough for every entry."""
         state = self.state
         return min(
-            state.now_ms if state.dependencies.ended or state.switching else NEVER_MS,
+            state.now_ms if state.is_behind else NEVER_MS,
             state.due.from_ms,
             state.expiries.from_ms,
             state.queue_expiries.from_ms,
@@ -198,9 +199,14 @@ class StateMachine:
             if state.schedules:
                 self.slot_outcomes = run_due_slots(state)
                 _follow_up(state)
-        if session and not self.sessions.accept(session, number, done_below):
-            return Applied(session, number, None)
-        return Applied(session, number, self._perform_all(operations))
+        is_new = not session or self.sessions.accept(session, number, done_below)
+        results = self._perform_all(operations) if is_new else None
+        if state.children.sweeps:
+            sweep_children(state)
+            _follow_up(state)
+        if state.children.parents_to_wake:
+            wake_parents(state)
+        return Applied(session, number, results)
 
     def _perform_all(self, operations: list[ops.Operation]) -> list[Result]:
         """Apply the operations in order, consecutive ones of the same type as one batch where possible.

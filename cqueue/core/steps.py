@@ -86,7 +86,8 @@ def replace_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...])
 def end_waits(state: State, job: Job) -> None:
     """Store a timeout for each wait whose time is over, as the job becomes ready.
 
-    The wait before the retry of a step leaves no timeout, because that step is about to run again.
+    The wait before the retry of a step leaves no timeout, because that step is about to run again. Neither does the
+    wait for children, which the next consumer begins anew.
     """
     steps, left = steps_of(job), []
     timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules >= V0_6 else "")
@@ -95,7 +96,7 @@ def end_waits(state: State, job: Job) -> None:
             left.append(wait)
             continue
         for name in wait.names:
-            if name not in steps or steps[name].kind != "retry":
+            if name not in steps or steps[name].kind not in {"retry", "children"}:
                 steps = with_step(steps, next_outcome(steps, name), timeout)
     job.with_details().waits_for = ""
     replace_steps(state, job, steps, tuple(left))

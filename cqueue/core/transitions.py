@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
+from cqueue.core.children import groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
@@ -114,6 +115,8 @@ def _count_new(state: State, job: Job) -> Queue:
 def _index_details(state: State, job: Job, details: Details) -> bool:
     """Index the details of a new job. Returns whether it is QUEUED and still has to join the ready jobs."""
     state.bytes += carried(job) - len(job.payload)
+    if details.origin is not None:
+        state.children.note(job)
     if details.unique is not None:
         state.uniques.take_for(job, details.unique, state.now_ms)
         for older in state.uniques.leased(job.queue, details.unique.key):
@@ -268,7 +271,7 @@ def _is_superseded(state: State, job: Job, details: Details) -> bool:
 
 def reopen(state: State, job: Job) -> None:
     """Undo the end of a DEAD or CANCELLED job, and what it caused. The caller then gives it another status."""
-    if not state.dependencies.is_needed(job.id):
+    if retention.is_listed(state, job):
         retention.exempt(state, job)
     job.finished_ms = job.finished_index = 0
     if not job.is_dead_letter:
@@ -306,10 +309,10 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
     if result is not None:
         job.result = result
         state.bytes += len(result)
+    if job.details is not None and job.details.steps and job.status != DEAD:
+        state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups_of(job).values())
     _count_finished(state, job)
-    if job.details is None or not job.details.is_parent or not state.dependencies.is_needed(job.id):
-        retention.make_deletable(state, job)
-        retention.keep_newest(state, queue, 1)
+    retention.apply_to(state, job)
 
 
 def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None:
@@ -432,6 +435,8 @@ def _move(state: State, job: Job, event: Event) -> Queue:
     queue.count(to, job.type, 1)
     queue.totals[event] += 1
     job.status = to
+    if job.details is not None and job.details.origin is not None:
+        state.children.note(job)
     return queue
 
 

@@ -17,7 +17,7 @@ from cqueue.core import limits, log_entry
 from cqueue.core.capacity import capacity_of
 from cqueue.core.feature_level import V0_6
 from cqueue.core.id_ranges import TIMED_TOKENS, first_id, number_of
-from cqueue.core.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule
+from cqueue.core.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule, Spawn
 from cqueue.core.results import Refusal, Result
 from cqueue.core.snapshots import Piece
 from cqueue.core.state import State
@@ -259,7 +259,7 @@ def accepts_jobs(machine: StateMachine) -> bool:
 def adds_jobs(operation: Operation) -> bool:
     """Whether an operation adds jobs, now or by a schedule. All others are needed to finish or purge existing jobs."""
     operation = log_entry.inner_of(operation)
-    return isinstance(operation, Enqueue | SetSchedule) or (
+    return isinstance(operation, Enqueue | Spawn | SetSchedule) or (
         isinstance(operation, ChangeSchedule) and operation.verb == "run"
     )
 

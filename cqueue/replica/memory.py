@@ -215,7 +215,8 @@ class MemoryWatch:
 def _enlarges_kept_jobs(operation: Operation, state: State) -> bool:
     """Whether a report adds an error to a job that is retried, a step, or a result that other jobs wait for."""
     if isinstance(operation, Conclude):
-        return any(item.result is not None and state.dependencies.is_needed(item.id) for item in operation.jobs)
+        jobs = state.jobs.find([item.id for item in operation.jobs if item.result is not None])
+        return any(job is not None and (job.origin or state.dependencies.is_needed(job.id)) for job in jobs)
     if isinstance(operation, Progress):
         return any(item.steps or item.step_errors for item in operation.jobs)
     return isinstance(operation, Fail) and any(item.retryable for item in operation.jobs)

@@ -12,6 +12,7 @@ from itertools import chain, pairwise
 from typing import Any, Final
 
 from cqueue.core import job_history, limits
+from cqueue.core.children import groups_of, ids_in
 from cqueue.core.feature_level import V0_6
 from cqueue.core.idempotency import SESSION_BYTES, weight_max
 from cqueue.core.job_history import Usage, carried, carried_by_ready, size
@@ -36,6 +37,7 @@ from cqueue.core.receipts import listed_bytes
 from cqueue.core.relations import name_of
 from cqueue.core.state import State
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.steps import awaited_names
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import NEVER_MS, Sharded, each_of, ids_of
 from cqueue.core.structures.fair_queue import FairQueue
@@ -281,6 +283,22 @@ def _parents_will_notify(machine: StateMachine) -> Iterator[str]:
                 yield f"job {job.id} waits for job {parent_id}, but will not be notified of its end"
 
 
+def _children_and_parents_go_on(machine: StateMachine) -> Iterator[str]:
+    """No job waits for children that have all ended, and a child is kept exactly while its parent may read it."""
+    state = machine.state
+    planned = {child_id for sweep in state.children.sweeps for child_id in range(sweep.first, sweep.last + 1)}
+    needed: set[int] = set()
+    for job in state.jobs:
+        for name, ranges in groups_of(job).items():
+            needed.update(ids_in(ranges) if job.status != CONCLUDED else ())
+            if name in awaited_names(job) and not state.children.unfinished(ranges):
+                yield f"job {job.id} waits for its children under the step {name}, which have all ended"
+    for job in state.jobs:
+        is_kept = job.origin is not None and job.origin.is_kept
+        if is_kept != (job.id in needed) and not (is_kept and job.id in planned):
+            yield f"job {job.id} is {'still' if is_kept else 'not'} kept for its parent"
+
+
 # -- queues, keys and deadlines --------------------------------------------------------------------
 
 
@@ -300,8 +318,10 @@ def _finished_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
     for queue in machine.state.queues.values():
         for line in queue.finished:
             ended = [job for job_id in line if (job := machine.state.jobs.get(job_id)) is not None]
-            # A parent is listed from the time at which no unfinished job depended on it any more.
-            for before, after in pairwise([job for job in ended if not (job.details and job.details.is_parent)]):
+            # A parent is listed from the time at which no unfinished job depended on it any more, and a child from
+            # when it was no longer kept.
+            ended = [job for job in ended if not (job.details and (job.details.is_parent or job.details.origin))]
+            for before, after in pairwise(ended):
                 if before.finished_index > after.finished_index or before.finished_ms > after.finished_ms:
                     yield f"job {before.id} stands before job {after.id}, but finished later"
         if queue.kept and not queue.retention_due_ms:
@@ -396,7 +416,7 @@ def _next_due_is_the_earliest(machine: StateMachine) -> Iterator[str]:
     """`next_due_ms` is the earliest of all deadlines."""
     state = machine.state
     times = [due_ms for each in state.timers for due_ms, _ in each]
-    times += [machine.now_ms for _ in (*state.dependencies.ended, *state.switching)]
+    times += [machine.now_ms for _ in (*state.dependencies.ended, *state.switching, *state.children.sweeps)]
     earliest_ms = min(times, default=None)
     if machine.due_from_ms() > (earliest_ms or NEVER_MS) or machine.next_due_ms() != earliest_ms:
         yield f"the next change is due at {machine.next_due_ms()}, the earliest at {earliest_ms}"
@@ -494,10 +514,17 @@ def entries(state: State) -> Iterator[str]:
     yield from (f"shared limit {name} refilled at {due_ms}" for due_ms, name in state.shared_limits.refills)
     for limit in state.shared_limits:
         yield _of_shared_limit(limit.name, limit.in_use, {each[:2]: each[2].jobs for each in limit.places})
+    yield from _relations(state)
+
+
+def _relations(state: State) -> Iterator[str]:
     for parent_id, _ in state.dependencies._children:
         yield from (f"job {job_id} depends on job {parent_id}" for job_id in state.dependencies.children(parent_id))
         if state.dependencies.is_needed(parent_id):
             yield f"job {parent_id} needed"
+    for name, group in state.children._groups.items():
+        for kind in ("unfinished", "concluded", "failed"):
+            yield from (f"job {job_id} {kind} in the group {name}" for job_id in getattr(group, kind))
 
 
 def expected_entries(state: State) -> Iterator[str]:
@@ -545,7 +572,7 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
         for what in found_by:
             yield f"job {job.id} ready in {job.queue} at {job.priority} by {_index_name(what, job.group_keys)}"
     elif job.status in FINISHED:
-        if not state.dependencies.is_needed(job.id):
+        if not state.dependencies.is_needed(job.id) and not (job.origin and job.origin.is_kept):
             children = state.jobs.some(state.dependencies.children(job.id)) if state.rules >= V0_6 else []
             is_spared = any(child.status != CONCLUDED for child in children)
             yield f"job {job.id} {'spared' if is_spared else 'finished'} in {job.queue}"
@@ -553,6 +580,9 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
         yield f"job {job.id} due at {job.due_ms}"
     if job.status in WAITING and job.details is not None and job.details.expires_ms:
         yield f"job {job.id} expires at {job.details.expires_ms}"
+    if job.origin is not None:
+        kind = "failed" if has_failed(job) else "concluded" if job.status == CONCLUDED else "unfinished"
+        yield f"job {job.id} {kind} in the group {job.origin.group}"
     for parent_id in job.parents.ids if job.parents else ():
         yield f"job {job.id} depends on job {parent_id}"
 
@@ -622,6 +652,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _jobs_wait_for_their_parents,
     _order_keys_have_one_line,
     _parents_will_notify,
+    _children_and_parents_go_on,
     _queues_are_needed,
     _finished_jobs_are_ordered,
     _deletable_bytes_add_up,

@@ -46,6 +46,7 @@ COMPACT_BYTES: Final = (2_000, 20_000, 1 << 40)
 TRAILING_ENTRIES: Final = (0, 20, 1_000)
 LIMITS: Final = {
     "CHANGES_KEPT_MAX": 6,
+    "CHILDREN_MAX": 5,
     "PAUSES_MAX": 2,
     "INDEX_JOBS_MAX": 2,
     "LOOK_JOBS_MAX": 15,
@@ -86,7 +87,13 @@ class Verdict:
 
 
 def run(
-    seed: int, *, nodes: int = 3, seconds: float = 20.0, faults: frozenset[str] = KINDS, without: str | None = None
+    seed: int,
+    *,
+    nodes: int = 3,
+    seconds: float = 20.0,
+    faults: frozenset[str] = KINDS,
+    without: str | None = None,
+    with_children: bool = True,
 ) -> Verdict:
     """Simulate a cluster with faults, let it settle, and check it.
 
@@ -96,6 +103,7 @@ def run(
         seconds: simulated duration.
         faults: names from `cqueue.simulation.faults.KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
+        with_children: see `OperationGenerator`.
     """
     world = World(seed)
     rng = world.random
@@ -114,7 +122,8 @@ def run(
     with simulated(without):
         cluster = Cluster(world, setup)
         injector = Faults(world, cluster, faults)
-        generator = OperationGenerator(rng, LEASES_MS[-1:] if is_short else LEASES_MS, only_original=is_short)
+        leases_ms = LEASES_MS[-1:] if is_short else LEASES_MS
+        generator = OperationGenerator(rng, leases_ms, only_original=is_short, with_children=with_children)
         workload = Workload(world, cluster, generator)
         world.run_until(START_S + seconds)
         injector.stop()

@@ -32,7 +32,7 @@ from cqueue.core.jobs import (
 )
 from cqueue.core.operations import Dequeue, DropLimit, DropQueue, Idempotent, NewJob, Operation, SetLimit, SetQueue
 from cqueue.core.queries import Query
-from cqueue.core.results import Dequeued, Enqueued, Page, Result
+from cqueue.core.results import Dequeued, Done, Enqueued, Page, Result, Settled
 from cqueue.core.settings import LimitSettings
 from cqueue.simulation.cluster import Cluster
 from cqueue.simulation.rule_checkers import TAG
@@ -223,18 +223,29 @@ class OperationGenerator:
     does not exist. Deleting a queue and changing a schedule or a shared limit always use an idempotency key, which is
     the number.
 
-    _held: (id, token) of jobs that were handed out. _added: ids of enqueued jobs. _stopped, _waiting: ids of jobs that
+    _held: (id, token) of jobs that were handed out. _added: ids of enqueued jobs. _parents: ids of jobs that may have
+    children. _stopped, _waiting: ids of jobs that
     a query found, for an operation on all jobs that match a filter. _paused: the queue to resume next, if any.
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
+    with_children: also reports that bring new jobs. Seeds that found a fault before there were any repeat it without.
     """
 
-    def __init__(self, rng: Random, leases_ms: tuple[int, ...] = LEASES_MS, *, only_original: bool = False) -> None:
+    def __init__(
+        self,
+        rng: Random,
+        leases_ms: tuple[int, ...] = LEASES_MS,
+        *,
+        only_original: bool = False,
+        with_children: bool = True,
+    ) -> None:
+        self._with_children = with_children and not only_original
         self._rng = rng
         self._leases_ms = leases_ms
         self._only_original = only_original
         self._held: list[tuple[int, int]] = []
         self._added: list[int] = [1]
+        self._parents: list[int] = [1]
         self._stopped: list[int] = []
         self._waiting: list[int] = []
         self._paused: list[str] = []
@@ -245,6 +256,9 @@ class OperationGenerator:
             self._held += [(job.id, job.lease_token) for job in result.jobs]
         elif isinstance(result, Enqueued):
             self._added = [*self._added, *result.ids][-REMEMBERED:]
+        elif isinstance(result, Settled):
+            brought = [job_id for each in result.outcomes if isinstance(each, Done) for job_id in each.enqueued]
+            self._added = [*self._added, *brought][-REMEMBERED:]
         elif isinstance(result, Page):
             self._stopped = [job.id for job in result.jobs if job.status in STOPPED] or self._stopped
             self._waiting = [job.id for job in result.jobs if job.status in WAITING] or self._waiting
@@ -255,6 +269,10 @@ class OperationGenerator:
         job_id = self._rng.choice(self._added) + self._rng.randint(0, 1)
         if self._only_original:
             return queries.GetStats() if draw < 0.5 else queries.GetJob(job_id)  # noqa: PLR2004
+        if self._with_children and draw < 0.15:  # noqa: PLR2004
+            parent_id, step = self._rng.choice(self._parents), self._rng.choice(("", *STEPS))
+            of_parent = (queries.GetChildren(parent_id, step, count=3), queries.Explain(parent_id))
+            return self._rng.choice((*of_parent, queries.GetGraph(parent_id)))
         filtered = queries.ListJobs(count=9, queue=self._queue(), statuses=self._rng.choice(FILTERS))
         return self._rng.choice(
             (
@@ -307,6 +325,8 @@ class OperationGenerator:
 
     def _plain(self) -> Operation:
         draw = self._rng.random()
+        if self._with_children and self._held and self._chance(0.12):
+            return self._spawn() if self._chance(0.7) else self._change_parent()
         if draw < 0.33:  # noqa: PLR2004
             return self._enqueue()
         if draw < 0.62 or not self._held:  # noqa: PLR2004
@@ -385,6 +405,28 @@ class OperationGenerator:
             return ops.Extend([ops.Extension(*each, rng.choice((0, *self._leases_ms))) for each in shown])
         return ops.Progress([self._report(*each) for each in shown])
 
+    def _spawn(self) -> ops.Spawn:
+        """A report that brings children, or now and then independent jobs."""
+        rng = self._rng
+        job_id, token = self._held.pop()
+        step, news = rng.choice(("", *STEPS)), [replace(new, payload=b"0") for new in self._enqueue().jobs]
+        if step and self._chance(0.9):
+            news = [replace(new, options=new.options and _for_child(new.options)) for new in news]
+        item = ops.Spawning(job_id, token, news, step, rng.choice((0, 0, 0, 0, 1, 3)) if step else 0)
+        self._parents = [*self._parents, job_id][-3:]
+        draw = rng.random()
+        if draw < 0.5:  # noqa: PLR2004
+            held = ops.Held(job_id, token, rng.choice((400, 3_000, 60_000)), step)
+            return ops.Spawn([replace(item, held=held if self._chance(0.8) else self._released(job_id, token))])
+        self._held.append((job_id, token))
+        return ops.Spawn([replace(item, conclusion=ops.Conclusion(job_id, token) if draw < 0.7 else None)])  # noqa: PLR2004
+
+    def _change_parent(self) -> Operation:
+        """An operator's change of a job that may have children."""
+        ids, step = [self._rng.choice(self._parents)], self._rng.choice(STEPS)
+        again = (ops.Redrive(ids, step), ops.Update(ids, ops.Changes(from_step=step)))
+        return self._rng.choice((*(ops.Cancel(ids), ops.Redrive(self._parents)) * 3, ops.Purge(ids), *again))
+
     def _released(self, job_id: int, token: int | None) -> ops.Held:
         rng, delays_ms = self._rng, (0, 0, 400, 3_000)
         if self._chance(0.3):
@@ -398,6 +440,7 @@ class OperationGenerator:
     def _report(self, job_id: int, token: int | None) -> ops.Report:
         rng = self._rng
         names = list(dict.fromkeys(rng.sample(STEPS, rng.choice((0, 1, 1, 2)))))
+        names += ["s#gathered"] if self._with_children and self._chance(0.1) else []
         failed = names[: rng.choice((0, 0, 1, 2))]
         steps = tuple([(name, rng.choice(VALUES)) for name in names[len(failed) :]])
         errors = tuple([ops.StepError(name, rng.choice((b"3", b"3", None)), self._chance(0.3)) for name in failed])
@@ -503,6 +546,12 @@ class OperationGenerator:
         return self._rng.random() < share
 
 
+def _for_child(options: Options) -> Options:
+    """The options without those that children cannot have."""
+    has_others = options.depends_on is not None and max(options.depends_on.parents) > 0
+    return replace(options, unique=None, order_key="", depends_on=None if has_others else options.depends_on)
+
+
 def numbered(operation: Operation, number: int) -> Operation:
     """The same operation with `number` in it, which replaces an earlier number."""
     if type(operation) not in _NUMBERS:
@@ -561,6 +610,7 @@ _NUMBERS: Final[dict[type, Number]] = {
         lambda operation: operation.consumer,
     ),
     ops.Release: _in_last_id("jobs", ops.Held),
+    ops.Spawn: _in_last_id("jobs", lambda job_id: ops.Spawning(job_id, 0, [NewJob("A", b"0")])),
     ops.Extend: _in_last_id("jobs", ops.Extension),
     ops.EndLease: _in_last_id("jobs", ops.EarlyEnd),
     **dict.fromkeys((ops.Answer, ops.Cancel, ops.Redrive, ops.Purge, ops.Update), _in_last_id("ids", int)),

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import partial
 from inspect import Parameter
-from typing import Any, Final, ParamSpec, TypeVar, cast, get_origin, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeVar, cast, get_origin, overload
 
-from cqueue.client.job_fields import BackoffOptions, Job
+import msgspec
+
+from cqueue.client.job_fields import BackoffOptions, Job, NewJob
+from cqueue.client.values import encode
 from cqueue.tasks.signatures import result_type
+from cqueue.worker.children import ChildFailed
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.step_methods import RetryingSteps, StepMethods
 from cqueue.worker.steps import Retries
+
+if TYPE_CHECKING:
+    from cqueue.tasks.task import Call
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -66,7 +73,7 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
 
     kind = result_type(function, f"the step {name}")
     if get_origin(kind) is Handle:
-        raise Dead(f"the step {name} would return a handle, which cannot be stored: let its function return the `id`")
+        raise Dead(f"the step {name} would return a handle, which cannot be stored: use `enqueue_next` or `gather`")
     return kind
 
 
@@ -98,6 +105,59 @@ class TaskContext(TypedSteps, Context):
     ) -> TypedSteps:
         """Steps with retries of their own; see `Context.retrying`."""
         return _TypedRetryingSteps(self._own_steps(), Retries(max_attempts, backoff or {}, on))
+
+    def enqueue_next(self, jobs: Iterable[Call[Any] | NewJob]) -> None:
+        """Add these calls if this attempt succeeds, together with its result. So they are added exactly once."""
+        super().enqueue_next(map(_job_of, jobs))
+
+    def _children_of(self, name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
+        calls = list(jobs)
+
+        def converted(call: Any, outcome: Any) -> Any:
+            if isinstance(outcome, ChildFailed) or isinstance(call, Mapping):
+                return outcome
+            try:
+                return call.task.signature().decode_result(encode(outcome))
+            except msgspec.ValidationError as error:
+                raise Dead(
+                    f"the result of {call.task.name}() in the step {name} does not fit its type: {error}"
+                ) from None
+
+        return super()._children_of(name, map(_job_of, calls))[0], lambda outcomes: [*map(converted, calls, outcomes)]
+
+    if TYPE_CHECKING:
+
+        @overload  # type: ignore[no-overload-impl]
+        def gather(self, name: str, jobs: Iterable[Call[T]], *, return_errors: Literal[False] = False) -> list[T]: ...
+        @overload
+        def gather(self, name: str, jobs: Iterable[Call[T]], *, return_errors: bool) -> list[T | ChildFailed]: ...
+        @overload
+        def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]: ...
+
+        @overload  # type: ignore[no-overload-impl]
+        async def gather_async(
+            self, name: str, jobs: Iterable[Call[T]], *, return_errors: Literal[False] = False
+        ) -> list[T]: ...
+        @overload
+        async def gather_async(
+            self, name: str, jobs: Iterable[Call[T]], *, return_errors: bool
+        ) -> list[T | ChildFailed]: ...
+        @overload
+        async def gather_async(
+            self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False
+        ) -> list[Any]: ...
+
+
+def _job_of(call: Call[Any] | NewJob) -> NewJob:
+    """The job for a call.
+
+    Raises:
+        Dead: it is neither a call nor a job. A handle, for example, belongs to a job that was added already.
+    """
+    job: Any = call if isinstance(call, Mapping) else getattr(call, "job", None)
+    if not isinstance(job, Mapping):
+        raise Dead(f"expected calls, which `task.call(…)` makes, but got a {type(call).__name__}")
+    return cast("NewJob", job)
 
 
 def made_up_job(**fields: Any) -> Job:

@@ -98,7 +98,7 @@ class Handle(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[T_co]):
-    """A checked call that has not been sent. job: the same call for `Client.enqueue_many`."""
+    """A checked call that has not been sent, as `gather` takes it. job: the same call for `Client.enqueue_many`."""
 
     task: BaseTask[..., Any]
     job: NewJob

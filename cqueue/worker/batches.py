@@ -44,6 +44,10 @@ class BatchContext(Context):
         for member in self.members:
             member.log(text)
 
+    def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
+        """See `Context`."""
+        raise Dead("next jobs are added with the result of one job, so the function of a batch cannot have them")
+
     def _own_steps(self) -> Any:
         raise Dead("steps and waits belong to one job, so the function of a batch cannot have them")
 

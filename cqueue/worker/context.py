@@ -10,19 +10,21 @@ import asyncio
 import sys
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
+from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
 from cqueue.client.request import without_none
+from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
 from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, Answer, HeldJobs
-from cqueue.worker.outcomes import AttemptOutcome, Cancelled, text_of
+from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.step_methods import StepAndWaitMethods
 from cqueue.worker.steps import NewStep, Steps
@@ -55,6 +57,9 @@ class Link(Protocol):
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
         """Store a step; see `Reporter.store`. The future is cancelled if the worker ends before."""
 
+    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
+        """Add or read the children of a job; see `Gatherer.gather`."""
+
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
         """Read the parents of a job."""
 
@@ -81,6 +86,10 @@ class NoWorker:
         """See `Link`."""
         return done(result=False)
 
+    def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> NoReturn:
+        """See `Link`."""
+        raise Dead("children need a queue and a worker: in a test, run the job with `run_due`")
+
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
         """See `Link`."""
         return done([]) if self._read_parents is None else self._read_parents()
@@ -102,7 +111,7 @@ class Context(StepAndWaitMethods):
 
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
-        "reason",
+        *("next_jobs", "reason"),
     )
 
     def __init__(
@@ -119,6 +128,8 @@ class Context(StepAndWaitMethods):
         self._cancelled: threading.Event | None = None
         self.reason: Reason | None = None
         """Why the handler must stop; None: it may continue."""
+        self.next_jobs: Sequence[bytes] = ()
+        """The JSON of the jobs that `enqueue_next` has got."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
@@ -181,6 +192,18 @@ class Context(StepAndWaitMethods):
             self._is_log_due = True
             self._link.send_within(LOG_WITHIN_S, self._slot, self._job)
 
+    def enqueue_next(self, jobs: Iterable[NewJob]) -> None:
+        """Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once.
+
+        Raises:
+            Dead: the attempt has more than 1,000 such jobs, or one cannot be encoded; or this is called within a step.
+        """
+        if self._steps is not None:
+            self._steps.check_outside("enqueue_next")
+        news = encoded(jobs, REPORT_JOBS_MAX - len(self.next_jobs))
+        with _creating:
+            self.next_jobs = [*self.next_jobs, *news]
+
     def take_reports(self) -> list[Mapping[str, Any]]:
         """What was reported since the last call, as fields of requests. For the engine's thread."""
         reports: list[Mapping[str, Any]] = []
@@ -233,7 +256,8 @@ class Context(StepAndWaitMethods):
         if self._steps is None:
             with _creating:
                 store = partial(self._link.store_step, self._slot, self._job)
-                self._steps = self._steps or Steps(self._job, self, store)
+                gather = partial(self._link.gather_children, self._slot, self._job)
+                self._steps = self._steps or Steps(self._job, self, store, gather)
         return self._steps
 
     def parents(self) -> list[Job]:

@@ -29,14 +29,24 @@ from cqueue.client.async_client import pages
 from cqueue.client.models import Change, Job, Left, Outcome
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.worker.children import Child, Gatherer, Gathering
 from cqueue.worker.context import Attempt, Attempts, Plan, Reason
 from cqueue.worker.executors import LoopExecutor, ThreadExecutor
 from cqueue.worker.keeper_process import KeeperProcess
 from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, Answer, by_cluster
 from cqueue.worker.lifespans import HeldLifespan
-from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled, ParentsGone
+from cqueue.worker.outcomes import (
+    CONCLUDED,
+    RELEASED,
+    UNBEGUN,
+    AttemptOutcome,
+    Cancelled,
+    ParentsGone,
+    code_of,
+    is_decided,
+)
 from cqueue.worker.processes import memory_bytes
-from cqueue.worker.reporter import PAUSE_S, Reporters, code_of, is_decided
+from cqueue.worker.reporter import PAUSE_S, Reporters
 from cqueue.worker.steps import NewStep
 from cqueue.worker.time_limits import TimeLimits
 from cqueue.worker.watched_client import WatchedClient
@@ -129,9 +139,8 @@ class Engine:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
             await asyncio.wait([*tasks, lifespan.ended], return_when=asyncio.FIRST_COMPLETED)
-            until_s = self._loop.time() + plan.grace_s
             await self._stop(tasks[0])
-            await lifespan.close(max(until_s - self._loop.time(), 0.0) + plan.cleanup_s)
+            await lifespan.close(plan.cleanup_s)
         finally:
             self._functions.close()
             self._coroutines.close()
@@ -318,6 +327,14 @@ class Engine:
         if attempt is None:
             raise Cancelled("lease_lost")
         return await self._reporters.of(attempt).store(attempt, step)
+
+    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
+        """See `Link`."""
+        attempt = self._held.find(slot, job)
+        if attempt is None or self._loop.is_closed():
+            raise Cancelled("lease_lost")
+        gatherer = Gatherer(self._client, attempt, lambda: attempt in self._held and not attempt.is_reported)
+        return asyncio.run_coroutine_threadsafe(gatherer.gather(wanted), self._loop)
 
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
         """See `Link`."""

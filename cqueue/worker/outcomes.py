@@ -14,14 +14,16 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict
+from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, TypeGuard
 
 import msgspec
 
 from cqueue.client import values
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Job
+from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.client.values import encode
+from cqueue.errors import CqueueError, Refused
 
 ERROR_CHARS_MAX: Final = 65_536
 """Source: docs/api/jobs.md#report-on-a-job."""
@@ -210,7 +212,7 @@ def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> Atte
             return failed(str(error), retryable=False)
         case _:
             # A `TaskGroup` raises the exceptions of its tasks as a group.
-            is_final = BaseExceptionGroup("", [error]).split(final)[1] is None
+            is_final = BaseExceptionGroup("", [error]).split((*final, Dead))[1] is None
             return failed(traceback_of(error), **({"retryable": False} if is_final else {}))
 
 
@@ -239,3 +241,23 @@ _FOLDER: Final = Path(__file__).parent
 _OWN: Final = (f"{_FOLDER}{os.sep}", f"{_FOLDER.with_name('tasks')}{os.sep}", values.__file__)
 _CALLER: Final = str(_FOLDER / "executors.py")
 """The module that calls handlers. What is above it in a stack does not concern the handler."""
+
+
+# -- refusals of reports ---------------------------------------------------------------------------
+
+_UNKNOWN: Final = ": unknown field"
+"""How an older node refuses a field that it does not know. Workers send no others, but handlers may in new jobs."""
+_FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
+"""Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
+
+
+def is_decided(error: Exception) -> TypeGuard[Refused]:
+    """Whether a request was refused permanently. Errors of a proxy in front of a node may be temporary."""
+    return isinstance(error, Refused) and (error.code in _FINAL or not error.code.startswith(FOREIGN))
+
+
+def code_of(error: Exception) -> str:
+    """The code of an error. A response that cannot be decoded does not come from a node."""
+    if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN) and not error.detail.startswith("/enqueue/"):
+        return NOT_UPGRADED
+    return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

@@ -16,7 +16,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeGuard, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
@@ -28,15 +28,15 @@ from cqueue.client.job_reader import RawJob, jobs_of, reader_of
 from cqueue.client.jobs import with_next
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
-from cqueue.client.request import Request, RetryMode
-from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
+from cqueue.client.request import Request, RetryMode, reader
+from cqueue.client.retry import NOT_UPGRADED
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError, Refused, Unavailable
-from cqueue.worker import failures
+from cqueue.worker import children, failures
 from cqueue.worker import outcomes as endings
 from cqueue.worker.context import Attempt, Owner
 from cqueue.worker.lease_keeper import IDS_EACH, JOBS_MAX
-from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, Suspended, Verb
+from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, Suspended, Verb, code_of, is_decided
 from cqueue.worker.steps import NewStep, errors_name
 
 log = logs.of(__name__)
@@ -54,12 +54,6 @@ T = TypeVar("T")
 
 _VERBS: Final = {"conclude": jobs.conclude_many, "fail": jobs.fail_many, "release": jobs.release_many}
 
-_UNKNOWN: Final = ": unknown field"
-"""How an older node refuses a field that it does not know. Workers send no others."""
-
-_FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
-"""Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
-
 
 class Concluded(Struct):
     """The outcome of each reported job, and the next jobs."""
@@ -76,6 +70,9 @@ class _RawConcluded(Struct):
 _read_concluded: Final = reader_of(
     Concluded, _RawConcluded, lambda raw: Concluded(raw.results, list(jobs_of(raw.next)))
 )
+
+
+_read_outcome: Final = reader(Outcome)
 
 
 class Reporters:
@@ -159,12 +156,15 @@ class Reporter:
                 attempt.is_reported = True
             await self._send_progress(ended)
             by_verb: dict[Verb, list[Attempt]] = {}
+            requests = []
             for attempt in ended:
-                if attempt.ending is not None:
+                if attempt.ending is not None and attempt.ending.verb == "conclude" and attempt.context.next_jobs:
+                    requests.append(self._conclude_with_jobs(attempt, attempt.ending))
+                elif attempt.ending is not None:
                     by_verb.setdefault(attempt.ending.verb, []).append(attempt)
             # Handlers that end wake this task first, then the engine's, which would send a dequeue of its own.
             done = by_verb.pop("conclude", None)
-            requests = [self._settle(verb, attempts) for verb, attempts in by_verb.items()]
+            requests += [self._settle(verb, attempts) for verb, attempts in by_verb.items()]
             if done:
                 count = self._owner.begin_taking() if self._takes_next else 0
                 requests.append(self._settle("conclude", done, count))
@@ -199,6 +199,29 @@ class Reporter:
                     self._fail(attempt, endings.failed("the job has no room for another step", retryable=False))
                 else:
                     self._owner.settled(attempt, outcome)
+
+    async def _conclude_with_jobs(self, attempt: Attempt, ending: AttemptOutcome) -> None:
+        """Conclude one job, and add the jobs that its handler has given to `enqueue_next`."""
+        news: Any = list(map(Raw, attempt.context.next_jobs))
+        call: Any = jobs.conclude(attempt.job, enqueue=news, **ending.fields)
+        try:
+            # The answer has the job, or its outcome if it is no longer kept. `Outcome` reads both.
+            call = call._replace(read=_read_outcome, timeout_s=NEXT_S_MAX, final_code="queue_full")
+            self._owner.settled(attempt, await self._client.run(call))
+        except (CqueueError, msgspec.MsgspecError) as error:
+            code = code_of(error)
+            if code in children.LOST:
+                self._owner.settled(attempt, Outcome(attempt.job.id, code=code))
+            elif code in children.NO_ROOM:
+                attempt.ending = endings.raised(children.given_back(attempt, error))
+                self._retry([attempt])
+            elif is_decided(error):
+                why = f"the result or the next jobs were refused: {error.detail}"
+                self._fail(attempt, endings.failed(why, retryable=False))
+            else:
+                log.warning("settling_failed", verb="conclude", jobs=1, code=code)
+                await asyncio.sleep(PAUSE_S)
+                self._retry([attempt])
 
     async def _send(self, report: Request[list[Outcome]], count: int) -> list[Outcome]:
         if count:
@@ -352,15 +375,3 @@ def _weight_of(attempt: Attempt) -> int:
 
 def _without_log(reports: Iterable[_Report]) -> list[_Report]:
     return [report for report in reports if "log" not in report[1]]
-
-
-def is_decided(error: Exception) -> TypeGuard[Refused]:
-    """Whether a request was refused permanently. Errors of a proxy in front of a node may be temporary."""
-    return isinstance(error, Refused) and (error.code in _FINAL or not error.code.startswith(FOREIGN))
-
-
-def code_of(error: Exception) -> str:
-    """The code of an error. A response that cannot be decoded does not come from a node."""
-    if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN):
-        return NOT_UPGRADED
-    return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

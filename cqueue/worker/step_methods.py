@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from cqueue.client.job_fields import BackoffOptions
+from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.request import Seconds
-from cqueue.worker.step_callers import TaskCaller, complete
+from cqueue.worker.children import CHILDREN_MAX, ChildrenFailed, encoded
+from cqueue.worker.step_callers import Returned, TaskCaller, complete
 from cqueue.worker.steps import Retries, Steps
 
 P = ParamSpec("P")
@@ -80,7 +81,7 @@ class RetryingSteps(StepMethods):
 
 
 class StepAndWaitMethods(StepMethods):
-    """Runs steps, sleeps, and waits for answers."""
+    """Runs steps, sleeps, and waits for answers and for children."""
 
     __slots__ = ()
 
@@ -151,6 +152,39 @@ class StepAndWaitMethods(StepMethods):
         steps = self._own_steps()
         with steps.branches.quietly():
             return await steps.wait(_several(names), timeout, TaskCaller(steps.branches))
+
+    def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
+        """Add up to 10,000 children once in the life of the job, and return their results in the same order.
+
+        Until all have ended, the job waits without a worker: the handler ends here, and is called again. return_errors:
+        the list has a `ChildFailed` for each child without a result.
+
+        Raises:
+            ChildrenFailed: some children have ended without a result, and `return_errors` is false.
+            Dead: the queue has refused the children, or the job has another number of them under this name.
+        """
+        steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
+        return _results_of(complete(steps.gather(name, news, convert, steps.blocking)), return_errors=return_errors)
+
+    async def gather_async(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
+        """`gather` for handlers that are `async def`."""
+        steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
+        with steps.branches.quietly():
+            returned = await steps.gather(name, news, convert, TaskCaller(steps.branches))
+        if returned.error is not None:
+            steps.branches.note_error()
+        return _results_of(returned, return_errors=return_errors)
+
+    def _children_of(self, _name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
+        """The JSON of each child, and the function that converts their outcomes."""
+        return encoded(jobs, CHILDREN_MAX), list
+
+
+def _results_of(returned: Returned, *, return_errors: bool) -> list[Any]:
+    if return_errors and isinstance(returned.error, ChildrenFailed):
+        return returned.error.results
+    results: list[Any] = returned.result()
+    return results
 
 
 def _several(names: Sequence[str]) -> list[str]:

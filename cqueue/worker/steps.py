@@ -3,6 +3,7 @@
     result    is stored before the handler gets it
     error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
     wait      has a number under its name; the n-th wait gets the n-th outcome
+    children  are stored under their name; that the handler has got their outcomes is the step `NAME#gathered`
 
 `StepMethods` has the methods for handlers, and docs/steps.md is the guide. Steps may run side by side, in threads or
 tasks. packages/javascript/src/steps.ts has the same rules.
@@ -31,7 +32,16 @@ from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.values import check_arrival, decode_as, encode, is_plain
-from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Wait, summary_of
+from cqueue.worker.children import (
+    Child,
+    ChildrenFailed,
+    FailedPositions,
+    Gathering,
+    check_all,
+    check_same,
+    outcomes_of,
+)
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, GivenBack, Retry, Suspended, Wait, summary_of
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Position, Returned, suspended_class
 from cqueue.worker.step_errors import ErrorRecord, causes_of, read_record, rebuild, record_of
 from cqueue.worker.wait_numbers import WaitCall, WaitNumbers
@@ -122,13 +132,20 @@ class _Raised(NamedTuple):
 class Steps:
     """The steps that a job had when it was handed out, and those that it got since. job: None outside of a worker.
 
-    store: sends a step to the queue. Its future says whether the queue knows errors of steps.
+    store: sends a step to the queue. Its future says whether the queue knows errors of steps. gather: see
+    `Gatherer.gather`.
     """
 
     # Mostly sets and dictionaries, as threads can change these at the same time.
 
-    def __init__(self, job: Job | None, host: Host, store: Callable[[NewStep], Future[bool]]) -> None:  # noqa: PLR0915
-        self._job, self._host, self._store = job, host, store
+    def __init__(  # noqa: PLR0915
+        self,
+        job: Job | None,
+        host: Host,
+        store: Callable[[NewStep], Future[bool]],
+        gather: Callable[[Gathering], Future[list[Child] | None]],
+    ) -> None:
+        self._job, self._host, self._store, self._gather = job, host, store, gather
         steps, errors, waits = ((), (), ()) if job is None else (job.steps, job.step_errors, job.waits)
         self._stored = {step.name: step for step in steps}
         self._indexes = {name: index for index, name in enumerate(self._stored)}
@@ -168,11 +185,13 @@ class Steps:
         self._begun_s = time.monotonic()
         self._is_over = False
         """Whether the handler has ended, so that no step may begin."""
-        self._left: Suspended | Cancelled | Dead | None = None
+        self._left: Suspended | Cancelled | Dead | GivenBack | None = None
         """The exception that ends the attempt, even if the handler catches it."""
         self._replaying: set[Position] = set()
         """The stored outcomes that wait for their turn."""
-        positions = [(self._indexes[step.name], 0) for step in steps if step.attempt]
+        self._reading: set[Position] = set()
+        """The stored outcomes of `gather` whose results are being read. Later outcomes wait for those."""
+        positions = [(self._indexes[step.name], 0) for step in steps if step.attempt and not step.has_children]
         self.blocking = BlockingCaller([*positions, *map(self._position_of, self._errors.values())])
         self.branches = Branches(lambda: host.reason)
         self.has_advanced = False
@@ -246,6 +265,9 @@ class Steps:
         self._replaying.add(position)
         try:
             await caller.take_turn(position)
+            while any(other < position for other in list(self._reading)):
+                await caller.sleep(POLL_S)
+                await caller.take_turn(position)
         finally:
             self._replaying.discard(position)
             self._outcomes += 1
@@ -324,7 +346,7 @@ class Steps:
         """
         try:
             if name in self._returned:
-                check_arrival(self._returned[name], converted, f"the step {name}", may_convert=True)
+                check_arrival(self._returned[name], converted, f"the step {name}", keeps_classes=True)
         except ValueError as error:
             self._left = self._left or Dead(str(error))
             raise self._left from None
@@ -393,6 +415,77 @@ class Steps:
         for sent in self._send_errors():
             await caller.wait(sent)
         caller.check()
+
+    # -- children ----------------------------------------------------------------------------------
+
+    async def gather(
+        self, name: str, jobs: Sequence[bytes], convert: Callable[[list[Any]], list[Any]], caller: Caller
+    ) -> Returned:
+        """The results of these children; if some have failed, `ChildrenFailed`. convert: gets all their outcomes.
+
+        Raises:
+            Cancelled, Dead, GivenBack, Suspended: the attempt ends.
+            ValueError: the name is invalid.
+        """
+        gathered = gathered_name(name)
+        with self._guarded(name):
+            children = await self._children(name, jobs, caller)
+            check_same(name, jobs, children)
+        failed = (await self.step(gathered, partial(check_all, children), None, caller)).error
+        with self._guarded(name):
+            if failed is not None and not isinstance(failed, FailedPositions):
+                raise Dead(f"a worker in another language has stored which children of the step {name} have failed")
+            outcomes = convert(outcomes_of(name, children, failed))
+        if failed is None:
+            return Returned(outcomes)
+        error = ChildrenFailed(name, outcomes)
+        error.__cause__ = failed  # If this error ends the attempt, the stored one is removed.
+        return Returned(error=error)
+
+    async def _children(self, name: str, jobs: Sequence[bytes], caller: Caller) -> list[Child]:
+        """Add the children that the job lacks, and leave the handler unless all of them have ended."""
+        step = self._stored.get(name)
+        if name in self._asked or self._numbers.ended[name] or (step is not None and not step.has_children):
+            raise Dead(f"the handler has two steps with the name {name}")
+        self._asked.add(name)
+        self._unasked.pop(name, None)
+        stored = 0 if step is None else sum(last - first + 1 for first, last in step.value)
+        position = self._gathered_at(gathered_name(name))
+        if stored > len(jobs) or (position is not None and stored != len(jobs)):
+            raise Dead(
+                f"the step {name} has {stored:,} children, but the handler now gives {len(jobs):,}: let an earlier step"
+                " make the list"
+            )
+        if not jobs:
+            return []
+        if step is None:
+            await self._check_new([name], caller)
+        self._reading.update([position] if position else [])
+        try:
+            with self._adding(name):
+                await self._store_errors(caller)
+                children = await caller.wait(self._gather(Gathering(name, jobs, stored, position is not None)))
+        finally:
+            self._reading.discard(position or (-1, -1))
+        caller.check()
+        self.has_advanced |= stored < len(jobs)
+        if children is None:
+            await self._leave({"names": [name], "seconds": RETRY_S_MAX}, caller)
+        return children or []
+
+    def check_outside(self, what: str) -> None:
+        """Raise `Dead` within a step. What a step does besides its result is lost when the handler is called again."""
+        if _inside.get() is self:
+            self._left = self._left or Dead(
+                f"{what} is called within a step, which does not run again: call it after the step"
+            )
+            raise self._left
+
+    def _gathered_at(self, name: str) -> Position | None:
+        """The place of this step or of its error among the stored outcomes; None: the job has neither."""
+        if name in self._errors:
+            return self._position_of(self._errors[name])
+        return (self._indexes[name], 0) if name in self._stored else None
 
     # -- waits -------------------------------------------------------------------------------------
 
@@ -487,7 +580,7 @@ class Steps:
             if self._host.reason is not None:
                 self._left = self._left or Cancelled(self._host.reason)
             raise
-        except (Dead, Suspended) as error:
+        except (Dead, Suspended, GivenBack) as error:
             self._left = self._left or error
             raise
 
@@ -578,6 +671,11 @@ class Steps:
 def errors_name(name: str) -> str:
     """The name under which a step that has a result keeps the errors of its earlier calls."""
     return f"{name}#errors"[-NAME_CHARS_MAX:]
+
+
+def gathered_name(name: str) -> str:
+    """The name of the step which stores that the handler has got the outcomes of its children."""
+    return f"{name}#gathered"[-NAME_CHARS_MAX:]
 
 
 def _is_stored(sent: Future[bool]) -> bool:

@@ -500,6 +500,24 @@ def test_a_job_shows_its_dependency_graph(start_node: StartNode, open_page: Open
     assert complaints == []
 
 
+def test_a_parent_and_its_children_link_to_each_other(start_node: StartNode, open_page: OpenPage) -> None:
+    """The parent shows how far they are."""
+    node = start_node()
+    node.call("PUT", "/jobs/enqueue", {"type": "whole"})
+    node.call("POST", "/jobs/dequeue")
+    node.call("POST", "/jobs/1/release", {"lease_token": 1, "enqueue": [{"type": "part"}] * 3, "children": "parts"})
+    node.call("POST", "/jobs/dequeue", {"count": 2})
+    node.call("POST", "/jobs/2/conclude")
+    node.call("POST", "/jobs/3/fail", {"retryable": False})
+    page = open_ui(open_page, node, "#/jobs/1")
+    expect(page.locator(".callout")).to_contain_text("Children: 1 of 3 done, 1 failed. Failed: job 3.")
+    expect(page.get_by_role("region", name="Dependencies").get_by_role("listitem")).to_have_count(4)
+    page.locator(".callout").get_by_role("link", name="3").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Job 3")
+    page.get_by_role("region", name="About").get_by_role("link", name="1", exact=True).click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Job 1")
+
+
 def test_only_the_nearest_jobs_of_a_large_graph_are_shown(start_node: StartNode, open_page: OpenPage) -> None:
     """With the number of all jobs."""
     node = start_node()

@@ -479,6 +479,16 @@ def test_graph_prints_one_job_per_line_without_a_terminal(q: LocalQueue) -> None
     assert at(q, "graph", 99).exit_code == Exit.REFUSED
 
 
+def test_graph_and_explain_show_how_far_the_children_are(q: LocalQueue) -> None:
+    """And which of them have failed."""
+    q.enqueue(type="whole")
+    q.release(q.dequeue(), enqueue=[{"type": "part"}] * 3, children="parts")
+    q.conclude(q.dequeue())
+    q.fail(q.dequeue(), retryable=False)
+    assert good(at(q, "explain", 1)).rows[0][2] == "it waits for its children; children: 1 of 3 done, 1 failed (3)"
+    assert [row[5:] for row in good(at(q, "graph", 2)).rows] == [["", "1 of 3 done, 1 failed"], *[["1", ""]] * 3]
+
+
 def test_header_names_the_columns_once_without_a_terminal(q: LocalQueue) -> None:
     """Only if it is asked for: scripts read every line as data. JSON has names already."""
     q.enqueue_many([{}] * 3)

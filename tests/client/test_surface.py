@@ -65,7 +65,15 @@ def given_calls() -> list[Request[Any]]:
     many = [jobs.conclude_many, jobs.fail_many, jobs.release_many]
     many += [jobs.extend_many, jobs.end_lease_many, jobs.progress_many]
     anyones = [jobs.update, jobs.cancel, jobs.redrive, jobs.purge, jobs.wait, jobs.result]
-    looks = [queries.get, queries.history, queries.log, queries.explain, queries.parents, queries.graph]
+    looks = [
+        queries.get,
+        queries.history,
+        queries.log,
+        queries.explain,
+        queries.parents,
+        queries.children,
+        queries.graph,
+    ]
     anyones_many = [jobs.update_many, jobs.cancel_many, jobs.redrive_many, jobs.purge_many]
     where = [jobs.cancel_where, jobs.redrive_where, jobs.purge_where]
     named = [queues.get_queue, queues.configure_queue, queues.delete_queue, queues.pause_queue, queues.resume_queue]

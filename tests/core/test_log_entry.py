@@ -260,6 +260,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "Update": 19,
         "EndLease": 20,
         "Answer": 25,
+        "Spawn": 26,
         "SetLimit": 21,
         "DropLimit": 22,
         "NotePush": 24,
@@ -282,6 +283,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "ListConsumers": 86,
         "ListNamesInUse": 87,
         "CountLeft": 88,
+        "GetChildren": 89,
     }
     tags = [each.__struct_config__.tag for each in get_args(Result)]
     assert len(tags) == len(set(tags))

@@ -36,7 +36,7 @@ def q() -> Iterator[LocalQueue]:
 def test_the_programs_do_what_the_guide_describes(  # noqa: PLR0915 - one reader follows the page
     q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
-    """An order, a payment, an import that fails in the middle, an agent, retries, a repair, types, and a test."""
+    """An order, a payment, an import that fails, an agent, retries, children, a repair, types, and a test."""
     examples = iter(steps_of(PAGE))
 
     port = ports.reserve()
@@ -90,8 +90,13 @@ def test_the_programs_do_what_the_guide_describes(  # noqa: PLR0915 - one reader
 
     next_one()
 
-    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(5, 18)])
-    job = next(job for job in q.dequeue_many(13, queue="old") if job.id == last.id == 17)
+    next_one()
+    start("documents.py")
+    assert q.result(q.enqueue("one two|three", queue="documents", type="document")) == 3
+    assert q.dequeue(queue="mail").payload == "3 words"
+
+    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(9, 18)])
+    job = next(job for job in q.dequeue_many(9, queue="old") if job.id == last.id == 17)
     q.progress(job, steps={"ship": 2})
     q.fail(job, retryable=False)
     next_one()

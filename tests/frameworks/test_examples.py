@@ -41,10 +41,12 @@ from typing import assert_type
 
 from billing import Order, Receipt, app, bill
 
-from cqueue import Handle, context
+from cqueue import ChildFailed, Handle, context
 
 @app.task(cron="0 6 * * *")
 async def report() -> int:
+    assert_type(await context().gather_async("earlier", [report.call()]), list[int])
+    assert_type(context().gather("all", [report.call()], return_errors=True), list[int | ChildFailed])
     return 1
 
 @app.task(batch=10, wait_s=1)

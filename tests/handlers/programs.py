@@ -10,6 +10,7 @@ A program is a list of statements. It returns its trace: what each statement has
     ["sleep", name]
     ["wait", name, answered, over]    the statements after an answer, and those after a timeout
     ["first", names]                  waits for the first of several names
+    ["gather", name, fail, returns]   has a child for each item of `fail`; returns: it gets errors, and catches none
 """
 
 from __future__ import annotations
@@ -65,9 +66,9 @@ class _Generator:
         """Some statements. branch: makes the names of its waits differ from those beside it. kinds: of its steps."""
         return [self._statement(depth, branch, kinds) for _ in range(self._chance.randint(1, 2 if depth else 4))]
 
-    def _statement(self, depth: int, branch: str, kinds: set[str]) -> list[Any]:
+    def _statement(self, depth: int, branch: str, kinds: set[str]) -> list[Any]:  # noqa: PLR0911 - one for each statement
         chance, name = self._chance, f"s{next(self._numbers)}"
-        simple = ["step"] * 6 + ["removed", "sleep", "first"]
+        simple = ["step"] * 6 + ["removed", "sleep", "first", "gather"]
         match chance.choice(simple + ["try", "try", "loop", "all", "all", "wait", "wait"] * (depth < DEPTH_MAX)):
             case "try":
                 catches = chance.choice(("declined", "all"))
@@ -83,6 +84,9 @@ class _Generator:
                 return ["wait", f"wait{branch}", *(self.block(depth + 1, branch, kinds) for _ in range(2))]
             case "step":
                 return ["step", name, self._kind(kinds, is_beside=bool(branch))]
+            case "gather":
+                fail = [chance.random() < 0.3 for _ in range(chance.randint(0, 3))]
+                return ["gather", name, fail, chance.random() < 0.5]
             case other:
                 names = {"removed": name, "sleep": f"sleep{branch}", "first": [f"a{name}", f"b{name}"]}
                 return [other, names[other]]
@@ -106,12 +110,16 @@ class _Declined(Exception):
 
 
 class Expected:
-    """What the program of a seed does. trace: its result. kinds: those of the steps that it runs, by name."""
+    """What the program of a seed does. trace: its result. kinds: those of the steps that it runs, by name.
+
+    children: the names of all of its children.
+    """
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
         self._waited: Counter[str] = Counter()
         self.kinds: dict[str, str] = {}
+        self.children: list[str] = []
         self.trace = self._block(generate(seed), "")
 
     def _block(self, block: Program, rounds: str) -> list[Any]:
@@ -140,5 +148,9 @@ class Expected:
             case ["first", names]:
                 answer = answer_to(self._seed, [name + rounds for name in names], 1)
                 return answer and list(answer)
+            case ["gather", name, fail, _]:
+                names = [f"{name}{rounds}:{at}" for at in range(len(fail))]
+                self.children += names
+                return ["failed" if fails else each for each, fails in zip(names, fail, strict=True)]
             case _:
                 return None

@@ -81,10 +81,15 @@ class _Trial:
                 yield f"seed {self._seeds[job_id]}: the stored step {name} ran again"
             if unstored:
                 yield f"seed {self._seeds[job_id]}: {name} began before the errors of {unstored} were stored"
-        for job in self._q.iter_jobs():
+        children = list(self._q.iter_jobs(type="child"))
+        for job in self._q.iter_jobs(type=["tasks", "threads"]):
             seed, expected = self._seeds[job.id], Expected(self._seeds[job.id])
             if job.status != "CONCLUDED" or job.result != expected.trace:
                 yield f"seed {seed}: {job.status} with {job.result or job.errors[-1:]}, instead of {expected.trace}"
+            if (own := sorted(each.payload[0] for each in children if each.parent_id == job.id)) != sorted(
+                expected.children
+            ):
+                yield f"seed {seed}: it has the children {own}, instead of {expected.children}"
             for name, kind in expected.kinds.items():
                 if not self._is_interrupted and kind in {"plain", "slow"} and runs[job.id, name] != 1:
                     yield f"seed {seed}: {name} ran {runs[job.id, name]} times, without an interruption"

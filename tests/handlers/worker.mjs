@@ -1,7 +1,7 @@
 // A worker that runs the programs of tests/handlers/programs.py. worker.py is its twin, and describes the arguments.
 import { appendFileSync, existsSync, writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
-import { Client, Worker } from "cqueue-client";
+import { ChildFailed, ChildrenFailed, Client, Dead, Worker } from "cqueue-client";
 
 class Declined extends Error {
   constructor({ step }) {
@@ -23,6 +23,11 @@ const settings = {
 };
 const worker = new Worker(address, settings);
 let chances = 0;
+
+worker.job("child", ({ payload: [name, fails] }) => {
+  if (fails) throw new Dead(name);
+  return name;
+});
 
 worker.job((job, context) => {
   async function interrupt() {
@@ -83,6 +88,14 @@ worker.job((job, context) => {
     if (verb === "wait") {
       const answer = await context.waitFor(first, WAIT);
       return [answer, await block(answer ? second : third, rounds, caught)];
+    }
+    if (verb === "gather") {
+      const jobs = second.map((fails, at) => ({ type: "child", payload: [`${first}${rounds}:${at}`, fails] }));
+      const results = await context.gather(first + rounds, jobs, { returnErrors: third }).catch((error) => {
+        if (error instanceof ChildrenFailed) return error.results;
+        throw error;
+      });
+      return results.map((each) => (each instanceof ChildFailed ? "failed" : each));
     }
     if (verb === "first") {
       const names = first.map((name) => name + rounds);

@@ -18,7 +18,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from cqueue import Cancelled, Client, Context, Job, Worker
+from cqueue import Cancelled, ChildFailed, ChildrenFailed, Client, Context, Dead, Job, Worker
 from cqueue.worker import steps
 from cqueue.worker.step_callers import complete
 from tests.handlers.programs import Program
@@ -47,7 +47,7 @@ class Run:
         """Run statements. caught: the steps whose errors have led here."""
         return [await self._statement(statement, rounds, caught) for statement in block]
 
-    async def _statement(self, statement: list[Any], rounds: str, caught: tuple[str, ...]) -> Any:  # noqa: PLR0911
+    async def _statement(self, statement: list[Any], rounds: str, caught: tuple[str, ...]) -> Any:  # noqa: C901, PLR0911
         match statement:
             case ["step", name, kind]:
                 return await self._step(name + rounds, kind, caught)
@@ -70,7 +70,20 @@ class Run:
                 return [answer and answer[1], await self.block(answered if answer else over, rounds, caught)]
             case ["first", names]:
                 return await self._wait([name + rounds for name in names])
+            case ["gather", name, fail, returns]:
+                return await self._gather(name + rounds, fail, return_errors=returns)
         return None
+
+    async def _gather(self, name: str, fail: list[bool], *, return_errors: bool) -> list[Any]:
+        jobs = [{"type": "child", "payload": [f"{name}:{at}", fails]} for at, fails in enumerate(fail)]
+        try:
+            if self._is_async:
+                results = await self._context.gather_async(name, jobs, return_errors=return_errors)
+            else:
+                results = self._context.gather(name, jobs, return_errors=return_errors)
+        except ChildrenFailed as error:
+            results = error.results
+        return ["failed" if isinstance(each, ChildFailed) else each for each in results]
 
     async def _side_by_side(self, branches: list[Any]) -> list[Any]:
         if not self._is_async:
@@ -143,6 +156,15 @@ def switch_off(rule: int) -> None:
 
 async def steps_not_awaited() -> None:
     """Instead of waiting for running steps."""
+
+
+@worker.job("child")
+def child(job: Job, _context: Context) -> str:
+    """Return the name in the payload, or fail."""
+    name, fails = job.payload
+    if fails:
+        raise Dead(name)
+    return name
 
 
 @worker.job("threads")

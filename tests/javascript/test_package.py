@@ -43,12 +43,12 @@ def blocks_of(page: Path, language: str) -> list[str]:
 
 
 def test_the_package_contains_only_what_it_needs(tmp_path: Path) -> None:
-    """Less than 42 kB to load."""
+    """Less than 46 kB to load."""
     listing = npm("pack", "--dry-run", "--json", "--pack-destination", str(tmp_path), folder=PACKAGE)
     size = re.search(r'"size": (\d+)', listing)
     names = re.findall(r'"path": "([^"]+)"', listing)
     assert size is not None
-    assert int(size[1]) < 42_000
+    assert int(size[1]) < 46_000
     assert {name for name in names if not name.startswith("dist/")} == {"LICENSE", "README.md", "package.json"}
 
 

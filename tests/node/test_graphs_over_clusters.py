@@ -68,6 +68,19 @@ def test_a_resume_and_a_later_limit_reach_the_jobs_in_the_other_cluster(two: Two
     assert [job["max_attempts"] for job in take(two, "south-paused")] == [7, 7]
 
 
+def test_children_are_added_in_the_cluster_of_their_parent(two: Two) -> None:
+    """With the settings of their queue, and without shared limits of the other cluster."""
+    two.south.call("PATCH", "/queues/south-parts", {"max_attempts": 7})
+    two.north.call("PUT", "/jobs/enqueue", {"queue": "wholes"})
+    job = two.north.call("POST", "/jobs/dequeue", {"queue": "wholes"}).body
+    path, report = f"/jobs/{job['id']}/release", {"lease_token": job["lease_token"], "children": "parts"}
+    refused = two.south.ask("POST", path, report | {"enqueue": [{"shared_limit": "south-api"}]})
+    assert refused.body["code"] == "several_clusters"
+    two.south.call("POST", path, report | {"enqueue": [{"queue": "south-parts"}]})
+    assert [(child["parent_id"], child["max_attempts"]) for child in take(two, "south-parts")] == [(job["id"], 7)]
+    assert two.south.call("GET", f"/jobs/{job['id']}/children").body["unfinished"] == 1
+
+
 def test_a_queue_that_is_first_configured_after_its_jobs_were_added_is_paused_there_too(two: Two, parent: int) -> None:
     """Its home had no such queue before."""
     assert add_children(two, parent, "south-late").status == 201

@@ -123,10 +123,10 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
 
 
 def test_the_fan_out_recipe_collects_the_results_of_all_jobs(q: LocalQueue, start: Start) -> None:
-    """It enqueues 100 jobs."""
+    """Its job has 100 children."""
     said, _ = start(sys.executable, "-c", program_of("fan-out", "python")).communicate(timeout=START_S)
     assert int(said) == sum(number**2 for number in range(100))
-    assert q.stats().jobs["CONCLUDED"] == 100
+    assert q.stats().jobs["CONCLUDED"] == 101
 
 
 def test_the_script_for_imports_continues_after_it_was_killed(q: LocalQueue, start: Start, tmp_path: Path) -> None:

@@ -153,6 +153,7 @@ OPERATIONS = [
     ops.Enqueue([ops.NewJob("A", b"2", "a")] * 8),
     ops.Enqueue([ops.NewJob("B", b"3", "a", ops.Options(depends_on=DependsOn((2,))))]),
     ops.Dequeue(1, queues=("a",), tags={"to": "ada"}),
+    ops.Spawn([ops.Spawning(1, 1, [ops.NewJob("C", b"4", "c", ops.Options(tags={"to": "bob"}))], "parts")]),
     ops.Dequeue(6, queues=("a",), types=("A",)),
     ops.Progress([ops.Report(2, percent=50, note="half")]),
     ops.Extend([ops.Extension(2)]),

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from cqueue.core.jobs import STATUSES, Attribute, Backoff, GroupKeys, Unique
 from cqueue.core.operations import (
@@ -285,6 +286,17 @@ newest_settlements = st.one_of(
     st.tuples(st.just(Release), st.just(Held), several(held, st.just(0), st.just(""), st.just(()), st.just(True))),
 )
 """Those that only feature level 6 can read."""
+children = st.builds(
+    NewJob, TYPES, PAYLOADS, NAMES, st.none() | options.map(lambda each: replace(each, unique=None, order_key=""))
+)
+spawnings = st.tuples(
+    held | claims,
+    st.lists(children, min_size=1, max_size=3) | st.lists(new_jobs, min_size=1, max_size=2),
+    st.just("") | NAMES_OF_STEPS,
+    st.sampled_from([0, 0, 0, 1, 2]),
+    st.sampled_from(["wait", "wait", "release", "conclude", "go on"]),
+)
+"""(job, new jobs, step, offset, what else the report does)."""
 updates = st.tuples(several(kept), changes)
 newer_updates = st.tuples(several(kept), newer_changes)
 """(jobs, changes): the jobs are chosen when the operation is applied."""

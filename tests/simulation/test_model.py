@@ -27,9 +27,11 @@ from cqueue.core import limits, log_entry
 from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.jobs import DependsOn
 from cqueue.core.operations import (
+    Conclusion,
     Dequeue,
     DequeueKey,
     Enqueue,
+    Held,
     Idempotent,
     NewJob,
     Operation,
@@ -40,11 +42,14 @@ from cqueue.core.operations import (
     Reach,
     Scoped,
     SetBounds,
+    Spawn,
+    Spawning,
     Update,
 )
 from cqueue.core.queries import (
     CountLeft,
     Explain,
+    GetChildren,
     GetGraph,
     GetHistory,
     GetJob,
@@ -89,6 +94,7 @@ from tests.simulation.strategies import (
     newest_settlements,
     queries,
     settlements,
+    spawnings,
     updates,
 )
 
@@ -205,6 +211,17 @@ class QueueAgainstModel(RuleBasedStateMachine):
     def use_errors_and_waits(self, settlement: Any, what: Dequeue, step_ms: int | None) -> None:
         """Store errors of steps or wait for several things; then a consumer that knows such errors asks for jobs."""
         self.propose([self.resolve(settlement), replace(what, knows_step_errors=True)], step_ms)
+
+    @precondition(lambda self: self.level >= V0_6)
+    @rule(spawning=spawnings, reach=st.sampled_from([None, None, None, ("d*", "b")]), step_ms=STEPS_MS)
+    def bring_jobs(self, spawning: Any, reach: Reach | None, step_ms: int | None) -> None:
+        """A consumer reports on a job, with children or with independent jobs."""
+        who, news, step, offset, verb = spawning
+        job_id, token = self.choose(who)
+        held = {"wait": Held(job_id, token, 86_400_000, step), "release": Held(job_id, token)}.get(verb)
+        conclusion = Conclusion(job_id, token) if verb == "conclude" else None
+        operation = Spawn([Spawning(job_id, token or 0, news, step, offset, conclusion, held)])
+        self.propose([operation if reach is None else Scoped(reach, operation)], step_ms)
 
     @rule(operation=about_queues, step_ms=STEPS_MS)
     def change_a_queue(self, operation: Operation, step_ms: int | None) -> None:
@@ -372,7 +389,7 @@ class QueueAgainstModel(RuleBasedStateMachine):
         """All queries have the same responses."""
         self.ids.update(job["id"] for job in self.model.jobs)
         for job_id in (0, *self.ids, self.model.last_job_id + 1):
-            for query in (GetJob(job_id), GetHistory(job_id), Explain(job_id), GetParents(job_id), GetGraph(job_id)):
+            for query in (kind(job_id) for kind in (GetJob, GetHistory, Explain, GetParents, GetChildren, GetGraph)):
                 assert show(self.machine.query(query)) == answer(self.model, query)
                 assert show(self.machine.query(ScopedQuery(("d*", "b"), query))) == answer(
                     self.model, ScopedQuery(("d*", "b"), query)
@@ -450,6 +467,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(containers, "OWN_MAX", 1)
     small = {
         "CHANGES_KEPT_MAX": 5,
+        "CHILDREN_MAX": 4,
         "DEQUEUE_PAYLOAD_BYTES_MAX": 24,
         "KEYS_BYTES_MAX": 2_500,
         "KEYS_WEIGHT_MAX": 12,

@@ -207,4 +207,6 @@ FIRST_SEEDS: Final = {
 def test_the_model_finds_an_old_rule_in_random_runs(rule: str) -> None:
     """In one of a few seeds, with one node: a rule needs no others. Two debounces during one backoff are too rare."""
     first = FIRST_SEEDS.get(rule, 0)
-    assert any(run(seed, nodes=1, without=rule).violations for seed in [*range(first, 40), *range(first)])
+    assert any(
+        run(seed, nodes=1, without=rule, with_children=False).violations for seed in [*range(first, 40), *range(first)]
+    )

@@ -72,6 +72,7 @@ OPERATIONS: Final[list[ops.Operation]] = [
     ops.SetBounds(1, 1),
     ops.SetLimit("smtp", LimitSettings(max_in_progress=9)),
     ops.SetSchedule("hourly", SCHEDULE),
+    ops.Spawn([ops.Spawning(HELD, 1, [NEW], "parts", held=ops.Held(HELD, 1, HOUR_MS, "parts"))]),
     ops.Update([WAITING], ops.Changes(priority=1)),
     ops.Update([WAITING], ops.Changes(queue="other")),
 ]

@@ -297,6 +297,32 @@ def test_parts_of_a_result_without_a_type_arrive_as_json(app: App, q: LocalQueue
     assert handle.result() == {"id": str(ID), "by_day": {"1": "2"}}
 
 
+@dataclass
+class Paid:
+    """A class with a subclass."""
+
+    order: int
+
+
+class Declined(Paid):
+    """It has the same JSON as its base class."""
+
+
+@pytest.mark.parametrize(("kind", "value"), [(dict, {"price": Decimal(9)}), (dict, {1: "a"}), (Paid, Declined(7))])
+def test_a_task_never_goes_on_with_another_value_than_its_step_has_returned(
+    app: App, q: LocalQueue, kind: type, value: object
+) -> None:
+    """It would compute with a text, miss a key, or take the wrong branch."""
+
+    def work() -> object:
+        return value
+
+    work.__annotations__["return"] = kind
+    handle = app.task(name="use")(lambda: context().step("work", work)).enqueue()
+    q.run_due(app)
+    assert (handle.status(), "would arrive as" in handle.job().errors[-1].error) == ("DEAD", True)
+
+
 def test_a_step_that_would_return_a_handle_adds_no_job(app: App, q: LocalQueue) -> None:
     """The step could not be stored, so each redrive would add one more."""
 

@@ -39,6 +39,7 @@ def secured(own_replica: StandInReplica, tmp_path: Path) -> Iterator[SecuredApp]
         ("POST", "/jobs/dequeue", {"queues": ["mail-1", "other"]}),
         ("POST", "/jobs/1/conclude", {"next": {"queues": ["mail-1", "other"]}}),
         ("POST", "/jobs/conclude", {"ids": [1], "next": {}}),
+        ("POST", "/jobs/1/conclude", {"lease_token": 1, "enqueue": [{"queue": "mail-1"}, {"queue": "other"}]}),
         ("POST", "/jobs/cancel", {"filter": {"queue": "other"}}),
         ("GET", "/jobs?queue=other", None),
         ("GET", "/events?queue=other", None),
@@ -242,3 +243,18 @@ def test_a_dead_letter_returns_only_for_callers_with_both_queues(
     secured.call("ann", "POST", f"/jobs/{job_id}/fail", {"retryable": False})
     assert secured.call("bob", "POST", "/queues/mail-1/redrive").json == {"matched": 0, "done": True}
     assert secured.call("ann", "POST", "/queues/mail-1/redrive").json == {"matched": 1, "done": True}
+
+
+@pytest.mark.parametrize(("roles", "status"), [(("consumer",), 403), (("consumer", "producer"), 200)])
+def test_a_report_brings_jobs_only_for_a_producer(
+    own_replica: StandInReplica, tmp_path: Path, roles: tuple[Any, ...], status: int
+) -> None:
+    """Otherwise every consumer could add jobs."""
+    callers = Callers(tmp_path)
+    callers.add("ann", "operator")
+    callers.add("worker", *roles, queues=("default",))
+    with given_secured_app_with_replica(callers, own_replica) as secured:
+        secured.call("ann", "PUT", "/jobs/enqueue", {})
+        secured.call("worker", "POST", "/jobs/dequeue")
+        report = {"lease_token": 1, "enqueue": [{}], "children": "parts"}
+        assert secured.call("worker", "POST", "/jobs/1/release", report).status_code == status

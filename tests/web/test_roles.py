@@ -53,6 +53,7 @@ TABLE: Final = """
     GET /jobs/{id}/log             -      yes      yes      yes    yes      yes
     GET /jobs/{id}/explain         -      yes      yes      yes    yes      yes
     GET /jobs/{id}/parents         -      yes      yes      yes    yes      yes
+    GET /jobs/{id}/children        -      yes      yes      yes    yes      yes
     GET /jobs/{id}/graph           -      yes      yes      yes    yes      yes
     GET /jobs                      -      -        -        yes    yes      yes
     GET /jobs/count                -      -        -        yes    yes      yes

@@ -34,6 +34,7 @@ def test_every_name_is_documented() -> None:
         "context.forbid_retries",
         "context.guard_waits",
         "context.has_attempts_left",
+        "context.next_jobs",
         "context.stop",
         "context.take_reports",
     }

@@ -13,7 +13,7 @@ from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_
 from cqueue.core.handlers.update import debounce
 from cqueue.core.job_changes import expiry_of
 from cqueue.core.job_history import TIME_BYTES
-from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Options, OrderKey
+from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Options, OrderKey, Origin
 from cqueue.core.operations import Enqueue, NewJob, Reach
 from cqueue.core.results import Enqueued, Refusal
 from cqueue.core.retention import check_capacity, check_memory, needed
@@ -24,7 +24,13 @@ _NO_OPTIONS: Final = Options()
 
 
 def enqueue(
-    state: State, operation: Enqueue, reach: Reach | None = None, replaced: Job | None = None
+    state: State,
+    operation: Enqueue,
+    reach: Reach | None = None,
+    replaced: Job | None = None,
+    *,
+    origin: Origin | None = None,
+    ignores_depth: bool = False,
 ) -> Enqueued | Refusal:
     """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds it.
 
@@ -32,8 +38,10 @@ def enqueue(
 
     reach: queues of the jobs that they may depend on; None: all.
 
-    replaced: an unfinished job that the caller cancels afterwards. Its unique key, and its place in
+    replaced: an unfinished job that the caller cancels or concludes afterwards. Its unique key, and its place in
     the queue if it waits, are available to the new jobs.
+
+    origin: the new jobs are children with this origin. ignores_depth: see `check_capacity`.
     """
     requested = _with_default_times(state, operation.jobs) if state.default_times else operation.jobs
     options = [new.options for new in requested if new.options is not None]
@@ -49,17 +57,17 @@ def enqueue(
             debounced[position] = given
     refusal = _check_debounce(state, requested, known, debounced) if debounced and state.rules >= V0_4 else None
     if refusal is None and news:
-        refusal = check_capacity(state, news, keys - len(known), replaced, reach)
+        refusal = check_capacity(state, news, keys - len(known), replaced, reach, ignores_depth=ignores_depth)
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
-        refusal = check_memory(state, stored, has_options=bool(options))
+        refusal = check_memory(state, stored, has_options=bool(options), are_children=origin is not None)
     if refusal is not None:
         return refusal
     depend = bool(options) and any(each.depends_on is not None for each in options)
     parents = find_parents(state, requested, ids, known, reach) if depend else {}
     if isinstance(parents, Refusal):
         return parents
-    added = _new_jobs(state, new_ids, news)
+    added = _new_jobs(state, new_ids, news, origin)
     if options:
         _spread(state, added)
         hold_back_new(state, added, parents)
@@ -143,7 +151,7 @@ def _ids(count: int, known: dict[int, int], new_ids: list[int]) -> list[int]:
     return ids
 
 
-def _new_jobs(state: State, ids: list[int], news: list[NewJob]) -> list[Job]:
+def _new_jobs(state: State, ids: list[int], news: list[NewJob], origin: Origin | None = None) -> list[Job]:
     added: list[Job] = []
     now_ms, index = state.now_ms, state.index
     queue = kind = ""
@@ -159,6 +167,8 @@ def _new_jobs(state: State, ids: list[int], news: list[NewJob]) -> list[Job]:
         if new.options is not None:
             _apply_options(state, job, new.options)
         added.append(job)
+    for job in added if origin is not None else ():
+        job.with_details().origin = origin
     return added
 
 

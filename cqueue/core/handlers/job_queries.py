@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from json import dumps
 from typing import Final
 
 from msgspec.structs import replace
 
 from cqueue.core import limits
+from cqueue.core.children import groups_of, ids_in
 from cqueue.core.expiry import as_answer, expires_ms
 from cqueue.core.figures import MINUTE_MS
 from cqueue.core.job_history import carried, change_of, errors_of, is_backing_off
@@ -36,9 +37,9 @@ from cqueue.core.jobs import (
     has_failed,
 )
 from cqueue.core.operations import Reach, reaches
-from cqueue.core.queries import ListJobs
+from cqueue.core.queries import GetChildren, ListJobs
 from cqueue.core.queues import Queue
-from cqueue.core.results import Explanation, Graph, History, Node, Page, Room, first_page
+from cqueue.core.results import Explanation, Graph, History, Node, Page, Refusal, Room, first_page
 from cqueue.core.state import State
 from cqueue.core.steps import awaited_names
 from cqueue.core.structures.containers import NEVER_MS
@@ -197,7 +198,7 @@ def explain(state: State, job: Job) -> Explanation:
             reasons.append("cancel_requested")
     elif job.status == SCHEDULED:
         reasons.append(_why_later(job))
-        until_ms = job.due_ms
+        until_ms = 0 if reasons == ["children"] else job.due_ms
     elif job.status == BLOCKED:
         reasons, until_ms, waits_for = _why_blocked(state, job)
     else:
@@ -214,7 +215,7 @@ def explain(state: State, job: Job) -> Explanation:
         reasons.append("queue_paused")
     shared = job.group_keys.shared if job.group_keys is not None and job.status not in FINISHED else ""
     unset = "" if shared in state.shared_limits.defined else shared
-    return Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
+    return Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms, state.children.tally(job))
 
 
 def _attended_ms(state: State, queue: Queue) -> int:
@@ -261,7 +262,7 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
 def _why_later(job: Job) -> str:
     """Why a job waits for a time."""
     if job.details is not None and job.details.waits_for:
-        return "asleep"
+        return "children" if job.details.waits_for in groups_of(job) else "asleep"
     return "backing_off" if is_backing_off(job) else "delayed"
 
 
@@ -276,8 +277,28 @@ def parents_of(state: State, job: Job, after: int) -> Page:
     return Page(page, page[-1].id if has_more else None, gone=gone)
 
 
+def children_of(state: State, job: Job, query: GetChildren) -> Page | Refusal:
+    """Answer `GetChildren`, with as many children as fit into one answer."""
+    groups = [ranges for name, ranges in groups_of(job).items() if query.step in {"", name}]
+    if query.step and not groups:
+        return Refusal("step_not_found", f"job {job.id} has no children under the step {query.step}")
+    later = sorted([(max(first, query.after + 1), last) for ranges in groups for first, last in ranges])
+    ids, has_more = first_page(ids_in(later), query.count, lambda job_id: _carried_by(state.jobs.get(job_id)))
+    found = state.jobs.find(ids)
+    return Page(
+        [as_answer(state, child) for child in found if child is not None],
+        ids[-1] if has_more else None,
+        gone=[job_id for job_id, child in zip(ids, found, strict=True) if child is None],
+        unfinished=sum(map(state.children.unfinished, groups)),
+    )
+
+
+def _carried_by(job: Job | None) -> int:
+    return 0 if job is None else carried(job)
+
+
 def graph_of(state: State, job: Job, reach: Reach | None) -> Graph:
-    """All jobs connected to this one by dependencies, nearest first, up to `limits.GRAPH_IDS_MAX` ids.
+    """All jobs connected to this one as dependents or children, nearest first, up to `limits.GRAPH_IDS_MAX` ids.
 
     reach: include only jobs in these queues; None: all.
     """
@@ -288,20 +309,23 @@ def graph_of(state: State, job: Job, reach: Reach | None) -> Graph:
     is_whole = True
     while pending:
         job = pending.popleft()
-        parents, children = _parent_ids(job), state.dependencies.children(job.id)
-        room -= 1 + len(parents)
+        depends_on, parent_id = _parent_ids(job), job.origin.parent_id if job.origin else 0
+        tally = state.children.tally(job) if job.has_steps else None
+        dependents, ranges = state.dependencies.children(job.id), [*chain(*groups_of(job).values())] if tally else []
+        room -= 1 + len(depends_on) + bool(parent_id)
         if room < 0:
             is_whole = False
             break
-        nodes.append(Node(job.id, job.type, job.status, job.queue, parents))
-        # A graph within the limit has at most this many children left to visit.
-        is_whole = is_whole and len(children) <= visits
-        for other_id in (*parents, *children[:visits]):
+        nodes.append(Node(job.id, job.type, job.status, job.queue, depends_on, parent_id, tally))
+        # A graph within the limit has at most this many dependents and children left to visit.
+        later = len(dependents) + (tally.total if tally else 0)
+        is_whole = is_whole and later <= visits
+        for other_id in (parent_id, *depends_on, *islice(chain(dependents, ids_in(ranges)), visits)):
             other = state.jobs.get(other_id)
             if other is not None and other_id not in seen and reaches(reach, other.queue):
                 seen.add(other_id)
                 pending.append(other)
-        visits = max(visits - len(children), 0)
+        visits = max(visits - later, 0)
     return Graph(sorted(nodes, key=lambda node: node.id), is_whole)
 
 

@@ -12,7 +12,7 @@ from cqueue.core import limits, results
 from cqueue.core import queries as asked
 from cqueue.core.expiry import as_answer
 from cqueue.core.figures import MINUTE_MS, FiguresFound
-from cqueue.core.handlers.job_queries import explain, graph_of, history_of, list_jobs, parents_of
+from cqueue.core.handlers.job_queries import children_of, explain, graph_of, history_of, list_jobs, parents_of
 from cqueue.core.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
 from cqueue.core.matching import count_wanted
 from cqueue.core.operations import Reach, reaches
@@ -268,6 +268,7 @@ _JOB_HANDLERS: Final[dict[type, Callable[[State, Job, Any, Reach | None], Result
     asked.GetHistory: lambda _state, job, _query, _reach: history_of(job),
     asked.Explain: lambda state, job, _query, _reach: explain(state, job),
     asked.GetParents: lambda state, job, query, _reach: parents_of(state, job, query.after),
+    asked.GetChildren: lambda state, job, query, _reach: children_of(state, job, query),
     asked.GetGraph: lambda state, job, _query, reach: graph_of(state, job, reach),
 }
 _HANDLERS: Final[dict[type, Callable[..., Result]]] = {

@@ -107,7 +107,7 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that are not finished")
     listed = queue.kept + sum(map(len, queue.spared))
     if listed < sum(queue.counts.values()):
-        return Refusal("queue_not_empty", f"the queue {queue.name} has jobs that others, not finished yet, depend on")
+        return Refusal("queue_not_empty", f"the queue {queue.name} has jobs whose results other jobs still need")
     if listed > limits.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
     # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.

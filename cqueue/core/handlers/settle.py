@@ -18,7 +18,16 @@ from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
-from cqueue.core.handlers.steps import begin_waits, check_step, forget_steps, is_repeated, store_answer, store_report
+from cqueue.core.handlers.spawn import bring
+from cqueue.core.handlers.steps import (
+    begin_waits,
+    check_step,
+    forget_steps,
+    is_repeated,
+    store_answer,
+    store_report,
+    wanted_waits,
+)
 from cqueue.core.handlers.update import change_queue, check_newest, update, wake
 from cqueue.core.job_changes import expire_when_due
 from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
@@ -31,7 +40,7 @@ from cqueue.core.structures.containers import follow_each_other
 
 _ById = ops.Answer | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
 """Operations whose items are ids."""
-_OfLease = ops.Conclusion | ops.FailedAttempt | ops.Held | ops.Extension | ops.EarlyEnd | ops.Report
+_OfLease = ops.Conclusion | ops.FailedAttempt | ops.Held | ops.Extension | ops.EarlyEnd | ops.Report | ops.Spawning
 """Items of the other operations."""
 _CONCLUDED: Final = Done(CONCLUDED)
 _BY_ITSELF: Final = frozenset(("dead_letter", "hold_back", "unblock"))
@@ -50,7 +59,7 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
         items, outcomes = operation.ids, _redrive_all(state, operation, reach)
     else:
         items = operation.ids if isinstance(operation, _ById) else operation.jobs
-        outcomes = [_settle_one(state, operation, item, reach) for item in items]
+        outcomes = [settle_one(state, operation, item, reach) for item in items]
         if isinstance(operation, ops.Cancel) and state.rules >= V0_5:
             outcomes = _with_dependents(state, operation.ids, outcomes)
     job = None
@@ -64,7 +73,7 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
 def _redrive_all(state: State, operation: ops.Redrive, reach: Reach | None) -> list[Outcome]:
     """Redrive jobs in the order of their ids: one that returns after its parents waits for them again."""
     positions = sorted(range(len(operation.ids)), key=operation.ids.__getitem__)
-    outcomes = {position: _settle_one(state, operation, operation.ids[position], reach) for position in positions}
+    outcomes = {position: settle_one(state, operation, operation.ids[position], reach) for position in positions}
     return [outcome for _, outcome in sorted(outcomes.items())]
 
 
@@ -90,7 +99,8 @@ def _id(item: Any) -> int:
     return job_id
 
 
-def _settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | None) -> Outcome:
+def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | None) -> Outcome:
+    """Apply `operation` to the job that `item` names, which is an id or one of its `jobs`."""
     job_id = _id(item)
     job = state.jobs.get(job_id)
     if job is None:
@@ -103,6 +113,8 @@ def _settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | N
         return out_of_reach(job_id)
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
+    if isinstance(item, ops.Spawning):
+        return refusal or _spawn(state, job, item, reach)
     refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
     return refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
 
@@ -134,7 +146,7 @@ def _check_lease(state: State, job: Job, item: _OfLease) -> Refusal | None:
     """Refuse an item unless it has the current lease token, or none and the queue of the job requires none.
 
     The job must be IN_PROGRESS; for a `Conclusion` it may already be CONCLUDED, or have lost its lease in a queue that
-    accepts that.
+    accepts that. A conclusion that brings new jobs can be repeated, but never be late.
     """
     token = item.lease_token
     if token is None:
@@ -143,6 +155,8 @@ def _check_lease(state: State, job: Job, item: _OfLease) -> Refusal | None:
     elif token != job.lease_token:
         return Refusal("lease_lost", f"lease token {token} of job {job.id} is no longer current")
     if job.status == IN_PROGRESS or (isinstance(item, ops.Conclusion) and _may_conclude(state, job, token)):
+        return None
+    if job.status == CONCLUDED and isinstance(item, ops.Spawning) and item.conclusion is not None:
         return None
     if token is not None:
         return Refusal("lease_lost", f"the lease of job {job.id} is over: it is {job.status}")
@@ -182,7 +196,7 @@ def _conclude_all(state: State, operation: ops.Conclude, reach: Reach | None) ->
             transitions.conclude_all(state, jobs[at], operation.jobs[at])
             outcomes += [_CONCLUDED] * len(jobs[at])
         else:
-            outcomes += [_settle_one(state, operation, item, reach) for item in operation.jobs[at]]
+            outcomes += [settle_one(state, operation, item, reach) for item in operation.jobs[at]]
     return outcomes
 
 
@@ -300,7 +314,7 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
         return None
-    waits = (ops.NewWait((item.wait_for,), item.delay_ms), *item.waits) if item.wait_for else item.waits
+    waits = wanted_waits(item)
     wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
     if isinstance(wait_ms, Refusal):
         return wait_ms
@@ -308,6 +322,22 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     expire_when_due(state, job, job.due_ms)
     job.attempt -= 1
     return None
+
+
+def _spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> Outcome:
+    if state.rules < V0_6:
+        return Refusal("not_upgraded", "the cluster is about to change to feature level 6: try again")
+    ends_lease = item.conclusion is not None or item.held is not None
+    adds_nothing = job.status == CONCLUDED or (job.cancel_requested and ends_lease)
+    ids = [] if adds_nothing else bring(state, job, item, reach)
+    if isinstance(ids, Refusal):
+        return ids
+    job, refusal = state.jobs[job.id], None
+    if item.conclusion is not None:
+        _conclude(state, job, item.conclusion)
+    elif item.held is not None:
+        refusal = _release(state, job, item.held)  # only if the children were added before
+    return refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested, enqueued=tuple(ids))
 
 
 def _extend(state: State, job: Job, item: ops.Extension) -> None:
@@ -393,6 +423,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
         redrive(state, job, "redrive")
     else:
         restart(state, job)
+        state.children.plan_redrive(job)
     return None
 
 

@@ -4,6 +4,7 @@
     error      of a step whose consumer went on without a result; it keeps the place of the step's first error
     answer     stored by another client; it ends the waits for its name
     timeout    stored when the time of a wait is over; the name can be waited for again
+    children   the ids of jobs that a consumer has brought; a wait for the name ends when all of these have ended
 
 A job that is released with waits sleeps until the first of them ends. The others go on, each until the time that was
 fixed when it began. `cqueue.core.steps` describes how the outcomes of one name are numbered.
@@ -18,11 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core import limits
+from cqueue.core.children import groups_of, ranges_of
 from cqueue.core.feature_level import V0_6
 from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import add_step
 from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
-from cqueue.core.operations import Answer, NewWait, Report
+from cqueue.core.operations import Answer, Held, NewWait, Report
 from cqueue.core.results import Refusal
 from cqueue.core.retention import make_room, resized
 from cqueue.core.state import State
@@ -54,7 +56,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     removed = {error.name for error in report.step_errors or () if error.value is None}
     has_errors = job.with_details().has_step_errors or bool(report.step_errors)
     kept = _kept_beside(stored, new, removed) if has_errors else stored
-    if refusal := _check_room(
+    if refusal := check_room(
         job, {name: step for name, step in kept.items() if name not in new}, [step.value for step in new.values()]
     ):
         return refusal
@@ -94,15 +96,26 @@ def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refu
     for error in report.step_errors or ():
         if error.value is not None:
             if outcomes_of(stored, error.name):
-                return _exists(job, error.name)
+                return step_exists(job, error.name)
             new[error.name] = Step(error.value, state.now_ms, job.attempt, "retry" if error.will_retry else "error")
     for name, value in report.steps:
         first = stored[name] if outcomes_of(stored, name) else new.get(name)
         if first is None:
             new[name] = Step(value, state.now_ms, job.attempt, "" if report.step_errors is None else "result")
         elif not _is_same(state, first.value, value):
-            return _exists(job, name)
+            return step_exists(job, name)
     return new
+
+
+def wanted_waits(held: Held) -> tuple[NewWait, ...]:
+    """All waits of a release."""
+    return (NewWait((held.wait_for,), held.delay_ms), *held.waits) if held.wait_for else held.waits
+
+
+def has_gathered(state: State, job: Job, names: tuple[str, ...]) -> bool:
+    """Whether one of these steps has children, of which none is still to end."""
+    groups = [ranges_of(steps_of(job).get(name)) for name in names]
+    return any(ranges and not state.children.unfinished(ranges) for ranges in groups)
 
 
 def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Refusal:
@@ -112,12 +125,13 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
     is_answered = False
     for wait in wanted:
         outcomes = [steps[each] for name in wait.names for each in outcomes_of(steps, name)]
-        if sum([state.rules < V0_6 or not each.is_timeout for each in outcomes]) > wait.answers_seen:
+        answers = [each for each in outcomes if each.kind != "children" and (state.rules < V0_6 or not each.is_timeout)]
+        if len(answers) > wait.answers_seen or has_gathered(state, job, wait.names):
             is_answered = True
         elif wait.names not in waits or waits[wait.names].number < wait.number:
             waits[wait.names] = Wait(wait.names, state.now_ms + wait.delay_ms, job.is_dead_letter, wait.number)
     if tuple(waits.values()) != details.waits:
-        if refusal := _check_room(job, steps, [NULL for names in waits for _ in names]):
+        if refusal := check_room(job, steps, [NULL for names in waits for _ in names]):
             return refusal
         if state.rules >= V0_6:
             replace_steps(state, job, steps, tuple(waits.values()))
@@ -148,16 +162,17 @@ def store_answer(state: State, job: Job, answer: Answer) -> bool | Refusal:
     name = next_outcome(steps, answer.name) if state.rules >= V0_6 else answer.name
     ended = [wait for wait in waits_of(job) if name in [next_outcome(steps, each) for each in wait.names]]
     earlier = outcomes_of(steps, answer.name)
-    if earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules >= V0_6):
-        return _exists(job, answer.name)
-    if refusal := _check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
+    is_closed = earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules >= V0_6)
+    if is_closed or ranges_of(steps.get(answer.name)):
+        return step_exists(job, answer.name)
+    if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
         return refusal
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
     if not make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
         return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
     step = Step(answer.value, state.now_ms, kind="answer" if state.rules >= V0_6 else "")
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
-    _change_steps(state, job, with_step(steps, name, step), waits)
+    change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
 
 
@@ -183,15 +198,16 @@ def forget_steps(state: State, job: Job, first: str) -> None:
     for outcomes in [outcomes_of(steps, name) for name in names]:
         if not forgotten.isdisjoint(outcomes):
             renamed.update(zip([name for name in outcomes if name not in forgotten], outcomes, strict=False))
+    state.children.plan("drop", [ranges for name, ranges in groups_of(job).items() if name in forgotten])
     kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
-    _change_steps(state, job, kept, ())
+    change_steps(state, job, kept, ())
     job.with_details().waits_for = ""
 
 
 def end_waits_of_dead_letter(state: State, job: Job) -> None:
     """Let a job that leaves a dead-letter queue forget the waits that began there."""
     details = job.with_details()
-    _change_steps(state, job, steps_of(job), tuple([wait for wait in details.waits if not wait.is_of_dead_letter]))
+    change_steps(state, job, steps_of(job), tuple([wait for wait in details.waits if not wait.is_of_dead_letter]))
     details.waits_for = ""
 
 
@@ -210,7 +226,7 @@ def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
     return first.ends_ms
 
 
-def _change_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
+def change_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job in any status. Without its errors, a ready job goes to more consumers."""
     with resized(state, job), unindexed(state, job, is_ready=job.with_details().has_step_errors) as details:
         set_steps(details, steps, waits)
@@ -226,11 +242,12 @@ def _is_same(state: State, one: bytes, other: bytes) -> bool:
         return False
 
 
-def _exists(job: Job, name: str) -> Refusal:
+def step_exists(job: Job, name: str) -> Refusal:
+    """The refusal to change a step."""
     return Refusal("step_exists", f"the step {name} of job {job.id} has another value")
 
 
-def _check_room(job: Job, kept: Steps, new: list[bytes]) -> Refusal | None:
+def check_room(job: Job, kept: Steps, new: list[bytes]) -> Refusal | None:
     """The refusal if a job would have too many steps with those that it keeps and some new values, or None."""
     if new and len(kept) + len(new) > limits.STEPS_MAX:
         return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")

@@ -81,22 +81,26 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
             changes = replace(changes, delay_ms=0)
         end_waits_of_dead_letter(state, job)
     state.dead_debounced.discard(job)
+    was_dead_letter = job.is_dead_letter
     change_queue(state, job, name)
     _change(state, job, changes, which_wait)
+    if was_dead_letter:
+        state.children.note(job)
+        state.children.plan_redrive(job)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back
 
 
 def wake(state: State, job: Job) -> None:
-    """End the sleep of a waiting job that has got its answer."""
+    """End the sleep of a waiting job that has got its answer, or whose children have ended."""
     _set(state, job, {}, state.now_ms, None, event="answer" if state.rules >= V0_6 else "update")
 
 
 def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     unique = job.details and job.details.unique
     holder = state.uniques.holder(name, unique.key, state.now_ms) if unique else None
-    refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job)
+    refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job, ignores_depth=job.origin is not None)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
     return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)

@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
-from cqueue.core.jobs import NEVER, TEXTS, Options, Parents, Status
+from cqueue.core.job_history import CHILD_BYTES
+from cqueue.core.jobs import NEVER, TEXTS, Options, Origin, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
-from cqueue.simulation.model import own_values, steps
+from cqueue.simulation.model import children, own_values, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -37,7 +38,15 @@ OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "ba
 """The fields of a job that a client may change, besides its times."""
 
 
-def enqueue(state: State, operation: Enqueue, reach: Reach | None, replaced: Record | None = None) -> Record:
+def enqueue(
+    state: State,
+    operation: Enqueue,
+    reach: Reach | None,
+    replaced: Record | None = None,
+    origin: Origin | None = None,
+    *,
+    ignores_depth: bool = False,
+) -> Record:
     """Add the jobs whose unique key is free. replaced: a job that the new one replaces; its key counts as free."""
     ids: list[int] = []
     added: dict[int, NewJob] = {}  # by position in the request
@@ -54,18 +63,22 @@ def enqueue(state: State, operation: Enqueue, reach: Reach | None, replaced: Rec
     duplicates = [position for position in range(len(ids)) if position not in added]
     if state.rules >= V0_4 and not all(may_replace(state, news, ids, position) for position in duplicates):
         return {"code": "unique_key_taken"}
-    code = check_limits(state, list(added.values()), replaced, reach) if added else None
+    code = (
+        check_limits(state, list(added.values()), replaced, reach, ignores_depth=ignores_depth or bool(origin))
+        if added
+        else None
+    )
     if code:
         return {"code": code}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
-    if stored and not make_room(state, stored):
+    if stored and not make_room(state, stored, CHILD_BYTES * len(stored) if origin else 0):
         return {"code": "queue_full"}
     parents = [find_parents(state, new, ids[:position], reach) for position, new in added.items()]
     if None in parents:
         return {"code": "parent_not_found"}
     late = positions_of_late(state, list(added.values()))
     for job in [
-        add(state, new, of_job or [], is_late=position in late)
+        add(state, new, of_job or [], origin, is_late=position in late)
         for position, (new, of_job) in enumerate(zip(added.values(), parents, strict=True))
     ]:
         if job["parents"]:
@@ -201,7 +214,7 @@ def properties(state: State, new: NewJob) -> Record:
     }
 
 
-def add(state: State, new: NewJob, parents: list[int], *, is_late: bool) -> Record:
+def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *, is_late: bool) -> Record:
     """Add one job. is_late: it becomes due now, and thus ready with a later entry."""
     options = new.options or NO_OPTIONS
     run_at_ms = max(state.now_ms + options.delay_ms, options.run_at_ms)
@@ -241,6 +254,7 @@ def add(state: State, new: NewJob, parents: list[int], *, is_late: bool) -> Reco
         "steps": [],
         "waits_for": "",
         "waits": (),
+        "origin": origin,
     }
     start_expiry(state, job, run_at_ms)
     state.jobs.append(job)
@@ -295,7 +309,7 @@ def is_outdated(state: State, job: Record) -> bool:
 
 def move(state: State, job: Record, changes: Changes, which_wait: str | None, queue: str) -> str | None:
     """Change a job and move it to another queue; returns the error code if that does not accept it."""
-    code = check_limits(state, [NewJob(job["type"], b"", queue)], job)
+    code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
         return code
     if job["unique"] and state.key_holder(queue, job["unique"].key) not in {None, job["id"]}:
@@ -312,6 +326,8 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
         enter_again(state, job)
     state.change_queue(job, queue)
     change(state, job, changes, which_wait)
+    if job["was_dead_letter"]:
+        children.plan_redrive(state, job)
     state.join_order(job)
     if job["status"] == "BLOCKED":
         go_on(state, job)
@@ -335,7 +351,7 @@ def change(state: State, job: Record, changes: Changes, which_wait: str | None =
     if changes.from_step:
         changes = ending_sleep(job, changes)
         enter_again(state, job)
-        steps.forget_steps(job, changes.from_step, state.rules)
+        state.forget_steps(job, changes.from_step)
     job.update({name: value for name in OPTIONS if (value := getattr(changes, name)) is not None})
     job.update({name: None if name == "backoff" else 0 for name in OPTIONS if name in changes.of_queue})
     run_at_ms = max(state.now_ms + (changes.delay_ms or 0), changes.run_at_ms or 0)
@@ -364,13 +380,20 @@ def change(state: State, job: Record, changes: Changes, which_wait: str | None =
 # -- limits for jobs, queues and memory ------------------------------------------------------------
 
 
-def check_limits(state: State, news: list[NewJob], replaced: Record | None, reach: Reach | None = None) -> str | None:
+def check_limits(
+    state: State,
+    news: list[NewJob],
+    replaced: Record | None,
+    reach: Reach | None = None,
+    *,
+    ignores_depth: bool = False,
+) -> str | None:
     """The error code if there are too many jobs, queues or unique keys."""
     leaving = [replaced] if replaced and replaced["status"] in WAITING else []
     if len(state.jobs_of(None, *UNFINISHED)) + len(news) > state.jobs_max + len(leaving):
         return "queue_full"
     names = [new.queue for new in news]
-    for name in names:
+    for name in [] if ignores_depth else names:
         waiting = [job for job in state.jobs_of(name, *WAITING) if job not in leaving]
         if 0 < state.settings(name)["max_depth"] < len(waiting) + names.count(name):
             return "queue_full"

@@ -29,7 +29,7 @@ INTERNAL: Final = (
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
-    *("waits", "uncounted_attempts"),
+    *("waits", "uncounted_attempts", "origin"),
     *TEXTS,
 )
 """What may change in a job after it was handed out. A repeated response to a dequeue has it as it is now."""
@@ -204,6 +204,7 @@ def job_bytes(job: Record) -> int:
     size: int = fixed_bytes(job) + len(changes) * job_history.CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_history.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_history.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
+    size += job_history.CHILD_BYTES if job["origin"] else 0
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
         size += 0 if job["status"] == "QUEUED" else job_history.GROUP_KEYS_BYTES

@@ -86,9 +86,13 @@ class Model(State):
         if self.rules >= V0_6:
             make_room(self, [], only_concluded=True)
         process_due(self)
-        if session != 0 and not self.is_new(session, number, done_below):
-            return None
-        return [self.perform(operation) for operation in operations]
+        is_new = session == 0 or self.is_new(session, number, done_below)
+        responses = [self.perform(operation) for operation in operations] if is_new else None
+        if self.planned:
+            settle.sweep_children(self)
+            follow_up(self)
+        settle.wake_parents(self)
+        return responses
 
     def is_new(self, session: int, number: int, done_below: int) -> bool:
         """Whether this batch of the session is applied for the first time."""
@@ -215,6 +219,7 @@ def listed_bytes(response: Record) -> int:
         return receipts.ID_BYTES * sum(len(response[name]) for name in ("ids", "duplicates", "replaced"))
     outcomes = response.get("results", ())
     outcomes_bytes = sum(receipts.REFUSAL_BYTES if "code" in each else receipts.OUTCOME_BYTES for each in outcomes)
+    outcomes_bytes += receipts.ID_BYTES * sum(len(each.get("enqueued", ())) for each in outcomes)
     return outcomes_bytes + receipts.LEASE_BYTES * len(response.get("jobs", ()))
 
 
@@ -260,7 +265,7 @@ def deliver(state: State, operation: Dequeue, reach: Reach | None = None) -> Rec
 OPERATIONS: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     ops.Enqueue: enqueue,
     ops.Dequeue: deliver,
-    **dict.fromkeys(settle.OPERATIONS, settle.settle),
+    **dict.fromkeys((*settle.OPERATIONS, ops.Spawn), settle.settle),
     SetQueue: queue_settings.set_queue,
     DropQueue: queue_settings.drop_queue,
     SetLimit: rate_limits.set_limit,

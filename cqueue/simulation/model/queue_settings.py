@@ -70,7 +70,7 @@ def drop_queue(state: State, operation: DropQueue, _reach: Reach | None) -> Reco
     if not state.has_queue(operation.queue):
         return {"code": "queue_not_found"}
     finished = state.jobs_of(operation.queue, *FINISHED)
-    is_needed = not state.needed_ids().isdisjoint(job["id"] for job in finished)
+    is_needed = not state.kept_ids().isdisjoint(job["id"] for job in finished)
     if state.jobs_of(operation.queue, *UNFINISHED) or is_needed or len(finished) > limits.SETTLE_JOBS_MAX:
         return {"code": "queue_not_empty"}
     for job in finished:

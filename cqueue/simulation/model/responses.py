@@ -26,7 +26,7 @@ from cqueue.core.queries import (
 )
 from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
-from cqueue.simulation.model import own_values, rate_limits, steps
+from cqueue.simulation.model import children, own_values, rate_limits, steps
 from cqueue.simulation.model.dequeue import wanted_jobs
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -48,7 +48,7 @@ from cqueue.simulation.model.own_values import show_now
 from cqueue.simulation.model.state import SETTINGS, State
 from cqueue.simulation.model.timers import find_schedule, show_schedule
 
-NO_PAGE: Final[Record] = {"jobs": [], "next": None, "newest": 0, "matched": 0, "gone": []}
+NO_PAGE: Final[Record] = {"jobs": [], "next": None, "newest": 0, "matched": 0, "gone": [], "unfinished": 0}
 
 
 def answer(state: State, query: Query, page_end: Any = None) -> Record:
@@ -69,7 +69,10 @@ def answer(state: State, query: Query, page_end: Any = None) -> Record:
         job = next((job for job in state.deleted if job["id"] == job_id), job)
     if job is None:
         return {"code": state.why_missing(job_id)}
-    return _OF_ONE[type(query)](state, job, reach) if is_within(job["queue"], reach) else {"code": "not_found"}
+    if not is_within(job["queue"], reach):
+        return {"code": "not_found"}
+    is_of_children = isinstance(query, queries.GetChildren)
+    return _children(state, job, query) if is_of_children else _OF_ONE[type(query)](state, job, reach)
 
 
 # -- one job ---------------------------------------------------------------------------------------
@@ -92,17 +95,45 @@ def _parents(state: State, job: Record, _reach: Reach | None) -> Record:
     return NO_PAGE | {"jobs": [show_now(state, parent) for parent in parents[:count]], "next": end, "gone": gone}
 
 
+def _children(state: State, job: Record, query: Any) -> Record:
+    """The children of one step or of all, until the response is full."""
+    groups = [ids for name, ids in children.groups_of(job).items() if name == query.step or not query.step]
+    if query.step and not groups:
+        return {"code": "step_not_found"}
+    later = {each: state.find(each) for each in sorted(each for ids in groups for each in ids) if each > query.after}
+    ids = [*later][: query.count]
+    while (
+        len(ids) > 1
+        and sum(content_bytes(child) for each in ids if (child := later[each])) > limits.DEQUEUE_PAYLOAD_BYTES_MAX
+    ):
+        ids.pop()
+    return NO_PAGE | {
+        "jobs": [show_now(state, child) for each in ids if (child := later[each])],
+        "next": ids[-1] if len(ids) < len(later) else None,
+        "gone": [each for each in ids if not later[each]],
+        "unfinished": sum(children.unfinished(state, group) for group in groups),
+    }
+
+
 def _graph(state: State, job: Record, reach: Reach | None) -> Record:
-    """All jobs connected to this one by dependencies, found by extending the set until it stops growing."""
+    """All jobs connected to this one, found by extending the set until it stops growing."""
     known = [other for other in state.jobs if is_within(other["queue"], reach)]
     edges = [(parent_id, child["id"]) for child in known for parent_id in parents_of(child)]
+    edges += [(end, start) for start, end in edges]
+    edges += [(child["id"], child["origin"].parent_id) for child in known if child["origin"]]
+    edges += [(parent["id"], child_id) for parent in known for child_id in children.ids_of(parent)]
     found = {job["id"]}
     for _ in known:
-        found |= {each for edge in edges if found & {*edge} for each in edge}
+        found |= {end for start, end in edges if start in found}
         found &= {other["id"] for other in known}
-    names = ("id", "type", "status", "queue")
-    nodes = [{name: other[name] for name in names} | {"depends_on": parents_of(other)} for other in known]
-    return {"jobs": [node for node in nodes if node["id"] in found], "is_whole": True}
+    nodes = [
+        {name: other[name] for name in ("id", "type", "status", "queue")}
+        | {"depends_on": parents_of(other), "parent_id": other["origin"].parent_id if other["origin"] else 0}
+        | {"children": children.tally(state, other)}
+        for other in known
+        if other["id"] in found
+    ]
+    return {"jobs": nodes, "is_whole": True}
 
 
 def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
@@ -116,7 +147,8 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
         if job["cancel_requested_ms"]:
             reasons.append("cancel_requested")
     elif status == "SCHEDULED":
-        reasons, until_ms = [_why_later(job)], job["due_ms"]
+        reasons = [_why_later(job)]
+        until_ms = 0 if reasons == ["children"] else job["due_ms"]
     elif status == "BLOCKED":
         reasons, waits_for = _why_blocked(state, job)
         until_ms = job["run_at_ms"] if job["run_at_ms"] > state.now_ms else 0
@@ -127,7 +159,7 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
     if status in WAITING and state.settings(job["queue"])["paused"]:
         reasons.append("queue_paused")
     unset = min(rate_limits.unset_limits(state, [job] if status not in FINISHED else []), default="")
-    where = {"ahead": ahead, "waits_for": waits_for, "unset_limit": unset}
+    where = {"ahead": ahead, "waits_for": waits_for, "unset_limit": unset, "children": children.tally(state, job)}
     return {"status": status, "reasons": reasons, "until_ms": until_ms, **where}
 
 
@@ -150,6 +182,8 @@ def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]
 
 def _why_later(job: Record) -> str:
     """Why a job waits for a time."""
+    if job["waits_for"] in children.groups_of(job):
+        return "children"
     return "asleep" if job["waits_for"] else "backing_off" if is_backing_off(job) else "delayed"
 
 

@@ -10,15 +10,17 @@ from msgspec.structs import replace
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import tail
-from cqueue.core.jobs import JobLog, LogLine, Step, Wait, delay_ms
+from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
     Answer,
     Cancel,
     Changes,
     Conclude,
     EndLease,
+    Enqueue,
     Extend,
     Fail,
+    Held,
     NewWait,
     PerJob,
     Progress,
@@ -27,13 +29,15 @@ from cqueue.core.operations import (
     Redrive,
     Release,
     Report,
+    Spawn,
+    Spawning,
     StepError,
     Update,
 )
-from cqueue.simulation.model import jobs, own_values, rate_limits, steps
+from cqueue.simulation.model import children, jobs, own_values, rate_limits, steps
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import change, enter_again, is_outdated, make_room, update
-from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, is_within
+from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, make_room, update
+from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 
 
@@ -91,12 +95,15 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         is_reached = is_reached and is_within(job["dead_letter_source"], reach)
     if not is_reached and not is_late(state, job, operation, item, reach):
         return {"code": "not_found"}
-    code, is_done = None, isinstance(operation, Conclude) and job["status"] == "CONCLUDED"
+    concludes = isinstance(operation, Conclude) or (isinstance(operation, Spawn) and item.conclusion is not None)
+    code, is_done = None, concludes and job["status"] == "CONCLUDED"
     if not isinstance(operation, Answer | Cancel | Redrive | Purge | Update):
         may_conclude = is_done or (isinstance(operation, Conclude) and may_conclude_late(state, job))
         code = check_lease(state, job, item.lease_token, is_done=is_done, may_conclude=may_conclude)
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
         code = "asleep"
+    if code is None and isinstance(operation, Spawn):
+        return spawn(state, job, item, reach)
     if code is None and not is_done:
         code = OPERATIONS[type(operation)](state, job, item)
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
@@ -105,7 +112,7 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:
     """The result for one job."""
-    return {"status": status, "cancel_requested": is_cancelling, "dependents": 0}
+    return {"status": status, "cancel_requested": is_cancelling, "dependents": 0, "enqueued": ()}
 
 
 def is_late(state: State, job: Record, operation: PerJob, item: Any, reach: Reach | None) -> bool:
@@ -210,8 +217,9 @@ def release(state: State, job: Record, item: Any) -> str | None:
         job["attempt"] -= 1
         return None
     wait_ms = item.delay_ms
-    if wanted := [NewWait((item.wait_for,), item.delay_ms)] * bool(item.wait_for) + [*item.waits]:
+    if wanted := waits_of(item):
         unanswered = [wait for wait in wanted if answers_to(state, job, wait) <= wait.answers_seen]
+        unanswered = [wait for wait in unanswered if not children.has_gathered(state, job, wait.names)]
         waits = [*job["waits"]]
         for wait in unanswered:
             new = Wait(wait.names, state.now_ms + wait.delay_ms, bool(job["dead_letter_source"]), wait.number)
@@ -231,10 +239,109 @@ def release(state: State, job: Record, item: Any) -> str | None:
     return None
 
 
+def waits_of(held: Held) -> list[NewWait]:
+    """All waits of a release."""
+    return [NewWait((held.wait_for,), held.delay_ms)] * bool(held.wait_for) + [*held.waits]
+
+
 def answers_to(state: State, job: Record, wait: NewWait) -> int:
     """How many answers the job has under the names of a wait. Older rules take a timeout for one."""
-    found = [step for name in wait.names for _, step in steps.outcomes(job, name)[0]]
+    found = [step for name in wait.names for _, step in steps.outcomes(job, name)[0] if step.kind != "children"]
     return len([step for step in found if not step.is_timeout or state.rules < V0_6])
+
+
+def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
+    """Add the new jobs of a report, and then conclude or release the job if the report says so."""
+    if state.rules < V0_6:
+        return {"code": "not_upgraded"}
+    added: Record = {"ids": []}
+    if job["status"] == "IN_PROGRESS" and not (job["cancel_requested_ms"] and (item.conclusion or item.held)):
+        added = add_children(state, job, item, reach) if item.step else add_next(state, job, item, reach)
+        if "code" in added:
+            return added
+    if item.conclusion and job["status"] == "IN_PROGRESS":
+        conclude(state, job, item.conclusion)
+    elif item.held and not item.conclusion and (code := release(state, job, item.held)):
+        return {"code": code}
+    is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
+    return done(job["status"], is_cancelling=is_cancelling) | {"enqueued": tuple(added["ids"])}
+
+
+def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
+    """Add independent jobs. They may take the unique key of a job that is concluded, unless that has a window."""
+    names = [] if job["origin"] else [new.queue for new in item.jobs]
+    if any(0 < state.settings(name)["max_depth"] < names.count(name) for name in names):
+        return {"code": "invalid_field"}
+    if has_no_room(job, item, []):
+        return {"code": "steps_full"}
+    passes_key_on = item.conclusion and not (job["unique"] and job["unique"].scope == "window")
+    return enqueue(state, Enqueue(item.jobs), reach, job if passes_key_on else None, ignores_depth=bool(job["origin"]))
+
+
+def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
+    """Add children after those that their step has, unless it has these already."""
+    ids, end = children.groups_of(job).get(item.step, []), item.offset + len(item.jobs)
+    if end <= len(ids):
+        return {"ids": ids[item.offset : end]}
+    if item.offset != len(ids) or (steps.step_of(job, item.step) and not ids):
+        return {"code": "step_exists"}
+    ids += [state.last_job_id + number for number in range(1, len(item.jobs) + 1)]
+    options = [new.options or NO_OPTIONS for new in item.jobs]
+    named = [parent for each in options if each.depends_on for parent in each.depends_on.parents if parent > 0]
+    if end <= limits.CHILDREN_MAX and (named or any(each.unique or each.order_key for each in options)):
+        return {"code": "invalid_field"}
+    if end > limits.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
+        return {"code": "steps_full"}
+    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]))
+    if "ids" in added:
+        step = Step(children.value_of(ids), state.now_ms, job["attempt"], "children")
+        steps.put_in_place(job, item.step, item.step, step)
+        job["uncounted_attempts"] = job["attempt"] - 1
+    return added
+
+
+def has_no_room(job: Record, item: Spawning, values: list[bytes]) -> bool:
+    """Whether the job could not store these values, and a timeout for each of its waits."""
+    wanted = waits_of(item.held) if item.held else []
+    values = values + [b"null" for wait in ([*job["waits"], *wanted] if wanted else []) for _ in wait.names]
+    kept = [step.value for name, step in job["steps"] if name != item.step]
+    return bool(values) and steps.are_too_many(kept + values)
+
+
+def sweep_children(state: State) -> None:
+    """Let the next children follow what happened to their parent."""
+    for _ in range(state.due_max):
+        for action, child_id in state.planned[:1]:
+            if child := state.find(child_id):
+                follow_parent(state, child, action)
+            state.planned = state.planned[1:]
+
+
+def follow_parent(state: State, child: Record, action: str) -> None:
+    """Apply one planned action to a child."""
+    is_letter, is_finished = bool(child["dead_letter_source"]), child["status"] in FINISHED
+    if action == "redrive" and child["status"] == "IN_PROGRESS":
+        child["cancel_requested_ms"] = 0
+    if action == "redrive" and (not is_finished if is_letter else is_finished and child["status"] != "CONCLUDED"):
+        settle_one(state, Redrive([]), child["id"], Redrive([]), None)
+    if action in {"cancel", "drop"} and not is_finished and not is_letter:
+        settle_one(state, Cancel([]), child["id"], Cancel([]), None)
+    if action in {"let_go", "drop"} and child["origin"].is_kept:
+        child["origin"] = replace(child["origin"], is_kept=False)
+        if child["status"] in FINISHED:
+            state.make_deletable(child)
+
+
+def wake_parents(state: State) -> None:
+    """End each wait for children of which none is still to end."""
+    for job in [job for job in state.jobs if job["waits"]]:
+        left = tuple(wait for wait in job["waits"] if not children.has_gathered(state, job, wait.names))
+        if left != job["waits"]:
+            enter_again(state, job)
+            was_asleep = job["waits_for"] and job["status"] in WAITING
+            job.update(waits=left, waits_for="")
+            if was_asleep:
+                change(state, job, Changes(delay_ms=0), None, "answer")
 
 
 def extend(state: State, job: Record, item: Any) -> None:
@@ -328,7 +435,7 @@ def answer(state: State, job: Record, operation: Answer) -> str | None:
     if job["status"] == "CONCLUDED" or (job["status"] in FINISHED and state.rules < V0_6):
         return "already_finished"
     awaited = {each for each in steps.awaited(job) if steps.outcomes(job, each)[1] == name}
-    if earlier and not is_open[-1] and not awaited:
+    if (earlier and not is_open[-1] and not awaited) or operation.name in children.groups_of(job):
         return "step_exists"
     if steps.are_too_many([*(step.value for known, step in job["steps"] if known != name), operation.value]):
         return "steps_full"
@@ -375,7 +482,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     if not steps.has_step(job, operation.from_step):
         return "step_not_found"
     if operation.from_step:
-        steps.forget_steps(job, operation.from_step, state.rules)
+        state.forget_steps(job, operation.from_step)
     if job["status"] in FINISHED:
         state.revive(job, "QUEUED" if job["status"] == "DEAD" else "BLOCKED")
     if ended:
@@ -383,6 +490,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
         job["parents"] = replace(job["parents"], waits_for=left)
     if job["status"] == "BLOCKED":
         go_on(state, job)
+    children.plan_redrive(state, job)
     return None
 
 

@@ -10,7 +10,7 @@ from cqueue.core import limits
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import CHANGE_BYTES, ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.settings import QueueSettings
-from cqueue.simulation.model import jobs, own_values, steps
+from cqueue.simulation.model import children, jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
     FINISHED,
     REDRIVABLE,
@@ -40,6 +40,7 @@ class State:
     deleted: jobs that the last entry both finished and deleted.
     notifications: finished and redriven jobs with children that do not know it yet. examined, notified: how many of
     these the last entry examined and notified.
+    planned: (action, id) for the children that have yet to follow their parent.
     deliveries: what clients got that name their dequeues.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
     """
@@ -54,6 +55,7 @@ class State:
         self.shared_limits: list[Record] = []
         self.deleted: list[Record] = []
         self.notifications: list[Record] = []
+        self.planned: list[tuple[str, int]] = []
         self.deliveries: list[Record] = []
         self.examined = self.notified = 0
         self.ended_orders: list[tuple[str, str]] = []
@@ -94,7 +96,7 @@ class State:
 
     def unneeded(self, queue: str | None) -> list[Record]:
         """Finished jobs on which no unfinished one depends, in the order in which they became so."""
-        needed = self.needed_ids()
+        needed = self.kept_ids()
         finished = [job for job in self.jobs_of(queue, *FINISHED) if job["finish_number"] and job["id"] not in needed]
         return sorted(finished, key=lambda job: job["finish_number"])
 
@@ -118,6 +120,10 @@ class State:
     def needed_ids(self) -> set[int]:
         """The ids of all jobs on which unfinished ones depend."""
         return {parent_id for job in self.jobs_of(None, *UNFINISHED) for parent_id in parents_of(job)}
+
+    def kept_ids(self) -> set[int]:
+        """The ids of these jobs, and of the children whose parent may still read them."""
+        return self.needed_ids() | {job["id"] for job in self.jobs if job["origin"] and job["origin"].is_kept}
 
     def spared_ids(self) -> set[int]:
         """The ids of all jobs on which jobs depend that can be redriven."""
@@ -275,6 +281,8 @@ class State:
         if event == "expire" and self.rules >= V0_6:
             self.queue(job["queue"])["expired_ms"] = self.now_ms
         self.release_key(job)
+        if status != "DEAD":
+            children.plan(self, "let_go" if status == "CONCLUDED" else "cancel", children.ids_of(job))
         if was_unfinished:
             self.leave_order(job)
         if was_unfinished or self.rules >= V0_4:  # a late conclusion undoes the end before
@@ -346,6 +354,12 @@ class State:
             self.update_turns(each)
         self.delete_unused_queues()
 
+    def forget_steps(self, job: Record, first: str) -> None:
+        """Let a job start again from a step. The children of forgotten steps are of no use any more."""
+        before = children.ids_of(job)
+        steps.forget_steps(job, first, self.rules)
+        children.plan(self, "drop", [child_id for child_id in before if child_id not in children.ids_of(job)])
+
     def join_order(self, job: Record) -> None:
         """Hold back a job that was redriven or moved if another one has its order key, or that one if it is newer."""
         if job["order"] and self.is_order_taken(job["queue"], job["order"], job["id"]):
@@ -376,6 +390,8 @@ class State:
             self.notify_later(job, None)
         elif job["status"] in REDRIVABLE and self.rules >= V0_6:
             self.stop_sparing(job)
+        if job["status"] != "CONCLUDED":
+            children.plan(self, "drop", children.ids_of(job))
         self.delete_unused_queues()
 
     # -- retention -----------------------------------------------------------------------------
@@ -383,7 +399,7 @@ class State:
     def make_deletable(self, job: Record) -> None:
         """Make a finished job deletable, if no other needs it, and delete the oldest one if there are too many."""
         queue = self.queue(job["queue"])
-        if job["id"] not in self.needed_ids():
+        if job["id"] not in self.kept_ids():
             self.last_finish_number += 1
             job["finish_number"] = self.last_finish_number
             finished = self.deletable(queue["name"])
@@ -405,7 +421,7 @@ class State:
     def release_parents(self, job: Record) -> None:
         """Make the finished parents of a finished job deletable, if no other job needs them."""
         parents = [parent for parent_id in parents_of(job) if (parent := self.find(parent_id))]
-        needed = self.needed_ids()
+        needed = self.kept_ids()
         free = [parent for parent in parents if parent["status"] in FINISHED and parent["id"] not in needed]
         for parent in free:
             parent["finish_number"] = None

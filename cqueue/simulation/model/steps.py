@@ -54,11 +54,11 @@ def is_same(one: bytes, other: bytes, rules: int) -> bool:
 
 
 def time_out(job: Record, now_ms: int, rules: int) -> None:
-    """End the waits whose time is over. A step that is about to run again gets no timeout."""
+    """End the waits whose time is over. A step that is about to run again gets no timeout, nor do children."""
     waits = job["waits"] or [Wait((name,), 0) for name in awaited(job)]
     for name in [name for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
         known = step_of(job, name)
-        if known is None or known.kind != "retry":
+        if known is None or known.kind not in {"retry", "children"}:
             put(job, outcomes(job, name)[1], Step(b"null", now_ms, kind="timeout" if rules >= V0_6 else ""))
     job.update(waits=tuple(wait for wait in waits if wait.ends_ms > now_ms), waits_for="")
 

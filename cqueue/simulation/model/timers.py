@@ -98,7 +98,7 @@ def next_due_ms(state: State) -> int | None:
     times += [queue[name] for queue in state.queues for name in ("cleanup_ms", "refill_ms") if queue[name] is not None]
     times += [refill[0] for refill in key_refills(state)] + rate_limits.shared_refills(state)
     times += [key["until_ms"] for key in state.unique_keys if key["until_ms"] is not None]
-    times += [state.now_ms for _ in state.notifications]
+    times += [state.now_ms for _ in (*state.notifications, *state.planned)]
     times += [state.now_ms for queue in state.queues if queue["unreached"]]
     return min(times, default=None)
 

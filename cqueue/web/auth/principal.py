@@ -95,6 +95,8 @@ class Principal(Struct, frozen=True):
         if isinstance(operation, _PER_JOB):
             if isinstance(operation, operations.Update) and operation.changes.queue is not None:
                 self.check_queue(operation.changes.queue)
+            for new in operation.new_jobs if isinstance(operation, operations.Spawn) else ():
+                self.check_queue(new.queue)
             return operations.Scoped(self.queues, operation)
         if isinstance(operation, operations.SetLimit | operations.DropLimit):
             raise Refused(

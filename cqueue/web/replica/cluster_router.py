@@ -57,6 +57,7 @@ def _names_in(jobs: Iterable[NewJob], *, have_parents: bool = False) -> dict[str
 
 _NAMES: Final[dict[type, Callable[[Any], Iterable[str | None]]]] = {
     Enqueue: lambda request: _names_in(request.jobs, have_parents=bool(ids_of(request))),
+    operations.Spawn: lambda request: _names_in(request.new_jobs, have_parents=True),
     SetSchedule: lambda request: (request.name, *_names_in([request.settings.job])),
     Update: lambda request: (request.changes.queue,),
     operations.SetQueue: lambda request: (request.queue, request.dead_letter_queue),
@@ -70,7 +71,8 @@ _NAMES: Final[dict[type, Callable[[Any], Iterable[str | None]]]] = {
 }
 """The names of the queues, schedules and shared limits that a request needs.
 
-Jobs that depend on existing ones are added where these are, whatever their queues.
+Jobs that depend on existing ones are added where these are, whatever their queues. So are the jobs that a report
+brings.
 """
 
 
@@ -193,7 +195,7 @@ class Router(Forwarder):
                 raise ForwardRequest(partial(setters.get(kind, self._change), homes[0], path))
             is_found = kind in _FOUND and environ["PATH_INFO"] != "/"
             raise ForwardRequest(partial(self._find if is_found else self.ask, homes[0]))
-        if kind in _OF_JOBS and not (kind is Update and request.changes.queue):
+        if kind in _OF_JOBS and kind is not operations.Spawn and not (kind is Update and request.changes.queue):
             raise ForwardRequest(partial(self._settle, ids_of(request)))
         raise Refused(f"this is about several clusters: {', '.join(homes)}", code="several_clusters")
 

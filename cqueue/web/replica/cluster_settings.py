@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from cqueue.clusters import Clusters
-from cqueue.core.operations import Enqueue, SetQueue
+from cqueue.core.operations import Enqueue, SetQueue, Spawn
 from cqueue.core.queries import GetQueue
 from cqueue.core.results import QueueState, Refusal
 from cqueue.core.settings import QueueSettings
@@ -50,13 +50,13 @@ class CopyAnswer(Struct):
         return cls(msgspec.json.encode(shown).decode(), bool(settings.push_url))
 
 
-def foreign_queues(operation: Enqueue, clusters: Clusters) -> list[str]:
-    """The queues of other clusters that get jobs here, because the request depends on jobs of this cluster."""
-    names = dict.fromkeys([new.queue for new in operation.jobs]) if ids_of(operation) else ()
+def foreign_queues(operation: Enqueue | Spawn, clusters: Clusters) -> list[str]:
+    """The queues of other clusters that get jobs here, because the request names jobs of this cluster."""
+    names = dict.fromkeys([new.queue for new in operation.new_jobs]) if ids_of(operation) else ()
     return [name for name in names if clusters.of_queue(name) != clusters.own]
 
 
-def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue) -> None:
+def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | Spawn) -> None:
     """Give the foreign queues of a request the settings that they have at home.
 
     The rows of an outbox are committed already, so nothing here refuses them: they get what can be copied.
@@ -66,7 +66,7 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue) ->
         Unavailable: the home of a queue does not answer, and this cluster has no copy yet.
         Problem: this cluster cannot store the settings.
     """
-    is_outbox = any(new.type == _MARKER and new.options and new.options.depends_on for new in operation.jobs)
+    is_outbox = any(new.type == _MARKER and new.options and new.options.depends_on for new in operation.new_jobs)
     names = foreign_queues(operation, forwarder.clusters)
     if is_outbox:
         copy_what_works(forwarder, environ, names)

@@ -10,7 +10,17 @@ from msgspec.structs import replace
 from cqueue.core import limits
 from cqueue.core.job_history import carried
 from cqueue.core.jobs import Job
-from cqueue.core.queries import CountLeft, Explain, GetGraph, GetHistory, GetJob, GetParents, GetStats, ListJobs
+from cqueue.core.queries import (
+    CountLeft,
+    Explain,
+    GetChildren,
+    GetGraph,
+    GetHistory,
+    GetJob,
+    GetParents,
+    GetStats,
+    ListJobs,
+)
 from cqueue.core.results import Room
 from cqueue.web.auth.principal import CONSUMERS, EVERYONE
 from cqueue.web.http import Environ
@@ -142,9 +152,24 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
         page, index = replica.query(environ, job.decode_page, query, given)
         return Answer(200, job.page_json(page.jobs, parameters.cursor_of(page.next), gone=page.gone), index)
 
+    @route(
+        app,
+        "GET /jobs/<id:job_id>/children",
+        _of_job(
+            "as many as fit into one answer", job.PageAnswer, "step_not_found", query=parameters.ChildrenParameters
+        ),
+    )
+    def get_children(environ: Environ, job_id: int) -> Answer:
+        """Lists the children of a job, with their results."""
+        given = parameters.read(environ, parameters.ChildrenParameters)
+        query = GetChildren(job_id, given.name or "", parameters.cursor_id(given.cursor), given.limit)
+        page, index = replica.query(environ, job.decode_page, query, given)
+        cursor = parameters.cursor_of(page.next)
+        return Answer(200, job.page_json(page.jobs, cursor, gone=page.gone, unfinished=page.unfinished), index)
+
     @route(app, "GET /jobs/<id:job_id>/graph", _of_job("the jobs", job.GraphAnswer))
     def get_graph(environ: Environ, job_id: int) -> Answer:
-        """Shows a job and all jobs connected to it by dependencies."""
+        """Shows a job and all jobs connected to it as dependents or children."""
         found, index = replica.query(environ, job.decode_graph, GetGraph(job_id))
         return Answer(200, job.graph_json(job_id, found), index)
 

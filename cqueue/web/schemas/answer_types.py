@@ -58,6 +58,7 @@ _TYPES: Final[dict[str, Any]] = {
     "event": fields.EventName,
     "every_seconds": schedules.EverySeconds,
     "failure": _FAILURE,
+    "first_failed": fields.Id,
     "refused": _like(str, "the code of an error", "queue_full"),
     "id": fields.Id,
     "index": Index,
@@ -67,6 +68,7 @@ _TYPES: Final[dict[str, Any]] = {
     "name": fields.QueueName,
     "next": fields.Cursor,
     "note": fields.Note,
+    "parent_id": fields.Id,
     "payload": fields.Payload,
     "percent": fields.Percent,
     "queue": fields.QueueName,
@@ -101,6 +103,7 @@ _TYPES: Final[dict[str, Any]] = {
     "HistoryAnswer.range": _like(str, None, "hour"),
     "JobAnswer.cancelled_dependents": _CANCELLED,
     "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that moved it to its dead-letter queue", "mail"),
+    "JobAnswer.enqueued": fields.Id,
     "JobAnswer.last_error": _like(
         str, "the line that names its newest error; empty: that has no text", "ValueError: no address"
     ),
@@ -112,6 +115,7 @@ _TYPES: Final[dict[str, Any]] = {
     "QueueAnswer.jobs": _BY_STATUS,
     "QueueAnswer.rates": _like(dict[str, float], None, dict.fromkeys(EVENTS, 0.35)),
     "ResultAnswer.cancelled_dependents": _CANCELLED,
+    "ResultAnswer.enqueued": fields.Id,
     "ScheduleAnswer.next": _SLOT,
     "SeriesAnswer.queue": fields.QueueName | None | UnsetType,
     "SeriesAnswer.type": fields.TypeName | None | UnsetType,

@@ -180,10 +180,14 @@ def _read_many(data: bytes) -> list[NewJob]:
     try:
         return _new_jobs(_plain_many.decode(data), repeat(None), _in_array)
     except ValidationError:
-        news = _full_many.decode(data)
-        options = [_options_of_job(new, f"/{position}", position) for position, new in enumerate(news)]
-        _check_parents(options)
-        return _new_jobs(news, options, _in_array)
+        return jobs_of(_full_many.decode(data), "")
+
+
+def jobs_of(news: list[Any], pointer: str) -> list[NewJob]:
+    """Convert an array of jobs, which is at `pointer` in the body."""
+    options = [_options_of_job(new, f"{pointer}/{position}", position) for position, new in enumerate(news)]
+    _check_parents(options, pointer)
+    return _new_jobs(news, options, partial(fields.place, array=pointer))
 
 
 def template_of(new: Any, pointer: str) -> NewJob:
@@ -339,7 +343,7 @@ def _depends_on(new: Any, pointer: str, position: int) -> DependsOn | None:
     return DependsOn(tuple(parents), on_failure) if parents else None
 
 
-def _check_parents(options: list[Options | None]) -> None:
+def _check_parents(options: list[Options | None], pointer: str) -> None:
     """Refuse an array whose jobs have too many dependencies in total, at the job that exceeds the limit."""
     counted = 0
     for position, each in enumerate(options):
@@ -347,7 +351,7 @@ def _check_parents(options: list[Options | None]) -> None:
             counted += len(each.depends_on.parents)
             if counted > limits.ENQUEUE_PARENTS_MAX:
                 what = f"what jobs of one request depend on may be {limits.ENQUEUE_PARENTS_MAX:,} in all"
-                raise request_body.invalid_field(f"/{position}/depends_on", what)
+                raise request_body.invalid_field(f"{pointer}/{position}/depends_on", what)
 
 
 EnqueuedAnswer = answer_of(models.Enqueued)

@@ -23,7 +23,7 @@ from cqueue.core.jobs import (
     Job,
     JobLog,
 )
-from cqueue.core.results import Explanation, Found, Graph, History, Left, Page, Refusal, Stats
+from cqueue.core.results import Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
 from cqueue.web.schemas.queues import totals_of
@@ -46,6 +46,7 @@ ChangeAnswer = answer_of(models.Change)
 LineAnswer = answer_of(models.LogLine, "LineAnswer")
 LogAnswer = answer_of(models.JobLog, "LogAnswer")
 ExplanationAnswer = answer_of(models.Explanation)
+TallyAnswer = answer_of(models.Tally)
 NodeAnswer = answer_of(models.Node)
 GraphAnswer = answer_of(models.Graph)
 LeftAnswer = answer_of(models.Left)
@@ -152,6 +153,7 @@ def _show_details(answer: Any, details: Details) -> None:
         answer.tags = details.tags
     if details.parents is not None:
         answer.depends_on, answer.on_parent_failure = details.parents.ids, details.parents.on_failure
+    answer.parent_id = details.origin and details.origin.parent_id
     if details.order is not None:
         answer.order_key = details.order.key
     answer.attributes = shown_attributes(details.attributes) or UNSET
@@ -179,7 +181,8 @@ def _show_steps(answer: Any, details: Details) -> None:
         if step.is_error:
             errors.append(StepErrorAnswer(*stored, will_retry=step.kind == "retry"))
         else:
-            steps.append(StepAnswer(*stored, timed_out=step.is_timeout, with_errors=step.kind == "result"))
+            has_children = step.kind == "children"
+            steps.append(StepAnswer(*stored, step.is_timeout, step.kind == "result" or has_children, has_children))
     answer.steps, answer.step_errors = tuple(steps), tuple(errors)
     if answer.status != CONCLUDED:
         answer.waits = tuple([WaitAnswer(wait.names, shown_time(wait.ends_ms)) for wait in details.waits])
@@ -192,10 +195,10 @@ def show_group_keys(answer: Any, keys: GroupKeys) -> None:
         answer.shared_limit, answer.limit_weight = keys.shared, keys.weight
 
 
-def job_json(job: Job, cancelled_dependents: int = 0) -> bytes:
-    """A single job. cancelled_dependents: see `results.Done.dependents`."""
+def job_json(job: Job, cancelled_dependents: int = 0, enqueued: tuple[int, ...] = ()) -> bytes:
+    """A single job. cancelled_dependents, enqueued: see `results.Done`."""
     answer: Any = answers_of([job])[0]
-    answer.cancelled_dependents = cancelled_dependents
+    answer.cancelled_dependents, answer.enqueued = cancelled_dependents, enqueued
     return _encode(answer)
 
 
@@ -204,13 +207,15 @@ def jobs_json(jobs: list[Job]) -> bytes:
     return _encode(JobsAnswer(answers_of(jobs)))
 
 
-def page_json(jobs: list[Job], cursor: str | None, *, has_payloads: bool = True, gone: Sequence[int] = ()) -> bytes:
-    """One page of jobs. has_payloads: False: see `queries.ListJobs.show`. gone: see `results.Page`."""
+def page_json(
+    jobs: list[Job], cursor: str | None, *, has_payloads: bool = True, gone: Sequence[int] = (), unfinished: int = 0
+) -> bytes:
+    """One page of jobs. has_payloads: False: see `queries.ListJobs.show`. gone, unfinished: see `results.Page`."""
     answers: list[Any] = [*answers_of(jobs)]
     for answer in answers:
         if answer.errors and not has_payloads:
             answer.last_error, answer.errors = last_line(answer.errors[-1].error or ""), ()
-    return _encode(PageAnswer(tuple(answers), cursor, tuple(gone)))
+    return _encode(PageAnswer(tuple(answers), cursor, tuple(gone), unfinished))
 
 
 def left_json(own: Left, others: Sequence[bytes]) -> bytes:
@@ -255,12 +260,26 @@ def explanation_json(job_id: int, found: Explanation) -> bytes:
     if reasons in _READY and now_ms() - found.attended_ms >= UNATTENDED_MS:
         reasons = (*reasons, "no_consumer")
     waits_for, unset_limit = tuple(found.waits_for), found.unset_limit or None
-    return _encode(ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit))
+    children = _tally(found.children)
+    return _encode(
+        ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, children)
+    )
+
+
+def _tally(tally: Tally | None) -> Any:
+    return tally and TallyAnswer(
+        tally.total, tally.concluded, tally.failed, tally.unfinished, tuple(tally.first_failed)
+    )
 
 
 def graph_json(job_id: int, graph: Graph) -> bytes:
-    """The jobs that a job is connected with by dependencies."""
-    jobs = [NodeAnswer(node.id, node.type, node.status, node.queue, tuple(node.depends_on)) for node in graph.jobs]
+    """The jobs that a job is connected with."""
+    jobs = [
+        NodeAnswer(
+            node.id, node.type, node.status, node.queue, node.depends_on, node.parent_id or None, _tally(node.children)
+        )
+        for node in graph.jobs
+    ]
     return _encode(GraphAnswer(job_id, tuple(jobs), graph.is_whole))
 
 

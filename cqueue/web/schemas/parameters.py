@@ -91,6 +91,12 @@ class PageParameters(QueryParameters):
     cursor: fields.Cursor | UnsetType = UNSET
 
 
+class ChildrenParameters(PageParameters):
+    """Parameters of `GET /jobs/{id}/children`. name: only the children under this step."""
+
+    name: fields.StepName | UnsetType = UNSET
+
+
 class JobsParameters(PageParameters):
     """Parameters of `GET /jobs` and `GET /jobs/count`. A job must match all filters that are given."""
 

@@ -39,7 +39,7 @@ from cqueue.core.operations import (
 )
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
-from cqueue.web.schemas import dequeue, fields, filters
+from cqueue.web.schemas import dequeue, fields, filters, spawn
 from cqueue.web.schemas.fields import place
 from cqueue.web.schemas.filters import ByIds, Filter, SomeFilter, jobs_of
 
@@ -327,6 +327,7 @@ class ConsumerVerb(Generic[S]):
         make: (id, request, array, position) → item. array: pointer to the array that holds the request, if any.
         codes: possible refusals, beyond those of all actions of consumers.
         takes_next: whether the request may have the field `next`, as the consumer holds the job no longer.
+        brings: the fields with which the request for one job may bring new jobs; see `spawn`.
     """
 
     def __init__(
@@ -338,11 +339,12 @@ class ConsumerVerb(Generic[S]):
         make: Callable[[int, S, str | None, int], Any],
         *codes: str,
         takes_next: bool = False,
+        brings: tuple[spawn.Field, ...] = (),
     ) -> None:
-        self.meaning, self.takes_next = meaning, takes_next
-        self.codes = ("lease_lost", "not_in_progress", "token_required", *codes)
+        self.meaning, self.takes_next, self._brings = meaning, takes_next, bool(brings)
+        self.codes = ("lease_lost", "not_in_progress", "token_required", *codes, *(spawn.CODES if brings else ()))
         self._operation, self._item, self._make = operation, item, make
-        one, many = body, _many(ManyBody, body)
+        one, many = _extended(body, *brings) if brings else body, _many(ManyBody, body)
         self.body_of_one, self.body_of_many = one, Annotated[many, _ONE_OF_THEM]
         if takes_next:
             self.body_of_one = _with_next(one, dequeue.Body)
@@ -355,7 +357,9 @@ class ConsumerVerb(Generic[S]):
     def of_one(self, data: bytes, job_id: int) -> Settling:
         """The request for the job `job_id`."""
         body = request_body.decode(self._one.decode, data)
-        return Settling([job_id], self._operation([self._make(job_id, body, None, 0)]), self._next(body))
+        item = self._make(job_id, body, None, 0)
+        spawning = spawn.operation_of(body, item) if self._brings else None
+        return Settling([job_id], spawning or self._operation([item]), self._next(body))
 
     def of_many(self, data: bytes) -> Settling:
         """The request for the jobs in the body."""
@@ -502,10 +506,15 @@ def _many(base: type[B], body: type[Struct]) -> type[B]:
 
 
 def _with_next(body: type[T], kind: Any) -> type[T]:
-    """Derive the schema with the field `next` of this type, under the same name."""
+    """Derive the schema with the field `next` of this type."""
+    return _extended(body, ("next", kind | UnsetType, UNSET))
+
+
+def _extended(body: type[T], *added: spawn.Field) -> type[T]:
+    """Derive the schema with more fields, under the same name."""
     extended: type[T] = msgspec.defstruct(  # type: ignore[assignment]
         body.__name__,
-        [("next", kind | UnsetType, UNSET)],
+        added,
         bases=(body,),
         namespace={"__doc__": body.__doc__},
         forbid_unknown_fields=True,
@@ -541,18 +550,28 @@ def _ids_or_filter(body: type[NothingBody]) -> type[ManyOrFilterBody]:
 
 
 VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
-    "conclude": ConsumerVerb("Concludes a job.", Conclude, Conclusion, ConcludeBody, conclusion, takes_next=True),
+    "conclude": ConsumerVerb(
+        "Concludes a job.", Conclude, Conclusion, ConcludeBody, conclusion, takes_next=True, brings=spawn.ENQUEUE
+    ),
     "fail": ConsumerVerb("Fails the current attempt.", Fail, FailedAttempt, FailBody, failed, takes_next=True),
     "release": ConsumerVerb(
         "Returns a job to its queue; the attempt does not count.",
         *(Release, Held, ReleaseBody, held),
-        "steps_full",
+        *("steps_full", "step_exists"),
         takes_next=True,
+        brings=spawn.CHILDREN,
     ),
     "extend": ConsumerVerb("Extends a lease.", Extend, Extension, ExtendBody, extension),
     "end-lease": ConsumerVerb("Ends a lease early.", EndLease, EarlyEnd, EndLeaseBody, early_end),
     "progress": ConsumerVerb(
-        "Reports the progress of a job.", Progress, Report, ProgressBody, report, "step_exists", "steps_full"
+        "Reports the progress of a job.",
+        Progress,
+        Report,
+        ProgressBody,
+        report,
+        "step_exists",
+        "steps_full",
+        brings=spawn.CHILDREN,
     ),
     "answer": AnswerVerb(
         "Stores a step of a job, which need not wait for it yet.",

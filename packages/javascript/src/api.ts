@@ -226,6 +226,8 @@ export interface ConcludeBody {
   lease_token?: number;
   /** any JSON value */
   result?: Json;
+  /** jobs to add in the same log entry; either both happen, or neither */
+  enqueue?: EnqueueBody[];
   next?: DequeueBody;
 }
 
@@ -442,7 +444,7 @@ export interface EventAnswer {
  *
  * reasons: such as `queue_paused`. until: when the reason ends by itself. ahead: how many jobs are handed out
  * before it. waits_for: the jobs that block it. unset_limit: the shared limit that it names, but that does not
- * exist: it limits nothing.
+ * exist: it limits nothing. children: how its children stand, if it has any.
  */
 export interface ExplanationAnswer {
   /** a job's id */
@@ -455,6 +457,7 @@ export interface ExplanationAnswer {
   waits_for?: number[];
   /** of a limit that jobs of several queues share */
   unset_limit?: string;
+  children?: TallyAnswer;
 }
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
@@ -653,7 +656,7 @@ export interface FilteredAnswer {
 }
 
 /**
- * Jobs connected by dependencies, parents first.
+ * Jobs that are connected as dependents or children, by ascending id.
  *
  * id: of the job that was asked for. complete: there are no further jobs.
  */
@@ -753,6 +756,9 @@ export interface JobAnswer {
   waits?: WaitAnswer[];
   /** how many */
   uncounted_attempts?: number;
+  /** a job's id */
+  parent_id?: number;
+  enqueued?: number[];
 }
 
 /** The jobs handed out. */
@@ -868,7 +874,11 @@ export interface NearLimitAnswer {
   cluster?: string;
 }
 
-/** One job of a graph. depends_on: its parents, also those that are no longer kept. */
+/**
+ * One job of a graph. depends_on: the jobs that it depends on, also those that are no longer kept.
+ *
+ * parent_id: the job whose child it is. children: how its own children stand, if it has any.
+ */
 export interface NodeAnswer {
   /** a job's id */
   id: number;
@@ -878,6 +888,9 @@ export interface NodeAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   queue: string;
   depends_on?: number[];
+  /** a job's id */
+  parent_id?: number;
+  children?: TallyAnswer;
 }
 
 /** No fields beyond those that name the job, queue or schedule. */
@@ -916,12 +929,15 @@ export interface Ordered {
 /**
  * One page of jobs. next: the cursor of the next page; null: this is the last one.
  *
- * gone: in a list of parents, the ids of all that are no longer kept.
+ * gone: in a list of parents, the ids of all that are no longer kept; in a list of children, those that would be on
+ * this page. unfinished: in a list of children, how many of them all are still to end.
  */
 export interface PageAnswer {
   jobs: JobAnswer[];
   next: string | null;
   gone?: number[];
+  /** how many */
+  unfinished?: number;
 }
 
 /** An earlier job of the same array, by its position from 0. */
@@ -971,6 +987,12 @@ export interface ProgressBody {
   log?: string[];
   steps?: StepBody[];
   step_errors?: StepErrorBody[];
+  /** jobs to add in the same log entry; either both happen, or neither */
+  enqueue?: EnqueueBody[];
+  /** the jobs are children under the step with this name */
+  children?: string;
+  /** how many children of the step come before these */
+  offset?: number;
 }
 
 /**
@@ -1151,6 +1173,12 @@ export interface ReleaseBody {
   wait_for?: string;
   waits?: WaitBody[];
   begun?: boolean;
+  /** jobs to add in the same log entry; either both happen, or neither */
+  enqueue?: EnqueueBody[];
+  /** the jobs are children under the step with this name */
+  children?: string;
+  /** how many children of the step come before these */
+  offset?: number;
   next?: DequeueBody;
 }
 
@@ -1197,6 +1225,7 @@ export interface ResultAnswer {
   cancel_requested?: boolean;
   /** how many other jobs are cancelled because they depend on it */
   cancelled_dependents?: number;
+  enqueued?: number[];
 }
 
 /** The outcome for each job, in the order of the request, and the next job; with `count` a list. */
@@ -1388,6 +1417,7 @@ export interface StepAnswer {
   attempt?: number;
   timed_out?: boolean;
   with_errors?: boolean;
+  has_children?: boolean;
 }
 
 /** A value that the job keeps under a name. The first value of a name stays. */
@@ -1418,6 +1448,23 @@ export interface StepErrorBody {
   /** any JSON value */
   error: Json;
   will_retry?: boolean;
+}
+
+/**
+ * How the children of a job stand. Those that are no longer kept count only for `total`.
+ *
+ * first_failed: the ids of the first ten that have failed.
+ */
+export interface TallyAnswer {
+  /** how many */
+  total: number;
+  /** how many */
+  concluded: number;
+  /** how many */
+  failed: number;
+  /** how many */
+  unfinished: number;
+  first_failed: number[];
 }
 
 /** The job that is enqueued for each slot. Omitted fields follow the settings of its queue. */
@@ -1699,6 +1746,12 @@ export interface Routes {
     body: NothingBody;
     answer: JobAnswer | ResultAnswer;
   };
+  /** Lists the children of a job, with their results. */
+  "GET /jobs/{id}/children": {
+    parameters: { id: number; consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; name?: string; };
+    body: undefined;
+    answer: PageAnswer;
+  };
   /** Concludes a job. */
   "POST /jobs/{id}/conclude": {
     parameters: { id: number; };
@@ -1729,7 +1782,7 @@ export interface Routes {
     body: FailBody;
     answer: JobAnswer | ResultAnswer | JobAndNextAnswer | ResultAndNextAnswer;
   };
-  /** Shows a job and all jobs connected to it by dependencies. */
+  /** Shows a job and all jobs connected to it as dependents or children. */
   "GET /jobs/{id}/graph": {
     parameters: { id: number; consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;

@@ -21,6 +21,8 @@ type Settled = { results: api.ResultAnswer[]; next: Job[] };
 type Result = { id: number; lease_token?: number; result?: Json };
 
 const WAIT_SECONDS_MAX = 60;
+/** How long to repeat a report that brings jobs, before the worker checks whether it still holds the job. */
+const BRING_SECONDS = 5;
 const FINISHED = new Set(["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]);
 /** Reports that may be repeated with the lease token, except to add to a log. */
 const IDEMPOTENT = new Set(["conclude", "extend", "progress"]);
@@ -170,6 +172,23 @@ export class Client {
     for await (const parent of all) found.push(parent);
     if (gone.length > 0) throw new ParentsGone(gone, found);
     return found;
+  }
+
+  /** One page of the children of a job, with their results. name: only those under this step. */
+  async children(
+    job: WhichJob,
+    which: { name?: string; cursor?: string | undefined; limit?: number } = {},
+  ): Promise<Omit<api.PageAnswer, "jobs"> & { jobs: Job[] }> {
+    const { value, text } = await this.#call("GET /jobs/{id}/children", { id: idOf(job), ...which });
+    const page = value as api.PageAnswer;
+    return { ...page, jobs: jobsOf(page.jobs, () => membersOf(text).get("jobs")!) };
+  }
+
+  /** For the worker: a report with the JSON of new jobs. It is not repeated while the queue has no room for them. */
+  async bring(job: WhichJob, verb: "conclude" | "progress", fields: object, jobs: readonly string[]): Promise<void> {
+    const body = `${encode({ ...leaseOf(job), ...fields }).slice(0, -1)},"enqueue":[${jobs.join()}]}`;
+    const options = { again: "always", timeoutSeconds: BRING_SECONDS, finalCode: "queue_full" } as const;
+    await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, options);
   }
 
   /** Wait until a job has finished or is a dead letter, and return it as it is then. */

@@ -1,7 +1,8 @@
 /** `Context`, which a handler receives with its job. */
-import type { Json } from "./api.js";
-import { Cancelled } from "./errors.js";
-import type { Job } from "./jobs.js";
+import type { EnqueueBody, Json } from "./api.js";
+import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
+import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
+import { encode, type Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
 import { type Answered, type Outcome, type Retries, type StepHost, Steps } from "./steps.js";
 
@@ -36,6 +37,8 @@ export class Context {
   #progress: Progress | undefined;
   #lines: string[] = [];
   #steps: Steps | undefined;
+  /** For the worker: the JSON of the jobs that `enqueueNext` has got. */
+  nextJobs: string[] | undefined;
 
   constructor(job: Job, host: Host) {
     this.#job = job;
@@ -118,6 +121,41 @@ export class Context {
     return this.#ownSteps.waitFor(names, timeoutSeconds);
   }
 
+  /**
+   * Add up to 10,000 children once in the life of the job, and give their results in the same order. Until all have
+   * ended, the job waits without a worker: the handler goes no further, and is called again.
+   *
+   * Throws `ChildrenFailed` if some have ended without a result. returnErrors: the list has a `ChildFailed` for those.
+   */
+  gather<Result = Json>(
+    name: string,
+    jobs: readonly EnqueueBody[],
+    options?: { parse?: Parse<Result>; returnErrors?: false },
+  ): Promise<Result[]>;
+  gather<Result = Json>(
+    name: string,
+    jobs: readonly EnqueueBody[],
+    options: { parse?: Parse<Result>; returnErrors: boolean },
+  ): Promise<(Result | ChildFailed)[]>;
+  async gather(
+    name: string,
+    jobs: readonly EnqueueBody[],
+    { parse, returnErrors = false }: { parse?: Parse<unknown>; returnErrors?: boolean } = {},
+  ): Promise<unknown[]> {
+    const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX));
+    const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
+    // If this error ends the attempt, the stored one is removed.
+    if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });
+    return results;
+  }
+
+  /** Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once. */
+  enqueueNext(jobs: readonly EnqueueBody[]): void {
+    this.#steps?.checkOutside("enqueueNext");
+    const before = this.nextJobs ?? [];
+    this.nextJobs = [...before, ...encoded(jobs, REPORT_JOBS_MAX - before.length)];
+  }
+
   /** Report progress, within 0.1 s. percent: 0 to 100. Throws if the handler has to stop. */
   progress(percent?: number, note?: string): void {
     this.check();
@@ -167,6 +205,16 @@ export class Context {
     while (this.#lines.length > 0) reports.push({ log: this.#lines.splice(0, LOG_LINES_MAX) });
     this.#progress = undefined;
     return reports;
+  }
+}
+
+/** The JSON of each new job, as it is now. If there is none, the job becomes DEAD: another attempt would not help. */
+function encoded(jobs: readonly EnqueueBody[], countMax: number): string[] {
+  if (jobs.length > countMax) throw new Dead(`expected up to ${countMax} new jobs, but got ${jobs.length}`);
+  try {
+    return jobs.map(encode);
+  } catch (error) {
+    throw new Dead(`a new job cannot be encoded: ${String(error)}`);
   }
 }
 

@@ -83,6 +83,53 @@ export class ParentsGone extends Dead {
   }
 }
 
+/** One child has ended without a result. position: in the list that `gather` got. Without `job`, it was purged. */
+export class ChildFailed extends Dead {
+  constructor(
+    readonly id: number,
+    readonly position: number,
+    readonly job: Job | undefined,
+  ) {
+    super(job ? new JobFailed(job).message.split("\n")[0] : `job ${id} is no longer kept`);
+  }
+}
+
+const NAMED_MAX = 5; // in a message
+
+/** Children have ended without a result. Unless a handler catches this, its job becomes DEAD. */
+export class ChildrenFailed extends Dead {
+  readonly errors: ChildFailed[];
+
+  /** results: for each child, its result or its `ChildFailed`. */
+  constructor(
+    name: string,
+    readonly results: unknown[],
+    options?: ErrorOptions,
+  ) {
+    const errors = results.filter((each) => each instanceof ChildFailed);
+    const named = errors.slice(0, NAMED_MAX).map(({ message }) => message);
+    if (errors.length > NAMED_MAX) named.push(`and ${errors.length - NAMED_MAX} more`);
+    super(
+      `${errors.length} of ${results.length} children of the step ${name} have failed: ${named.join("; ")}`,
+      options,
+    );
+    this.errors = errors;
+  }
+}
+
+/**
+ * For the worker: which children had failed when the handler went on. It is stored as the error of a step, so that the
+ * handler takes the same branch again after such a child was redriven. bits: hexadecimal, one for each position.
+ */
+export class FailedPositions extends Error {
+  constructor(
+    message: string,
+    readonly bits: string,
+  ) {
+    super(message);
+  }
+}
+
 /** The reason of `context.signal`, thrown by `context.check`. Its name is that of all errors after an abort. */
 export class Cancelled extends Error {
   override readonly name = "AbortError";

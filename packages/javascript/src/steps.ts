@@ -4,13 +4,15 @@
  *     result    is stored before the handler gets it
  *     error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
  *     wait      has a number under its name; the n-th wait gets the n-th outcome
+ *     children  are stored under their name; that the handler has got their outcomes is the step `NAME#gathered`
  *
  * `Context` has the methods for handlers. cqueue/worker/steps.py has the same rules.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import type { BackoffBody, Json, ProgressBody, StepAnswer, WaitBody } from "./api.js";
-import { Cancelled, Dead, Retry } from "./errors.js";
+import { checkAll, checkSame, type Child, type Gathering, outcomesOf } from "./children.js";
+import { Cancelled, Dead, FailedPositions, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
 import { checkRange, SECONDS_MAX } from "./ranges.js";
 import {
@@ -30,6 +32,8 @@ export interface StepHost {
   errors: readonly ErrorClass[];
   /** Resolves when the queue has the result or error of a step: with false if a client has answered it meanwhile. */
   store(job: Job, name: string, report: ProgressBody): Promise<boolean>;
+  /** Add the children that a job lacks, and give all of them; undefined: some are still to end. */
+  gather(job: Job, wanted: Gathering): Promise<Child[] | undefined>;
   /** Ends the attempt: the job goes on when the first of these waits ends; without any, at once. */
   release(job: Job, waits: readonly WaitBody[]): void;
 }
@@ -97,6 +101,8 @@ export class Steps {
   readonly #waits: WaitBody[] = [];
   /** Stored outcomes that the handler has asked for, and not got yet. */
   readonly #replays: { position: number; resolve: () => void }[] = [];
+  /** The positions of stored outcomes of `gather` whose results are being read. Later outcomes wait for those. */
+  readonly #reading = new Set<number>();
   /** The step that was stored last. */
   #newest: string;
   #running = 0;
@@ -208,6 +214,7 @@ export class Steps {
           .resolve(),
       );
     });
+    if ([...this.#reading].some((other) => other < position)) return sleep(POLL_MS).then(() => this.#inTurn(position));
     this.#noteOutcome();
   }
 
@@ -239,8 +246,7 @@ export class Steps {
 
   /** The error of a record, when it is its turn. */
   async #replayError(name: string, record: ErrorRecord): Promise<unknown> {
-    const after = this.#stored.get(record.after ?? "")?.position ?? -1;
-    await this.#inTurn(after + ((record.number ?? 0) + 1) / (STEPS_MAX + 2));
+    await this.#inTurn(this.#positionOf(record));
     const rebuilt = rebuild(record, this.#host.errors, (property) =>
       this.die(
         `the handler reads the property ${property} of the error of the step ${name}, which could not be stored.` +
@@ -254,6 +260,10 @@ export class Steps {
     }
     this.#raised.push({ name, ...rebuilt });
     return rebuilt.error;
+  }
+
+  #positionOf(record: ErrorRecord): number {
+    return (this.#stored.get(record.after ?? "")?.position ?? -1) + ((record.number ?? 0) + 1) / (STEPS_MAX + 2);
   }
 
   #lastError(name: string): ErrorRecord | undefined {
@@ -274,6 +284,65 @@ export class Steps {
     this.#unsent.clear();
     await (this.#sent = Promise.all([this.#sent, ...sent]).then(() => undefined));
     return !this.#isAnswered;
+  }
+
+  // -- children
+
+  /** The result or the `ChildFailed` of each of these children. cause: the stored error, if some have failed. */
+  async gather(name: string, jobs: readonly string[]): Promise<{ outcomes: Json[]; cause?: unknown }> {
+    if (this.#isOver) return new Promise(() => {});
+    this.#begin([name]);
+    const children = await this.#children(name, jobs);
+    const outcome = await outcomeOf(() => this.run(gatheredName(name), () => checkAll(children), {}));
+    const cause = "error" in outcome ? outcome.error : undefined;
+    if (this.#left) throw this.#left;
+    if (cause !== undefined && !(cause instanceof FailedPositions)) {
+      this.die(`a worker in another language has stored which children of the step ${name} have failed`);
+    }
+    try {
+      return { outcomes: outcomesOf(name, children, cause), cause };
+    } catch (error) {
+      throw (this.#left ??= error as Error);
+    }
+  }
+
+  /** Add the children that the job lacks, and leave the handler unless all of them have ended. */
+  async #children(name: string, jobs: readonly string[]): Promise<Child[]> {
+    const step = this.#stored.get(name);
+    if (this.#asked.has(name) || this.#waited.has(name) || (step && !step.has_children)) {
+      this.die(`the handler has two steps with the name ${name}`);
+    }
+    this.#asked.add(name);
+    this.#unasked.delete(name);
+    const stored = ((step?.value ?? []) as [number, number][]).reduce(
+      (sum, [first, last]) => sum + last - first + 1,
+      0,
+    );
+    const record = this.#errors.get(gatheredName(name));
+    const position = record ? this.#positionOf(record) : this.#stored.get(gatheredName(name))?.position;
+    const mustRead = position !== undefined;
+    if (stored > jobs.length || (mustRead && stored !== jobs.length)) {
+      this.die(
+        `the step ${name} has ${stored} children, but the handler now gives ${jobs.length}: let an earlier step make` +
+          " the list",
+      );
+    }
+    if (jobs.length === 0) return [];
+    let children: Child[] | undefined;
+    this.#running++;
+    if (mustRead) this.#reading.add(position);
+    try {
+      if (!step) await this.#checkNew([name]);
+      if (await this.#storeErrors()) children = await this.#host.gather(this.#job, { name, jobs, stored, mustRead });
+      checkSame(name, jobs, children ?? []);
+    } catch (error) {
+      throw (this.#left ??= error as Error);
+    } finally {
+      this.#running--;
+      if (mustRead) this.#reading.delete(position);
+    }
+    this.hasAdvanced ||= stored < jobs.length;
+    return children ?? this.#leave({ names: [name], seconds: SECONDS_MAX });
   }
 
   // -- waits
@@ -349,6 +418,12 @@ export class Steps {
   }
 
   // -- what steps and waits have in common
+
+  /** Make the job DEAD within a step. What a step does besides its result is lost when the handler is called again. */
+  checkOutside(what: string): void {
+    if (inside.getStore() === this)
+      this.die(`${what} is called within a step, which does not run again: call it after the step`);
+  }
 
   /** Make the job DEAD, whatever the handler catches. */
   die(why: string): never {
@@ -443,6 +518,11 @@ function numbered(name: string, number: number): string {
 /** The name under which a step that has a result keeps the errors of its earlier calls. */
 function errorsName(name: string): string {
   return [...`${name}#errors`].slice(-NAME_CHARS_MAX).join("");
+}
+
+/** The name of the step which stores that the handler has got the outcomes of its children. */
+function gatheredName(name: string): string {
+  return [...`${name}#gathered`].slice(-NAME_CHARS_MAX).join("");
 }
 
 function listed(names: readonly string[]): string {

@@ -6,9 +6,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { DequeueBody, Json, LeftAnswer, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
 import { Batcher } from "./batcher.js";
+import { gather } from "./children.js";
 import { Client } from "./client.js";
 import { Context, type Host } from "./context.js";
-import { Cancelled, type CqueueError, Dead, Refused, Retry } from "./errors.js";
+import { Cancelled, CqueueError, Dead, Refused, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
 import { checkRange } from "./ranges.js";
 import { isFinal, logDefault, type Settings } from "./retry.js";
@@ -61,6 +62,8 @@ interface Attempt {
   timer?: NodeJS.Timeout;
   /** Whether it has an outcome, which the queue may not have yet, or has lost its lease. */
   hasEnded: boolean;
+  /** Whether its conclusion with new jobs is under way, whose answer says whether the lease was lost. */
+  isConcluding?: boolean;
   /** Settled when the queue has what the handler has reported. */
   reported?: Promise<void>;
 }
@@ -95,6 +98,11 @@ const NOT_UPGRADED = "not_upgraded";
 const NEWER = " newer";
 /** When to try a wait again that older nodes do not know. */
 const UPGRADE_SECONDS = 300;
+/** The codes with which the queue refuses new jobs for the time being, and when their job then runs again. */
+const NO_ROOM = new Set(["queue_full", "disk_full", NOT_UPGRADED]);
+const NO_ROOM_SECONDS = 5;
+/** The codes with which it refuses a report because the job is no longer held. */
+const LOST = new Set(["lease_lost", "gone", "not_found"]);
 /** Process managers signal a process and then its group. */
 const SAME_SIGNAL_MS = 1_000;
 
@@ -148,6 +156,7 @@ export class Worker {
       parents: (job) => this.#client.parents(job),
       errors,
       store: (job, name, report) => this.#store(this.#held.get(job), name, report),
+      gather: (job, wanted) => gather(this.#client, job, wanted, (request) => this.#insist(job, request)),
       release: (job, waits) => {
         const attempt = this.#held.get(job);
         if (attempt) void this.#end(attempt, "release", waiting(waits));
@@ -347,7 +356,8 @@ export class Worker {
       if (ending) await ending;
       if (isOverdue) return timeOut();
       if ("error" in outcome) throw outcome.error;
-      void this.#end(attempt, "conclude", outcome);
+      if (context.nextJobs?.length) await this.#concludeWithJobs(attempt, outcome, context.nextJobs);
+      else void this.#end(attempt, "conclude", outcome);
     } catch (error) {
       if (isOverdue) timeOut();
       // The queue makes a cancelled job CANCELLED, whatever is reported.
@@ -395,6 +405,53 @@ export class Worker {
       }
     }
     this.#forget(attempt);
+  }
+
+  // -- reports that bring new jobs
+
+  /** Conclude one job, and add the jobs that its handler has given to `enqueueNext`. */
+  async #concludeWithJobs(attempt: Attempt, fields: object, jobs: readonly string[]): Promise<void> {
+    clearTimeout(attempt.timer);
+    await this.#tellProgress(attempt);
+    attempt.isConcluding = true;
+    try {
+      await this.#insist(attempt.job, () => this.#client.bring(attempt.job, "conclude", fields, jobs));
+    } catch (error) {
+      throw error instanceof Cancelled
+        ? error
+        : new Dead(`the result or the next jobs were refused: ${(error as Error).message}`);
+    } finally {
+      attempt.isConcluding = false;
+    }
+    attempt.hasEnded = true;
+    this.#ended++;
+    this.#forget(attempt);
+    void this.#end(attempt, "conclude"); // reports nothing any more, but lets the next handler begin
+  }
+
+  /** Repeat a request while no node answers. Throws `Cancelled` if the job is no longer held, or was given back. */
+  async #insist<Answer>(job: Job, request: () => Promise<Answer>): Promise<Answer> {
+    const attempt = this.#held.get(job);
+    while (attempt && !attempt.hasEnded && this.#held.has(job)) {
+      try {
+        return await request();
+      } catch (error) {
+        const code = codeOf(error);
+        if (LOST.has(code)) {
+          attempt.isConcluding = false;
+          this.#lose(attempt, code);
+        } else if (NO_ROOM.has(code)) {
+          const why = (error as Error).message;
+          this.#log("new_jobs_refused", { id: job.id, type: job.type, why, again_in_seconds: NO_ROOM_SECONDS });
+          if (!attempt.context.reason)
+            attempt.context.progress(undefined, `its new jobs were refused: ${why.slice(0, 500)}`);
+          void this.#end(attempt, "release", { delay_seconds: NO_ROOM_SECONDS });
+          attempt.context.stop("lease_lost");
+        } else if (isRefused(error) || !(error instanceof CqueueError)) throw error;
+        else await sleep(PAUSE_MS);
+      }
+    }
+    throw new Cancelled(attempt?.context.reason ?? "lease_lost");
   }
 
   // -- reports
@@ -509,7 +566,7 @@ export class Worker {
   }
 
   #lose(attempt: Attempt, why: string): void {
-    if (attempt.hasEnded) return; // the report has its own answer
+    if (attempt.hasEnded || attempt.isConcluding) return; // the report has its own answer
     attempt.hasEnded = true;
     const { id, type, lease_token } = attempt.job;
     this.#log("lease_lost", { id, type, lease_token, why });
@@ -544,10 +601,10 @@ function isNewer(fields: object): boolean {
   return "waits" in fields || "step_errors" in fields || "begun" in fields;
 }
 
-/** The code of an error. Older nodes refuse fields that they do not know, and workers send no other unknown ones. */
+/** The code of an error. Older nodes refuse fields that they do not know, as all nodes do within new jobs. */
 function codeOf(error: unknown): string {
   const { code, message } = error as CqueueError;
-  return message.endsWith(": unknown field") ? NOT_UPGRADED : code;
+  return message.endsWith(": unknown field") && !message.startsWith("/enqueue/") ? NOT_UPGRADED : code;
 }
 
 /** Whether a report will never be taken: a node that is not upgraded takes it later. */

@@ -105,3 +105,9 @@ export function words(name) {
   const text = name.toLowerCase().replaceAll("_", " ");
   return text[0].toUpperCase() + text.slice(1);
 }
+
+/** How the children of a job stand: "37 of 50 done, 1 failed". */
+export function tallied({ total, concluded, failed, unfinished }) {
+  const gone = total - concluded - failed - unfinished;
+  return [`${count(concluded)} of ${count(total)} done`, failed > 0 && `${count(failed)} failed`, gone > 0 && `${count(gone)} no longer kept`].filter(Boolean).join(", ");
+}

@@ -1,5 +1,5 @@
 /**
- * The jobs that a job is connected with by dependencies, drawn from left to right: each is right of those it depends on.
+ * The jobs that a job is connected with, drawn from left to right: each is right of its parent and of those it depends on.
  *
  * Jobs have places in layers. A line that crosses a layer has a place there, too, so that it goes past the jobs and not
  * behind them. Of large graphs only the jobs nearest to this one are drawn.
@@ -7,7 +7,7 @@
 
 import { look } from "./api.js";
 import { fill, h, svg } from "./dom.js";
-import { count, jobsNamed } from "./format.js";
+import { count, jobsNamed, tallied } from "./format.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { badge } from "./widgets.js";
@@ -18,7 +18,7 @@ const HEIGHT = 58;
 const GAP = 14;
 const BETWEEN = 42;
 
-/** A card that keeps itself up to date. It is hidden if the job has no dependencies and no other job depends on it. */
+/** A card that keeps itself up to date. It is hidden if the job is connected with no other. */
 export function graph(id, signal) {
   const card = h("section", { class: "card", "aria-label": "Dependencies", "data-own": true, hidden: true });
 
@@ -28,7 +28,8 @@ export function graph(id, signal) {
       if (signal.aborted) return;
       const wasHidden = card.hidden;
       const drawn = nearest(jobs, Number(id));
-      fill(card, h("div", { class: "card-head" }, h("h2", {}, "Dependencies"), h("span", { class: "hint" }, about(drawn.length, jobs.length, complete))), drawing(drawn, Number(id)));
+      const hasChildren = jobs.some((job) => job.parent_id);
+      fill(card, h("div", { class: "card-head" }, h("h2", {}, hasChildren ? "Parents and children" : "Dependencies"), h("span", { class: "hint" }, about(drawn.length, jobs.length, complete, hasChildren))), drawing(drawn, Number(id)));
       card.hidden = jobs.length < 2;
       if (wasHidden && !card.hidden) centre(card.querySelector(".graph"));
     } catch {
@@ -39,8 +40,11 @@ export function graph(id, signal) {
   return card;
 }
 
-function about(drawn, found, complete) {
-  if (complete && drawn === found) return `${count(found)} jobs; arrows lead to those that wait`;
+/** The ids of the jobs that are drawn left of this one. */
+const leftOf = (job) => [...(job.depends_on ?? []), ...(job.parent_id ? [job.parent_id] : [])];
+
+function about(drawn, found, complete, hasChildren) {
+  if (complete && drawn === found) return `${count(found)} jobs; arrows lead to ${hasChildren ? "children, and to " : ""}those that wait`;
   return `The nearest ${count(drawn)} of ${complete ? "" : "more than "}${count(found)} jobs`;
 }
 
@@ -49,7 +53,7 @@ function nearest(jobs, id) {
   if (jobs.length <= DRAWN_MAX) return jobs;
   const beside = new Map(jobs.map((job) => [job.id, []]));
   for (const job of jobs) {
-    for (const parent of job.depends_on ?? []) {
+    for (const parent of leftOf(job)) {
       beside.get(parent)?.push(job.id);
       if (beside.has(parent)) beside.get(job.id).push(parent);
     }
@@ -75,7 +79,7 @@ function layersOf(jobs) {
     return place;
   };
   for (const job of jobs) {
-    const parents = (job.depends_on ?? []).map((parent) => places.get(parent)).filter(Boolean);
+    const parents = leftOf(job).map((parent) => places.get(parent)).filter(Boolean);
     const layer = Math.max(0, ...parents.map((parent) => parent.layer + 1));
     places.set(job.id, put({ job, layer, parents: parents.map((parent) => before(parent, layer)) }));
   }
@@ -126,10 +130,10 @@ const node = (job, id) =>
       href: to(["jobs", String(job.id)]),
       "data-status": job.status,
       "aria-current": job.id === id && "true",
-      title: `${job.type} in ${job.queue}${job.depends_on ? `, depends on ${jobsNamed(job.depends_on)}` : ""}`,
+      title: `${job.type} in ${job.queue}${job.depends_on ? `, depends on ${jobsNamed(job.depends_on)}` : ""}${job.children ? `; children: ${tallied(job.children)}` : ""}`,
     },
     h("span", { class: "graph-name" }, h("b", {}, `#${job.id}`), ` ${job.type}`),
-    badge(job.status),
+    h("span", { class: "row" }, badge(job.status), job.children && h("span", { class: "hint" }, `${count(job.children.concluded)}/${count(job.children.total)}`)),
   );
 
 /** Scroll to the shown job if the graph is larger than its frame. */

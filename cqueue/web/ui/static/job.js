@@ -3,7 +3,7 @@
 import { look, looked } from "./api.js";
 import { chooseThatOf } from "./clusters.js";
 import { fill, h } from "./dom.js";
-import { ago, brief, clock, count, happened, many, span, typed, UNTYPED } from "./format.js";
+import { ago, brief, clock, count, happened, many, span, tallied, typed, UNTYPED } from "./format.js";
 import { graph } from "./graph.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
@@ -35,17 +35,18 @@ const REASONS = {
   shared_rate_limit: ({ until }) => `Its shared limit has enough units again ${ago(until)}.`,
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
+  children: (_, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), "."],
   step_errors: () => "It has errors of steps, so only workers of version 0.6 or later get it.",
   backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
 };
 
-/** Jobs by their ids: "job 4", "jobs 4, 5", each a link, and how many more there are. */
-const links = (ids) => [
+/** Jobs by their ids: "job 4", "jobs 4, 5", each a link, and how many more there are. total: if `ids` has only the first. */
+const links = (ids, total = ids.length) => [
   ids.length === 1 ? "job " : "jobs ",
   ids.slice(0, LINKS_MAX).map((id, at) => [at > 0 && ", ", h("a", { href: to(["jobs", String(id)]) }, String(id))]),
-  ids.length > LINKS_MAX && ` and ${count(ids.length - LINKS_MAX)} more`,
+  total > LINKS_MAX && ` and ${count(total - LINKS_MAX)} more`,
 ];
 
 export function show(main, { parts, signal }) {
@@ -102,6 +103,7 @@ function view({ json: job, text }, { history, why, log }, dependencies, path, re
 
 function explained(why, job) {
   const reasons = why.reasons.includes("no_consumer") ? unattended(why, job) : why.reasons.filter((name) => name in REASONS).map((name) => REASONS[name](why, job));
+  if (why.children) reasons.push([`Children: ${tallied(why.children)}.`, why.children.failed > 0 ? [" Failed: ", links(why.children.first_failed, why.children.failed), "."] : []]);
   if (why.unset_limit) reasons.push(`It names the shared limit ${why.unset_limit}, which does not exist: nothing limits it.`);
   return reasons.length > 0 && h("p", { class: "callout" }, reasons.flatMap((text) => [" ", text]).flat(Infinity).slice(1));
 }
@@ -126,8 +128,8 @@ function steps(stored, changes) {
 }
 
 /** beganMs: when something happened to the job before. */
-function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut }, beganMs) {
-  const line = timedOut ? "the time was over" : JSON.stringify(value);
+function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren }, beganMs) {
+  const line = timedOut ? "the time was over" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : JSON.stringify(value);
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
   return h(
     "li",
@@ -190,13 +192,14 @@ function about(job, changes) {
     h("div", { class: "card-head" }, h("h2", {}, "About")),
     facts([
       ["Queue", queueLink(job.queue)],
+      job.parent_id && ["Child of", ...links([job.parent_id]).flat(Infinity)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
       ["Type", jobsLink({ type: job.type }, job.type), job.type === UNTYPED && h("span", { class: "hint" }, " that of jobs without one")],
       consumer && [job.consumer ? "Consumer" : "Last consumer", consumerLink(consumer)],
       ["Priority", count(job.priority)],
       ["Attempt", `${count(job.attempt)} of ${count(job.max_attempts)}`],
       ["Created", ...moment(job.created_at)],
-      job.run_at && ["Can run", ...moment(job.run_at)],
+      job.run_at && !job.steps?.some((step) => step.has_children && step.name === job.waiting_for) && ["Can run", ...moment(job.run_at)],
       job.lease_expires_at && ["Lease ends", ...moment(job.lease_expires_at)],
       job.lease_token && ["Lease token", String(job.lease_token)],
       job.expires_at && ["Expires", ...moment(job.expires_at)],

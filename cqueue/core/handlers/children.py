@@ -1,0 +1,70 @@
+"""At the end of each log entry, children follow their parent, and parents wake whose children have all ended.
+
+    the parent                                  its children
+    is cancelled, or expires                    are cancelled, if they are unfinished
+    is redriven, or leaves a dead-letter queue  run again if they have failed, and are no longer asked to stop
+    is concluded                                are no longer kept for it
+    is deleted, or forgets their step           are cancelled, and no longer kept for it
+
+An entry reaches at most `State.due_max` children. The next entries go on with the others.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cqueue.core import retention
+from cqueue.core.children import Action
+from cqueue.core.handlers.settle import settle_one
+from cqueue.core.handlers.steps import change_steps, has_gathered
+from cqueue.core.handlers.update import wake
+from cqueue.core.jobs import FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
+from cqueue.core.operations import Cancel, Redrive
+from cqueue.core.state import State
+from cqueue.core.steps import steps_of, waits_of
+
+
+def sweep_children(state: State) -> None:
+    """Apply the next planned actions."""
+    for _ in range(state.due_max):
+        if not state.children.sweeps:
+            break
+        sweep = state.children.sweeps[0]
+        child = state.jobs.get(sweep.first)
+        if child is not None and child.origin is not None:
+            _apply(state, child, child.origin, sweep.action)
+        state.children.advance()
+
+
+def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
+    if action == "redrive":
+        if child.status == IN_PROGRESS and child.cancel_requested:
+            # Its consumer finishes it or gives it back, whether or not it has seen the request.
+            state.writable(child).with_details().cancel_requested_ms = 0
+        # A dead letter that has finished in its dead-letter queue cannot go back.
+        if has_failed(child) and child.is_dead_letter != (child.status in FINISHED):
+            settle_one(state, Redrive([child.id]), child.id, None)
+        return
+    if action != "let_go" and child.status not in FINISHED and not child.is_dead_letter:
+        settle_one(state, Cancel([child.id]), child.id, None)
+    if action != "cancel" and origin.is_kept:
+        child = state.writable(state.jobs[child.id])
+        child.with_details().origin = replace(origin, is_kept=False)
+        retention.apply_to(state, child)
+
+
+def wake_parents(state: State) -> None:
+    """End the waits for groups of children that have all ended."""
+    parent_ids, state.children.parents_to_wake = sorted(state.children.parents_to_wake), set()
+    for job in filter(None, state.jobs.find(parent_ids)):
+        left = tuple([wait for wait in waits_of(job) if not has_gathered(state, job, wait.names)])
+        if left != waits_of(job):
+            _wake(state, state.writable(job), left)
+
+
+def _wake(state: State, job: Job, waits_left: tuple[Wait, ...]) -> None:
+    change_steps(state, job, steps_of(job), waits_left)
+    details = job.with_details()
+    was_asleep, details.waits_for = bool(details.waits_for), ""
+    if was_asleep and job.status in WAITING:
+        wake(state, job)

@@ -1,0 +1,101 @@
+"""Adds the jobs that the consumer of a job brings with a report. `cqueue.core.handlers.settle` does the rest."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+
+import msgspec
+
+from cqueue.core import limits
+from cqueue.core.children import Ranges, count_in, ids_in, ranges_of
+from cqueue.core.handlers.enqueue import enqueue
+from cqueue.core.handlers.steps import check_room, step_exists, wanted_waits
+from cqueue.core.jobs import Job, Origin, Step
+from cqueue.core.operations import Enqueue, NewJob, Reach, Spawning
+from cqueue.core.results import Refusal
+from cqueue.core.state import State
+from cqueue.core.steps import NULL, replace_steps, steps_of
+
+
+def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
+    """Add the jobs of a report on a leased job, and return their ids. Unless this refuses, the report will succeed.
+
+    The stored job may be a copy of `job` afterwards.
+    """
+    if item.step:
+        return _add_children(state, job, item, reach)
+    unique = job.details and job.details.unique
+    passes_key_on = item.conclusion is not None and not (unique and unique.scope == "window")
+    replaced, is_child = job if passes_key_on else None, job.origin is not None
+    refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(job, item, [])
+    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child)
+    return enqueued if isinstance(enqueued, Refusal) else enqueued.ids
+
+
+def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
+    """Add children under a step, or find those that the same report has added before."""
+    step = steps_of(job).get(item.step)
+    ranges = ranges_of(step)
+    count, end = count_in(ranges), item.offset + len(item.jobs)
+    if end <= count:
+        return list(islice(ids_in(ranges), item.offset, end))
+    if step is not None and not ranges:
+        return step_exists(job, item.step)
+    if item.offset != count:
+        return Refusal(
+            "step_exists", f"job {job.id} has {count} children under the step {item.step}, not {item.offset}"
+        )
+    ranges = _extended(ranges, state.next_id, state.next_id + len(item.jobs) - 1)
+    value = msgspec.json.encode(ranges)
+    refusal = _check_children(item.jobs, end) or _check_steps(job, item, [value])
+    origin = Origin(job.id, ranges[0][0])
+    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True)
+    if isinstance(enqueued, Refusal):
+        return enqueued
+    steps = {**steps_of(job), item.step: Step(value, state.now_ms, job.attempt, "children")}
+    replace_steps(state, job, steps, job.with_details().waits)
+    job.with_details().uncounted_attempts = job.attempt - 1
+    return enqueued.ids
+
+
+def _extended(ranges: Ranges, first: int, last: int) -> Ranges:
+    follows = bool(ranges) and ranges[-1][1] + 1 == first
+    return [*ranges[:-1], (ranges[-1][0], last)] if follows else [*ranges, (first, last)]
+
+
+def _check_children(news: list[NewJob], count: int) -> Refusal | None:
+    """Refuse too many children, and those that could wait for another job than a sibling.
+
+    That job might in turn wait for the parent, so that none of them would ever run.
+    """
+    if count > limits.CHILDREN_MAX:
+        return Refusal("steps_full", f"a step may have {limits.CHILDREN_MAX} children")
+    for options in [new.options for new in news if new.options is not None]:
+        if options.unique is not None:
+            detail = "a child cannot have a unique_key, because the job that holds the key would not be a child"
+            return Refusal("invalid_field", detail)
+        if options.order_key:
+            detail = "a child cannot have an order_key, because an earlier job with the key may wait for its parent"
+            return Refusal("invalid_field", f"{detail}: use a limit_key, or depends_on among the children")
+        if options.depends_on is not None and max(options.depends_on.parents) > 0:
+            return Refusal("invalid_field", "a child can depend only on other children of the same request")
+    return None
+
+
+def _check_depth(state: State, news: list[NewJob]) -> Refusal | None:
+    """Refuse for good what would not even fit into an empty queue. After `queue_full`, a worker would try for ever."""
+    for name, count in Counter([new.queue for new in news]).items():
+        if name in state.queues and 0 < (most := state.queues[name].settings.max_depth) < count:
+            return Refusal(
+                "invalid_field", f"the queue {name} holds at most {most} jobs, but the report brings {count}"
+            )
+    return None
+
+
+def _check_steps(job: Job, item: Spawning, values: list[bytes]) -> Refusal | None:
+    """The refusal if the job has no room for these values and for a timeout of each of its waits, or None."""
+    wanted = () if item.held is None else wanted_waits(item.held)
+    names = [wait.names for wait in wanted] + [wait.names for wait in job.with_details().waits if wanted]
+    timeouts = [NULL] * sum(map(len, names))
+    return check_room(job, {name: step for name, step in steps_of(job).items() if name != item.step}, values + timeouts)

@@ -1,0 +1,70 @@
+"""Jobs that a consumer brings as children of its job: how they stand, and what their parent has planned for them."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from cqueue.core import limits
+from cqueue.core.results import Tally
+from cqueue.simulation.model.jobs import REDRIVABLE, Record
+
+if TYPE_CHECKING:
+    from cqueue.simulation.model.state import State
+
+
+def groups_of(job: Record) -> dict[str, list[int]]:
+    """The ids of the children of a job, by the name of their step."""
+    pairs = {name: json.loads(step.value) for name, step in job["steps"] if step.kind == "children"}
+    return {name: [each for first, last in pairs[name] for each in range(first, last + 1)] for name in pairs}
+
+
+def ids_of(job: Record) -> list[int]:
+    """The ids of all children of a job."""
+    return [child_id for ids in groups_of(job).values() for child_id in ids]
+
+
+def value_of(ids: list[int]) -> bytes:
+    """The value of a step with these children."""
+    firsts, lasts = [each for each in ids if each - 1 not in ids], [each for each in ids if each + 1 not in ids]
+    return json.dumps(list(zip(firsts, lasts, strict=True)), separators=(",", ":")).encode()
+
+
+def standing(state: State, ids: list[int], child_id: int) -> str:
+    """How one child of the group with these ids stands. While a redrive goes through the group, none has failed."""
+    child = state.find(child_id)
+    if child is None:
+        return "gone"
+    if child["dead_letter_source"] or child["status"] in REDRIVABLE:
+        return "unfinished" if any(("redrive", each) in state.planned for each in ids) else "failed"
+    return "concluded" if child["status"] == "CONCLUDED" else "unfinished"
+
+
+def unfinished(state: State, ids: list[int]) -> int:
+    """How many children of a group are still to end."""
+    return [standing(state, ids, child_id) for child_id in ids].count("unfinished")
+
+
+def has_gathered(state: State, job: Record, names: tuple[str, ...]) -> bool:
+    """Whether all children under one of these steps have ended."""
+    return any(name in names and not unfinished(state, ids) for name, ids in groups_of(job).items())
+
+
+def tally(state: State, job: Record) -> Tally | None:
+    """How all children of a job stand."""
+    by_id = {each: standing(state, ids, each) for ids in groups_of(job).values() for each in ids}
+    counts = [[*by_id.values()].count(kind) for kind in ("concluded", "failed", "unfinished")]
+    failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: limits.FAILED_CHILDREN_SHOWN]
+    return Tally(len(by_id), counts[0], counts[1], counts[2], failed) if by_id else None
+
+
+def plan(state: State, action: str, ids: list[int]) -> None:
+    """Let an action reach these children, after all actions that were planned before."""
+    state.planned = [*state.planned, *((action, child_id) for child_id in ids)]
+
+
+def plan_redrive(state: State, job: Record) -> None:
+    """Let failed children run again, unless the job has stored that it goes on without them."""
+    for name, ids in groups_of(job).items():
+        if f"{name}#gathered" not in dict(job["steps"]):
+            plan(state, "redrive", ids)

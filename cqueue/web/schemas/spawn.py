@@ -1,0 +1,71 @@
+"""The fields with which a report on one job brings new jobs. `settle` has the other fields of those reports."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final
+
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
+
+from cqueue.core import limits
+from cqueue.core.operations import Conclusion, Held, Report, Spawn, Spawning
+from cqueue.web.http.request_body import invalid_field
+from cqueue.web.schemas import enqueue, fields
+from cqueue.web.schemas.fields import about
+
+_JOBS: Final = Annotated[
+    list[enqueue.OneBody],
+    Meta(
+        min_length=1,
+        max_length=limits.SPAWN_JOBS_MAX,
+        description="jobs to add in the same log entry; either both happen, or neither",
+    ),
+]
+_STEP: Final = Annotated[fields.StepName, Meta(description="the jobs are children under the step with this name")]
+_OFFSET: Final = Annotated[
+    int, about("how many children of the step come before these", 0, ge=0, le=limits.CHILDREN_MAX - 1)
+]
+
+Field = tuple[str, Any, Any]
+ENQUEUE: Final[tuple[Field, ...]] = (("enqueue", _JOBS | UnsetType, UNSET),)
+CHILDREN: Final[tuple[Field, ...]] = (
+    *ENQUEUE,
+    ("children", _STEP | UnsetType, UNSET),
+    ("offset", _OFFSET | UnsetType, UNSET),
+)
+"""The fields of a report that may bring jobs, and of one whose jobs may be children."""
+CODES: Final = ("parent_not_found", "unique_key_taken", "too_many_queues", "queue_full", "disk_full")
+"""How the jobs may be refused."""
+
+
+def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
+    """The operation for a report that brings jobs; None: it brings none. item: what the report says otherwise."""
+    step, offset = getattr(body, "children", UNSET), getattr(body, "offset", UNSET)
+    if offset is not UNSET and step is UNSET:
+        raise invalid_field("/offset", "it requires `children`")
+    if body.enqueue is UNSET:
+        if step is not UNSET:
+            raise invalid_field("/children", "it requires `enqueue`; to wait for earlier children, send `wait_for`")
+        return None
+    if item.lease_token is None:
+        raise invalid_field("/enqueue", "it requires `lease_token`, so that only the job's consumer adds the jobs")
+    if getattr(body, "next", UNSET) is not UNSET:
+        raise invalid_field("/next", "`enqueue` is set, too; dequeue with a request of its own")
+    step = "" if step is UNSET else fields.check_printable(step, "/children")
+    alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, offset or 0)
+    return Spawn([_with_report(alone, item)])
+
+
+def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawning:
+    if isinstance(item, Conclusion):
+        return replace(spawning, conclusion=item)
+    if isinstance(item, Report):
+        if not spawning.step or item != Report(item.id, item.lease_token):
+            raise invalid_field("/enqueue", "in a progress report, send it with `children` and without other progress")
+        return spawning
+    if item.is_unbegun:
+        raise invalid_field("/begun", "`enqueue` is set, too, so work on the job has begun")
+    if spawning.step and item != Held(item.id, item.lease_token):
+        raise invalid_field("/children", "the job waits for its children: send it without a delay or other waits")
+    waiting = Held(item.id, item.lease_token, limits.DELAY_MS_MAX, spawning.step)
+    return replace(spawning, held=waiting if spawning.step else item)

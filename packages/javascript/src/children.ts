@@ -1,0 +1,112 @@
+/**
+ * Adds the children of a job in as many reports as it takes, and reads how they have ended. `Steps.gather` decides
+ * when. cqueue/worker/children.py has the same rules.
+ */
+import { isDeepStrictEqual } from "node:util";
+import type { EnqueueBody, Json } from "./api.js";
+import type { Client } from "./client.js";
+import { ChildFailed, type CqueueError, Dead, FailedPositions } from "./errors.js";
+import type { Job } from "./jobs.js";
+
+/** Source: docs/api/jobs.md#new-jobs-with-a-report. */
+export const CHILDREN_MAX = 10_000;
+export const REPORT_JOBS_MAX = 1_000;
+/** Half of a node's default limit for a request. */
+const REPORT_BYTES_MAX = 524_288;
+
+const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
+
+/** A child as the queue has it; without `job`, it is no longer kept. */
+export type Child = { id: number; job?: Job };
+
+/** What a call of `gather` wants of the queue. */
+export interface Gathering {
+  name: string;
+  /** The JSON of each child. */
+  jobs: readonly string[];
+  /** How many of them the job has already. */
+  stored: number;
+  /** The handler has seen their outcomes before, so read them even if one was redriven since. */
+  mustRead: boolean;
+}
+
+/** Sends a request until a node has decided, as long as the worker holds the job. */
+type Insist = <Answer>(request: () => Promise<Answer>) => Promise<Answer>;
+
+/** Add the children that a job lacks, and return all of them; undefined: some are still to end. */
+export async function gather(client: Client, job: Job, wanted: Gathering, insist: Insist): Promise<Child[] | undefined> {
+  const { name, jobs, stored } = wanted;
+  if (stored === jobs.length) return read(client, job, wanted, insist);
+  // Positions count within one request, so children that name each other cannot be divided.
+  const isLinked = jobs.some((each) => (JSON.parse(each) as EnqueueBody).depends_on);
+  for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length;) {
+    const part = isLinked ? jobs.slice(offset) : firstPart(jobs.slice(offset, offset + countMax));
+    try {
+      await insist(() => client.bring(job, "progress", { children: name, offset }, part));
+      offset += part.length;
+    } catch (error) {
+      const { code, message } = error as CqueueError;
+      if (typeof code !== "string") throw error;
+      if (!/^body_too_large$|413$/.test(code) || isLinked || part.length === 1) {
+        throw new Dead(`the children of the step ${name}, from position ${offset} on, were refused: ${message}`);
+      }
+      countMax = Math.floor(part.length / 2);
+    }
+  }
+  return undefined;
+}
+
+async function read(client: Client, job: Job, { name, jobs, mustRead }: Gathering, insist: Insist) {
+  const children: Child[] = [];
+  let cursor: string | undefined;
+  do {
+    // Most reads before the end only find out that the job has to wait again.
+    const limit = cursor || mustRead || jobs.length <= REPORT_JOBS_MAX ? REPORT_JOBS_MAX : 1;
+    const page = await insist(() => client.children(job, { name, cursor, limit }));
+    if (page.unfinished && !mustRead) return undefined;
+    const found = [...page.jobs.map((job) => ({ id: job.id, job })), ...(page.gone ?? []).map((id) => ({ id }))];
+    children.push(...found.sort((one, other) => one.id - other.id));
+    cursor = page.next ?? undefined;
+  } while (cursor !== undefined);
+  return children;
+}
+
+/** As many of the first jobs as fit into one request, and at least one. */
+function firstPart(jobs: readonly string[]): string[] {
+  let bytes = 0;
+  return jobs.filter((job, at) => (bytes += Buffer.byteLength(job)) <= REPORT_BYTES_MAX || at === 0);
+}
+
+/** Whether a child has succeeded. A dead letter has not, whatever its status. */
+function hasResult(job: Job | undefined): job is Job {
+  return job?.status === "CONCLUDED" && job.dead_letter_source === undefined;
+}
+
+/** Throw `FailedPositions` if a child has no result. */
+export function checkAll(children: readonly Child[]): void {
+  const failed = children.map(({ job }) => !hasResult(job));
+  const bits = failed.reduce((sum, hasFailed, at) => (hasFailed ? sum | (1n << BigInt(at)) : sum), 0n);
+  if (bits) throw new FailedPositions(`${failed.filter(Boolean).length} of ${failed.length} failed`, bits.toString(16));
+}
+
+/** Throw `Dead` if the handler now gives other children than the job has. It would get the results of those. */
+export function checkSame(name: string, jobs: readonly string[], children: readonly Child[]): void {
+  for (const [at, { id, job }] of children.entries()) {
+    const { type = TYPE_DEFAULT, payload = null } = JSON.parse(jobs[at]!) as EnqueueBody;
+    if (!job || (job.type === type && isDeepStrictEqual(job.payload, payload))) continue;
+    throw new Dead(
+      `the child at position ${at} of the step ${name} now has another type or payload than job ${id}: let an earlier` +
+        " step make the list, or redrive the job from this step",
+    );
+  }
+}
+
+/** The result or the `ChildFailed` of each child, as the handler got them the first time. */
+export function outcomesOf(name: string, children: readonly Child[], failed: FailedPositions | undefined): Json[] {
+  const bits = BigInt(`0x${failed?.bits ?? 0}`);
+  return children.map(({ id, job }, at) => {
+    if ((bits >> BigInt(at)) & 1n) return new ChildFailed(id, at, job);
+    if (!hasResult(job)) throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the job from this step`);
+    return job.result ?? null;
+  });
+}
