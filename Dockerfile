@@ -24,11 +24,10 @@ RUN cd /opt/cqueue/lib/python3*/site-packages \
     && rm -rf pygments pygments-*.dist-info pycparser pycparser-*.dist-info \
         markdown_it markdown_it_py-*.dist-info mdurl mdurl-*.dist-info \
         flask_swagger_ui/dist/swagger-ui.js flask_swagger_ui/dist/swagger-ui-standalone-preset.js \
-        gevent/libuv gevent/libev/_corecffi*.so gevent/resolver/cares*.so multidict/_testcapi*.so \
+        gevent/libuv gevent/libev/_corecffi*.so gevent/resolver/cares*.so \
         gevent/tests gevent/testing greenlet/tests zope/interface/tests zope/interface/*/tests \
         websockets/legacy websockets/trio watchfiles watchfiles-*.dist-info anyio anyio-*.dist-info \
         rich/__pycache__ openpyxl/__pycache__ openpyxl/*/__pycache__ \
-        aiohttp/__pycache__ attr/__pycache__ multidict/__pycache__ yarl/__pycache__ aiohappyeyeballs/__pycache__ \
         websockets/asyncio/__pycache__ websockets/sync/__pycache__ urllib3/contrib/emscripten \
     && find . -name '*.[ch]' -delete -o -name '*.cpp' -delete -o -name '*.hpp' -delete -o -name '*.p[xy][xdi]' -delete
 

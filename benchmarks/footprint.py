@@ -17,10 +17,10 @@ from benchmarks.guard import guard
 
 ROOT: Final = Path(__file__).parents[1]
 CLIENTS: Final = {
-    "cqueue-client": (str(ROOT / "packages" / "client"), "import cqueue; cqueue.Client; import urllib3"),
+    "cqueue-client": (str(ROOT / "packages" / "client"), "import cqueue; cqueue.Client; import httptools"),
     "cqueue-client[worker]": (
         f"cqueue-client[worker] @ {(ROOT / 'packages' / 'client').as_uri()}",
-        "import cqueue; cqueue.Worker; import aiohttp",
+        "import cqueue; cqueue.Worker; import httptools",
     ),
     "redis": ("redis", "import redis"),
     "nats-py": ("nats-py", "import nats"),

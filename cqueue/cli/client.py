@@ -25,10 +25,11 @@ from cqueue.addresses import NODE_VARIABLE
 from cqueue.cli import output
 from cqueue.cli.command import Decorator, Exit, Function, with_options
 from cqueue.client import retry
+from cqueue.client.blocking_http import Http
 from cqueue.client.connections import Tls
 from cqueue.client.request import Request, RetryMode
 from cqueue.client.retry import Answer, Lost, Reply, RetryPolicy, Send
-from cqueue.client.sync_client import Client, Http
+from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable, Unusable
 from cqueue.text_input import UnreadableText, parse_toml, to_text
 
@@ -427,8 +428,7 @@ class AdminClient(Client):
             request = Send(node, "GET", target, self._policy.headers, None, answer_s)
             with closing(self._http.follow(request)) as parts:
                 first = next(parts, b"")
-                # urllib3 says "Connection broken" if it was lost within the body.
-                if isinstance(first, bytes) or (isinstance(first, Lost) and "Connection broken" in first.why):
+                if isinstance(first, bytes):
                     for part in chain((first,), parts):
                         if isinstance(part, Lost):
                             raise Unavailable(f"{node}: the backup was interrupted: {part.why}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, MutableMapping
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -40,6 +41,24 @@ class Tls(NamedTuple):
         if self.cert_file is not None:
             context.load_cert_chain(self.cert_file, self.key_file, password=str)  # never prompt for a password
         return context
+
+    def context_once(self) -> Callable[[], SSLContext]:
+        """A function that returns the same context for each connection, and reads the files when it is first called."""
+
+        def make() -> SSLContext:
+            import ssl  # noqa: PLC0415 - only needed with TLS
+
+            return self.context() or ssl.create_default_context()
+
+        return cache(make)
+
+
+def why_failed(error: Exception) -> str:
+    """What an error of a socket means, without the numbers that Python adds."""
+    number = getattr(error, "errno", None)
+    if isinstance(error, ConnectionError) and number:
+        return os.strerror(number)
+    return getattr(error, "strerror", None) or str(error) or "timed out"
 
 
 T = TypeVar("T")

@@ -46,9 +46,6 @@ class WatchedClient(AsyncClient):
 
     def expect(self) -> None:
         """Log a warning if no node responds soon, and then periodically."""
-        # Import aiohttp before starting the timer: the import can take longer than a node's response.
-        import aiohttp  # noqa: F401, PLC0415
-
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(WARN_AFTER_S, self._warn)
 

@@ -18,7 +18,6 @@ from types import FunctionType
 from typing import Any, Final, TypeVar, Unpack, overload
 
 from cqueue import logs
-from cqueue.client.extras import require
 from cqueue.client.options import DequeueOptions
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.processes import EXIT_FAILED
@@ -107,7 +106,6 @@ class Worker:
     ) -> None:
         if queue is not None and queues is not None:
             raise ValueError("queue and queues: expected one of them")
-        require("aiohttp", "Worker", "worker")
         self._entries: dict[str | None, Entry] = {}
         self._middleware: list[Around] = []
         self._lifespan: Lifespan | None = None
@@ -234,7 +232,7 @@ class Worker:
             return
 
         # Import these before forking: once, and not in each process.
-        import aiohttp  # noqa: F401, PLC0415
+        import httptools  # noqa: F401, PLC0415
 
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 

@@ -27,7 +27,7 @@ SERVER_PARTS = {
     "cqueue.simulation",
     "cqueue.web.server.app",
 }
-HEAVY = {"rich", "urllib3", "aiohttp", "websockets", "asyncio", "ssl"}
+HEAVY = {"rich", "urllib3", "httptools", "websockets", "asyncio", "ssl"}
 HELP = """
 import sys
 from cqueue.cli import main

@@ -1,4 +1,4 @@
-"""Connections of both clients: TLS, tokens, pooling, and no retries by the HTTP libraries."""
+"""Connections of both clients: TLS, tokens, pooling, and no retries beside those of the policy."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def listening(answers: int, tls: ssl.SSLContext | None = None) -> Iterator[Liste
 
 
 @both
-def test_http_libraries_do_not_retry_on_a_broken_connection(add_two: AddTwo) -> None:
+def test_a_connection_does_not_repeat_a_request(add_two: AddTwo) -> None:
     """Only the retry policy knows keys; without keys the caller gets the error."""
     with listening(answers=1) as listener:
         with pytest.raises(OutcomeUnknown):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from cqueue import AsyncClient, Client, Worker
@@ -19,26 +17,20 @@ def _only_required(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_only_required")
-@pytest.mark.parametrize(
-    ("use", "message"),
-    [
-        (AsyncClient, "AsyncClient needs aiohttp: pip install 'cqueue-client[async]'"),
-        (Worker, "Worker needs aiohttp: pip install 'cqueue-client[worker]'"),
-        (lambda: Client().stream(), "stream needs websockets: pip install 'cqueue-client[stream]'"),
-    ],
-)
-def test_a_missing_library_is_reported_before_it_is_used(use: Callable[[], object], message: str) -> None:
-    """As a `ModuleNotFoundError`, like that of Python."""
+def test_a_missing_library_is_reported_before_it_is_used() -> None:
+    """As a `ModuleNotFoundError`, like that of Python. Both clients and the worker need no extra."""
+    AsyncClient()
+    Worker()
     with pytest.raises(ModuleNotFoundError) as raised:
-        use()
-    assert str(raised.value) == message
+        Client().stream()
+    assert str(raised.value) == "stream needs websockets: pip install 'cqueue-client[stream]'"
 
 
 @pytest.mark.usefixtures("_only_required")
 def test_a_command_reports_a_missing_library_in_one_line() -> None:
     """With the exit code for wrong usage."""
-    done = run("work", "--", "true")
-    assert done == (2, "", "cqueue: Worker needs aiohttp: pip install 'cqueue-client[worker]'\n")
+    done = run("worker", "shop:app", "--reload")
+    assert done == (2, "", "cqueue: cqueue worker --reload needs watchfiles: pip install 'cqueue-client[worker]'\n")
 
 
 def test_without_rich_a_terminal_gets_the_output_of_a_pipe(

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from cqueue import AsyncClient, Client, Job, OutcomeUnknown
-from cqueue.client import async_client, jobs, sync_client
+from cqueue.client import async_http, blocking_http, jobs
 from cqueue.client.retry import Answer, Lost
+from cqueue.client.wire import Responses
 from cqueue.testing import LocalQueue
 from tests.client.test_retry import BROKEN, Drive
 
@@ -45,7 +46,7 @@ def test_a_dequeue_whose_answer_is_lost_gets_the_job_again(
 ) -> None:
     """It is the first attempt still."""
     held = given_one_job(cqueue_queue)
-    monkeypatch.setattr(sync_client, "_answer", once(sync_client._answer, lambda _: BROKEN))
+    monkeypatch.setattr(Responses, "reply", once(Responses.reply, lambda _: BROKEN))
 
     with Client(cqueue_queue.address) as client:
         job = client.dequeue() if verb == "dequeue" else getattr(client, verb)(held)
@@ -66,7 +67,7 @@ def test_a_time_limit_of_the_callers_thread_returns_the_job(
         raise TimeUp
 
     given_one_job(cqueue_queue)
-    monkeypatch.setattr(sync_client, "_answer", once(sync_client._answer, interrupt))
+    monkeypatch.setattr(blocking_http.Connection, "read_all", once(blocking_http.Connection.read_all, interrupt))
 
     with Client(cqueue_queue.address) as client, pytest.raises(TimeUp):
         client.dequeue_many(5)
@@ -77,10 +78,10 @@ def test_a_time_limit_of_the_callers_thread_returns_the_job(
 
 def test_a_cancelled_dequeue_returns_the_job(cqueue_queue: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is cancelled as the answer arrives."""
-    read = async_client._answer
+    read = async_http.Connection.read_all
 
-    async def cancel(opened: Any) -> Any:
-        answer, task = await read(opened), asyncio.current_task()
+    async def cancel(*arguments: Any) -> Any:
+        answer, task = await read(*arguments), asyncio.current_task()
         if task is not None and not task.cancelling():
             task.cancel()
             await asyncio.sleep(0)
@@ -92,7 +93,7 @@ def test_a_cancelled_dequeue_returns_the_job(cqueue_queue: LocalQueue, monkeypat
                 await client.dequeue(wait=5)
 
     given_one_job(cqueue_queue)
-    monkeypatch.setattr(async_client, "_answer", cancel)
+    monkeypatch.setattr(async_http.Connection, "read_all", cancel)
 
     asyncio.run(main())
 

@@ -56,7 +56,7 @@ NOT_CALLED = {
 """Routes without a method of the client, and why."""
 
 SERVER_PARTS = {"flask", "gevent", "gunicorn", "pysyncobj", "cryptography", "click"}
-HTTP_LIBRARIES = {"urllib3", "aiohttp", "websockets"}
+HTTP_LIBRARIES = {"httptools", "websockets"}
 
 
 def given_calls() -> list[Request[Any]]:
@@ -251,7 +251,7 @@ def test_the_client_loads_no_part_of_the_server() -> None:
     called = loaded_by(
         "import cqueue\ntry: cqueue.Client('127.0.0.1:1', timeout_s=0.01).enqueue()\nexcept cqueue.Unavailable: pass"
     )
-    assert "urllib3" in called
+    assert "cqueue.client.wire" in called
     assert {name for name in called if name.partition(".")[0] in SERVER_PARTS} == set()
     ours = {name for name in called if name.startswith("cqueue.") and not name.startswith("cqueue.client")}
     assert ours == {"cqueue.addresses", "cqueue.errors", "cqueue.logs", "cqueue.text_output"}

@@ -89,8 +89,8 @@ def test_the_client_works_without_the_server(
         assert environment.run("python", "-c", PROGRAM, node).strip() == "CONCLUDED"
     found = f"from importlib.util import find_spec; print([each for each in {SERVER_LIBRARIES} if find_spec(each)])"
     assert environment.run("python", "-c", found).strip() == "[]"
-    said = environment.run("cqueue", "work", "--", "cat", check=False)
-    assert said == "cqueue: Worker needs aiohttp: pip install 'cqueue-client[worker]'\n"
+    said = environment.run("cqueue", "worker", "shop:app", "--reload", check=False)
+    assert said == "cqueue: cqueue worker --reload needs watchfiles: pip install 'cqueue-client[worker]'\n"
 
     environment.install("--find-links", sources.dist, "cqueue-client[worker]")
     work_off(environment, node)

@@ -11,9 +11,8 @@ from typing import Final
 import pytest
 
 from cqueue import Client, Context, Worker
-from cqueue.client import sync_client
+from cqueue.client.blocking_http import Connection
 from cqueue.client.models import Job
-from cqueue.client.retry import Reply
 from cqueue.core.feature_level import LEVEL
 from cqueue.core.id_ranges import TIMED_TOKENS
 from tests.cluster.fixtures import StartCluster, StartNode
@@ -136,16 +135,17 @@ def test_a_client_dequeues_from_nodes_of_both_versions(
     """Older nodes refuse to take back the job of a call that was interrupted, which the client ignores."""
     cluster = start_cluster(durable=True, variables=older)
     restart(cluster.nodes[0], {})
-    answer = sync_client._answer
+    read_all = Connection.read_all
 
-    def interrupt(_: object) -> Reply:
-        monkeypatch.setattr(sync_client, "_answer", answer)
+    def interrupt(connection: Connection) -> None:
+        monkeypatch.setattr(Connection, "read_all", read_all)
+        read_all(connection)
         raise KeyboardInterrupt
 
     for node in (cluster.nodes[0], cluster.nodes[2]):
         with Client(f"{node.host}:{node.port}") as client:
             client.enqueue_many([{}, {}, {}])
-            monkeypatch.setattr(sync_client, "_answer", interrupt)
+            monkeypatch.setattr(Connection, "read_all", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 client.dequeue()
             job = client.dequeue()

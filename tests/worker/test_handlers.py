@@ -477,4 +477,6 @@ def test_importing_the_worker_loads_no_part_of_the_server() -> None:
         text=True,
     )
     loaded = {name.partition(".")[0] for name in asked.stdout.split()}
-    assert loaded & {"flask", "gevent", "gunicorn", "pysyncobj", "cryptography", "click", "aiohttp", "urllib3"} == set()
+    assert (
+        loaded & {"flask", "gevent", "gunicorn", "pysyncobj", "cryptography", "click", "httptools", "urllib3"} == set()
+    )

@@ -1,0 +1,257 @@
+"""The connections of `AsyncClient`: asyncio transports, which tasks take from a pool one at a time.
+
+A transport belongs to one event loop, but a client may be used in several: in each `asyncio.run`, in the loops of
+several threads, or module-wide under pytest-asyncio. So each loop has its own pool, which ends with the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
+from typing import Any, Final, cast
+
+from cqueue.client import wire
+from cqueue.client.connections import Tls, call_after_fork, why_failed
+from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+
+_OK: Final = 200
+
+
+class Connection(asyncio.Protocol):
+    """One transport. opened: has this connection while it is open.
+
+    idle_s: since when it has been in the pool, on the monotonic clock.
+    """
+
+    transport: asyncio.Transport
+
+    def __init__(self, opened: set[Connection]) -> None:
+        self._opened, self._loop = opened, asyncio.get_running_loop()
+        self.responses = wire.Responses()
+        self.idle_s = 0.0
+        self._arrived: asyncio.Future[None] | None = None
+        self._is_paused = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """See `asyncio.Protocol`."""
+        self.transport = cast("asyncio.Transport", transport)
+        self._opened.add(self)
+
+    def data_received(self, data: bytes) -> None:
+        """See `asyncio.Protocol`. A reader of events that falls behind must not make this process buffer them all."""
+        self.responses.feed(data)
+        if not self._wake() and not self.responses.is_over:
+            self._is_paused = True
+            self.transport.pause_reading()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """See `asyncio.Protocol`."""
+        self._opened.discard(self)
+        self.responses.feed(b"") if error is None else self.responses.end(why_failed(error))
+        self._wake()
+
+    def eof_received(self) -> None:
+        """See `asyncio.Protocol`. The transport would first wait until it has written all of the request."""
+        self.transport.abort()
+
+    def is_usable(self) -> bool:
+        """Whether an idle connection can carry a request. The event loop may not have noticed yet that it has ended."""
+        if not self.responses.is_reusable or self.transport.is_closing():
+            return False
+        descriptor = self.transport.get_extra_info("socket").fileno()
+        return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not wire.is_readable(descriptor)
+
+    async def read(self, answer_s: float) -> None:
+        """Wait for the next part of the response. answer_s: for how long the node may neither read nor write."""
+        if self._is_paused:
+            self._is_paused = False
+            self.transport.resume_reading()
+        arrived = self._arrived = self._loop.create_future()
+        timer = self._loop.call_later(answer_s, self._check_progress, self.transport.get_write_buffer_size())
+        try:
+            await arrived
+        finally:
+            timer.cancel()
+
+    async def read_all(self, answer_s: float) -> None:
+        """Wait for the rest of the response."""
+        while not self.responses.is_over:
+            await self.read(answer_s)
+
+    def _check_progress(self, unsent_bytes: int) -> None:
+        if self._wake() and self.transport.get_write_buffer_size() == unsent_bytes:
+            self.responses.end(wire.SILENT)
+
+    def _wake(self) -> bool:
+        """Let `read` return. Returns whether a task was waiting there."""
+        arrived, self._arrived = self._arrived, None
+        if arrived is None or arrived.done():
+            return False
+        arrived.set_result(None)
+        return True
+
+
+class _Pool:
+    """The connections of one event loop. open: all of them. idle: by node, the one that was used last at the end."""
+
+    def __init__(self) -> None:
+        self.open: set[Connection] = set()
+        self.idle: dict[str, list[Connection]] = {}
+        self.closer = _closing(self.open)
+
+    def take(self, node: str) -> Connection | None:
+        """An idle connection to this node, if there is one."""
+        idle = self.idle.get(node)
+        while idle:
+            connection = idle.pop()
+            if connection.is_usable():
+                return connection
+            connection.transport.abort()
+        return None
+
+
+async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
+    """Close connections together with this generator; an event loop closes its generators (`shutdown_asyncgens`)."""
+    loop = asyncio.get_running_loop()
+    try:
+        yield
+    finally:
+        for connection in list(connections):
+            with suppress(RuntimeError):  # the loop was closed without that, so the garbage collector has to do it
+                connection.transport.abort()
+        while connections and not loop.is_closed():  # noqa: ASYNC110 - a socket is closed within two iterations
+            await asyncio.sleep(0)
+
+
+_inherited: Final[list[object]] = []
+"""The pools of the process that this one was forked from. To close them would call the event loop of the parent."""
+
+
+class Http:
+    """Connections to all nodes. tls: certificates to use and to trust."""
+
+    def __init__(self, tls: Tls) -> None:
+        self.tls, self._context = tls.context, tls.context_once()
+        self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
+        call_after_fork(Http._forget, self)
+
+    def _forget(self) -> None:
+        """Drop all connections, without closing them."""
+        _inherited.append(self._pools)
+        self._pools = {}
+
+    async def send(self, request: Send) -> Reply:
+        """Send a request and return its outcome."""
+        loop = asyncio.get_running_loop()
+        pool = self._pools.get(loop) or await self._new_pool()
+        connection = None
+        try:
+            connection = await self._open(pool, request)
+            if isinstance(connection, NotSent):
+                return connection
+            await connection.read_all(request.answer_s)
+        except BaseException as error:
+            if isinstance(connection, Connection):
+                with suppress(RuntimeError):  # the task is discarded after the end of its loop
+                    connection.transport.abort()
+            if isinstance(error, asyncio.CancelledError) and (release := release_of(request)):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(release.answer_s):
+                        await self.send(release)
+            raise
+        is_open = self._pools.get(loop) is pool  # `close` may have been called while the connection was being made
+        if is_open and connection.responses.is_reusable and not connection.transport.get_write_buffer_size():
+            connection.idle_s = time.monotonic()
+            pool.idle.setdefault(request.node, []).append(connection)
+        else:
+            connection.transport.abort()
+        return connection.responses.reply()
+
+    async def follow(self, request: Send) -> AsyncGenerator[bytes | Reply, None]:
+        """Send a request; yield the parts of a successful response as they arrive, or a `Reply` if it fails."""
+        connection = await self._open(self._pools.get(asyncio.get_running_loop()) or await self._new_pool(), request)
+        if isinstance(connection, NotSent):
+            yield connection
+            return
+        responses = connection.responses
+        try:
+            while not (responses.status or responses.is_over):
+                await connection.read(request.answer_s)
+            if responses.status != _OK:
+                await connection.read_all(request.answer_s)
+                yield responses.reply()
+                return
+            while (part := responses.take_body()) or not responses.is_over:
+                if part:
+                    yield part
+                else:
+                    await connection.read(request.answer_s)
+            if responses.failure is not None:
+                yield Lost(responses.failure)
+        finally:
+            connection.transport.abort()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        running = asyncio.get_running_loop()
+        pools, self._pools = self._pools, {}
+        for loop, pool in pools.items():
+            # The pool of a loop in another thread is closed there, once its closer is garbage-collected.
+            if loop is running or loop.is_closed():
+                await pool.closer.aclose()
+
+    async def _new_pool(self) -> _Pool:
+        """Make the pool of the running event loop, and end those of loops that have ended."""
+        pool = self._pools[asyncio.get_running_loop()] = _Pool()
+        await anext(pool.closer)
+        for loop in list(self._pools):
+            # Other threads do the same, so only one of them gets a pool.
+            if loop.is_closed() and (ended := self._pools.pop(loop, None)) is not None:
+                await ended.closer.aclose()
+        return pool
+
+    async def _open(self, pool: _Pool, request: Send) -> Connection | NotSent:
+        """Send a request on an idle connection, or on a new one."""
+        try:
+            address = wire.address_of(request.node)
+        except ValueError as error:
+            return NotSent(str(error))
+        data = wire.encode_request(request, address)
+        connection = pool.take(request.node) or await self._connect(pool, address)
+        if isinstance(connection, Connection):
+            connection.responses.begin()
+            connection.transport.write(data)
+        return connection
+
+    async def _connect(self, pool: _Pool, address: wire.Address) -> Connection | NotSent:
+        """Try the addresses of a host in turn, each with its own time limit, as `socket.create_connection` does."""
+        loop, make = asyncio.get_running_loop(), partial(Connection, pool.open)
+        tls: dict[str, Any] = {"ssl": self._context(), "server_hostname": address.host} if address.is_tls else {}
+        try:
+            hosts = await _resolve(address)
+        except (OSError, UnicodeError) as error:
+            return NotSent(why_failed(error))
+        why = wire.CLOSED
+        for host in hosts:
+            try:
+                async with asyncio.timeout(CONNECT_S_MAX):
+                    _, connection = await loop.create_connection(make, host, address.port, **tls)
+            except OSError as error:
+                why = why_failed(error)
+            else:
+                if not connection.responses.is_over:
+                    return connection
+        return NotSent(why)
+
+
+async def _resolve(address: wire.Address) -> list[str]:
+    """The IP addresses of a node. Only a name needs a thread for that."""
+    with suppress(ValueError):
+        return [str(ip_address(address.host))]
+    found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    return [str(each[-1][0]) for each in found]

@@ -1,0 +1,182 @@
+"""The connections of `Client`: blocking sockets, which threads take from a pool one at a time.
+
+The pool needs no lock, which a fork could copy while another thread holds it: each of its changes is one atomic
+operation on a list.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Generator
+from contextlib import suppress
+from typing import Final
+from weakref import finalize
+
+from cqueue.client import wire
+from cqueue.client.connections import Tls, call_after_fork, why_failed
+from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+
+CONNECTIONS_MAX: Final = 32
+"""Idle connections to keep for each node. Threads may open more, which are closed after use."""
+PIECE_BYTES: Final = 65_536
+"""What is read or written at a time. The time limit of a request holds for each piece."""
+
+_OK: Final = 200
+
+
+class Connection:
+    """One socket. idle_s: since when it has been in the pool, on the monotonic clock."""
+
+    __slots__ = ("__weakref__", "_answer_s", "idle_s", "responses", "socket")
+
+    def __init__(self, connected: socket.socket) -> None:
+        self.socket, self.responses = connected, wire.Responses()
+        self._answer_s = self.idle_s = 0.0
+        # A client need not be closed, so Python must not warn of its sockets. Exit functions may still use them.
+        finalize(self, connected.close).atexit = False
+
+    def write(self, data: bytes, answer_s: float) -> None:
+        """Send a request. answer_s: how long the node may stay silent from now on."""
+        self.responses.begin()
+        try:
+            if answer_s != self._answer_s:
+                self.socket.settimeout(answer_s)
+                self._answer_s = answer_s
+            for start in range(0, len(data), PIECE_BYTES):
+                self.socket.sendall(data[start : start + PIECE_BYTES])
+        except TimeoutError as error:
+            self._fail(error)
+        except OSError:
+            # A node that refuses a large body closes the connection early. Its response may be there to read.
+            self.read_all()
+            self.responses.end(None)
+
+    def read(self) -> None:
+        """Wait for the next part of the response."""
+        try:
+            self.responses.feed(self.socket.recv(PIECE_BYTES))
+        except OSError as error:
+            self._fail(error)
+
+    def read_all(self) -> None:
+        """Wait for the rest of the response."""
+        while not self.responses.is_over:
+            self.read()
+
+    def _fail(self, error: OSError) -> None:
+        self.responses.end(why_failed(error))
+
+
+class Http:
+    """Connections to all nodes. tls: certificates to use and to trust."""
+
+    def __init__(self, tls: Tls) -> None:
+        self.tls, self._context = tls.context, tls.context_once()
+        self._idle: dict[str, list[Connection]] = {}
+        call_after_fork(Http._forget, self)
+
+    def _forget(self) -> None:
+        """Drop all connections. Closing the copy of a socket sends nothing, so the parent can go on with it."""
+        self._idle = {}
+
+    def send(self, request: Send) -> Reply:
+        """Send a request and return its outcome."""
+        idle = self._idle
+        connection = None
+        try:
+            connection = self._open(request)
+            if isinstance(connection, NotSent):
+                return connection
+            connection.read_all()
+        except BaseException as error:
+            # Such as a time limit of this thread.
+            if isinstance(connection, Connection):
+                connection.socket.close()
+            if not isinstance(error, ValueError) and (release := release_of(request)):
+                self.send(release)
+            raise
+        reply = connection.responses.reply()
+        pool = idle.setdefault(request.node, [])
+        if connection.responses.is_reusable and len(pool) < CONNECTIONS_MAX:
+            connection.idle_s = time.monotonic()
+            pool.append(connection)
+        else:
+            connection.socket.close()
+        return reply
+
+    def follow(self, request: Send) -> Generator[bytes | Reply, None, None]:
+        """Send a request; yield the parts of a successful response as they arrive, or a `Reply` if it fails.
+
+        The first part may be empty: it shows that the response has begun.
+        """
+        idle, connection = self._idle, self._open(request)
+        if isinstance(connection, NotSent):
+            yield connection
+            return
+        responses = connection.responses
+        with connection.socket:
+            while not (responses.status or responses.is_over):
+                connection.read()
+            if responses.status != _OK:
+                connection.read_all()
+                yield responses.reply()
+                return
+            yield responses.take_body()
+            while not responses.is_over:
+                if self._idle is not idle:
+                    yield Lost("it was opened by another process")
+                    return
+                connection.read()
+                if part := responses.take_body():
+                    yield part
+            if responses.failure is not None:
+                yield Lost(responses.failure)
+
+    def close(self) -> None:
+        """Close idle connections."""
+        for pool in list(self._idle.values()):
+            with suppress(IndexError):
+                while True:
+                    pool.pop().socket.close()
+
+    def _open(self, request: Send) -> Connection | NotSent:
+        """Send a request on an idle connection, or on a new one."""
+        try:
+            address = wire.address_of(request.node)
+        except ValueError as error:
+            return NotSent(str(error))
+        data = wire.encode_request(request, address)
+        connection = self._take_idle(request.node) or self._connect(address)
+        if isinstance(connection, Connection):
+            connection.write(data, request.answer_s)
+        return connection
+
+    def _take_idle(self, node: str) -> Connection | None:
+        pool = self._idle.get(node)
+        while pool:
+            try:
+                connection = pool.pop()
+            except IndexError:  # another thread was faster
+                break
+            if time.monotonic() - connection.idle_s < wire.IDLE_S_MAX and not wire.is_readable(
+                connection.socket.fileno()
+            ):
+                return connection
+            connection.socket.close()
+        return None
+
+    def _connect(self, address: wire.Address) -> Connection | NotSent:
+        context = self._context() if address.is_tls else None
+        try:
+            connected = socket.create_connection((address.host, address.port), CONNECT_S_MAX)
+            try:
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return Connection(
+                    context.wrap_socket(connected, server_hostname=address.host) if context else connected
+                )
+            except BaseException:
+                connected.close()
+                raise
+        except (OSError, UnicodeError) as error:
+            return NotSent(why_failed(error))

@@ -1,0 +1,175 @@
+"""HTTP/1.1 as both clients speak it: the bytes of a request, and a reader of responses. Does no I/O.
+
+`blocking_http` and `async_http` own the sockets. A connection carries one request at a time, and is kept for the next.
+httptools, which wraps the parser of Node.js, is imported with the first connection.
+"""
+
+from __future__ import annotations
+
+import select
+from base64 import b64encode
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from cqueue import __version__
+from cqueue.client.retry import Answer, Lost, Send
+
+IDLE_S_MAX: Final = 30.0
+"""A connection that was idle for longer is not used again, because a proxy may close it just as a request arrives."""
+HEAD_BYTES_MAX: Final = 1024 * 1024
+"""Whatever sends longer headers is no node."""
+CLOSED: Final = "the connection was closed"
+SILENT: Final = "timed out"
+
+_FINAL_STATUS_MIN: Final = 200
+_WITHOUT_BODY: Final = frozenset(("GET", "DELETE"))
+_ANY_ZLIB_HEADER: Final = 47
+"""Makes zlib read both `gzip` and `deflate`."""
+
+
+class Address(NamedTuple):
+    """Where a node is. lines: the headers of all requests to it. login: the header for a user name in its URL."""
+
+    host: str
+    port: int
+    is_tls: bool
+    lines: str
+    login: str
+
+
+@lru_cache(1_000)
+def address_of(node: str) -> Address:
+    """Split the URL of a node.
+
+    Raises:
+        ValueError: its host or its port is invalid.
+    """
+    url = urlsplit(node)
+    is_tls, host = url.scheme == "https", url.hostname or ""
+    named = url.netloc.rpartition("@")[2]
+    # Compression costs more time than it saves near the nodes.
+    lines = f"Host: {named if named.isascii() else named.encode('idna').decode()}\r\n"
+    lines += f"User-Agent: cqueue/{__version__}\r\nAccept-Encoding: identity\r\n"
+    secret = b64encode(f"{unquote(url.username or '')}:{unquote(url.password or '')}".encode()).decode()
+    login = f"Authorization: Basic {secret}\r\n" if url.username else ""
+    return Address(host, url.port or (443 if is_tls else 80), is_tls, lines, login)
+
+
+def encode_request(request: Send, address: Address) -> bytes:
+    """The bytes of a request. Headers are sent as UTF-8.
+
+    Raises:
+        ValueError: a header has a line break, with which it would become several headers.
+    """
+    _, method, target, headers, body, _ = request
+    own = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    if own.count("\n") != len(headers) or own.count("\r") != len(headers):
+        name = next(name for name, value in headers.items() if "\n" in value or "\r" in value)
+        raise ValueError(f"the header {name} would have a line break: check the token, the consumer and the key")
+    if body is not None or method not in _WITHOUT_BODY:
+        own += f"Content-Length: {len(body or b'')}\r\n"
+    login = "" if "Authorization" in headers else address.login
+    return f"{method} {target} HTTP/1.1\r\n{address.lines}{login}{own}\r\n".encode() + (body or b"")
+
+
+def is_readable(descriptor: int) -> bool:
+    """Whether an idle connection has something to read, which means that its other end has closed it.
+
+    A request on such a connection would have an unknown outcome, although no node has ever read it.
+    """
+    if not hasattr(select, "poll"):  # Windows
+        return bool(select.select([descriptor], [], [], 0)[0])
+    watch = select.poll()
+    watch.register(descriptor, select.POLLIN)
+    return bool(watch.poll(0))
+
+
+class Responses:
+    """Reads the responses of one connection. The methods that begin with `on_` are for the parser.
+
+    status: 0 until all headers have arrived. is_over: the response is complete, or `failure` says why it never will be.
+    is_reusable: the connection can carry another request.
+    """
+
+    __slots__ = (
+        *("_errors", "_head_bytes", "_inflate", "_parser", "_parts"),
+        *("failure", "headers", "is_over", "is_reusable", "status"),
+    )
+
+    def __init__(self) -> None:
+        import httptools  # noqa: PLC0415 - see above
+
+        self._parser = httptools.HttpResponseParser(self)
+        self._errors = httptools.HttpParserError, httptools.HttpParserUpgrade
+        self.begin()
+
+    def begin(self) -> None:
+        """Expect the response to a new request."""
+        self.status = self._head_bytes = 0
+        self.headers: dict[str, str] = {}
+        self._parts: list[bytes] = []
+        self._inflate: Any = None
+        self.failure: str | None = None
+        self.is_over = self.is_reusable = False
+
+    def feed(self, data: bytes) -> None:
+        """Read what has arrived. No data: the other end has closed the connection."""
+        if not data:
+            # A body without a length ends with its connection.
+            has_length = "content-length" in self.headers or "transfer-encoding" in self.headers
+            self.end(None if self.status and not has_length else CLOSED)
+            return
+        try:
+            self._parser.feed_data(data)
+        except self._errors as error:
+            self.end(f"the response is not HTTP: {error.__context__ or error}")
+        if not self.status:
+            self._head_bytes += len(data)
+            if self._head_bytes > HEAD_BYTES_MAX:
+                self.end("the headers of the response have no end")
+
+    def end(self, failure: str | None) -> None:
+        """Give up the connection. A response that is complete stays so."""
+        if not self.is_over:
+            self.failure = failure
+        self.is_over, self.is_reusable = True, False
+
+    def take_body(self) -> bytes:
+        """The bytes of the body that have arrived since the last call."""
+        parts, self._parts = self._parts, []
+        return b"".join(parts)
+
+    def reply(self) -> Answer | Lost:
+        """The whole response, once it is over."""
+        return Answer(self.status, self.headers, self.take_body()) if self.failure is None else Lost(self.failure)
+
+    def on_message_begin(self) -> None:
+        """Refuse a second response, which the next request would take for its own."""
+        if self.is_over:
+            raise ValueError("no request has asked for it")
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Keep a header."""
+        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1").strip()
+
+    def on_headers_complete(self) -> None:
+        """Skip an interim response, such as 103 Early Hints."""
+        status = self._parser.get_status_code()
+        if status < _FINAL_STATUS_MIN:
+            self.headers = {}
+            return
+        self.status = status
+        if self.headers.get("content-encoding") in {"gzip", "deflate"}:  # a proxy may compress without being asked
+            import zlib  # noqa: PLC0415
+
+            self._inflate = zlib.decompressobj(_ANY_ZLIB_HEADER).decompress
+
+    def on_body(self, part: bytes) -> None:
+        """Keep a part of the body."""
+        self._parts.append(part if self._inflate is None else self._inflate(part))
+
+    def on_message_complete(self) -> None:
+        """End the response, unless it was an interim one."""
+        if self.status:
+            self.is_over, self.is_reusable = True, self._parser.should_keep_alive()

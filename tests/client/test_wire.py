@@ -1,0 +1,126 @@
+"""Both clients read what proxies make of a response, and know which requests were never sent."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from cqueue.client import async_http, blocking_http, wire
+from cqueue.client.connections import Tls
+from cqueue.client.retry import Answer, Lost, Reply, Send
+
+OK = b"HTTP/1.1 200 OK\r\n"
+WHOLE = OK + b"Content-Length: 2\r\n\r\n{}"
+ZIPPED = gzip.compress(b"{}")
+
+SendAll = Callable[[list[Send], Callable[[], object]], list[Reply]]
+
+
+def blocking(requests: list[Send], after_each: Callable[[], object]) -> list[Reply]:
+    """The replies to requests that share their connections."""
+    http = blocking_http.Http(Tls())
+    return [(http.send(request), after_each())[0] for request in requests]
+
+
+def awaited(requests: list[Send], after_each: Callable[[], object]) -> list[Reply]:
+    """The same in an event loop, which `after_each` blocks."""
+
+    async def main() -> list[Reply]:
+        http = async_http.Http(Tls())
+        return [(await http.send(request), after_each())[0] for request in requests]
+
+    return asyncio.run(main())
+
+
+both = pytest.mark.parametrize("send_all", [blocking, awaited])
+
+
+@contextmanager
+def serving(response: bytes, closed: threading.Semaphore | None = None) -> Iterator[Send]:
+    """A server that reads the start of a request, responds, and closes the connection. Yields a request to it."""
+
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection:
+                    connection.recv(65_536)
+                    connection.sendall(response)
+                if closed is not None:
+                    closed.release()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=serve)
+        thread.start()
+        try:
+            yield Send(f"http://localhost:{listener.getsockname()[1]}", "PUT", "/jobs/enqueue", {}, b"{}", 30)
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            thread.join()
+
+
+@both
+@pytest.mark.parametrize(
+    "response",
+    [
+        WHOLE,
+        WHOLE * 2,
+        b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + WHOLE,
+        OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n",
+        OK + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n%b" % (len(ZIPPED), ZIPPED),
+        b"HTTP/1.0 200 OK\r\n\r\n{}",
+    ],
+    ids=["length", "twice", "interim", "chunks", "gzip", "until the end"],
+)
+def test_each_form_of_a_response_is_read(send_all: SendAll, response: bytes) -> None:
+    """The second request finds its connection closed, and takes a new one instead of having an unknown outcome."""
+    closed = threading.Semaphore(0)
+    with serving(response, closed) as request:
+        replies = send_all([request] * 2, closed.acquire)
+    assert [isinstance(reply, Answer) and (reply.status, reply.body) for reply in replies] == [(200, b"{}")] * 2
+
+
+@both
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"",
+        WHOLE[:-1],
+        b"SSH-2.0-OpenSSH\r\n",
+        OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n",
+        OK + b"Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{}",
+    ],
+)
+def test_a_broken_response_leaves_the_outcome_unknown(send_all: SendAll, response: bytes) -> None:
+    """The request has arrived."""
+    with serving(response) as request:
+        assert [type(reply) for reply in send_all([request], int)] == [Lost]
+
+
+@both
+def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll) -> None:
+    """Also one that does not read a large request."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, b"{}", 0.05)
+        assert send_all([request, request._replace(body=bytes(20 << 20))], int) == [Lost("timed out")] * 2
+
+
+def test_a_header_cannot_become_two() -> None:
+    """A token that was read from a file may end with a line break."""
+    request = Send("http://localhost", "GET", "/", {"Authorization": "Bearer secret\n"}, None, 1)
+    with pytest.raises(ValueError, match="Authorization would have a line break"):
+        wire.encode_request(request, wire.address_of(request.node))
+
+
+def test_a_name_and_a_password_in_the_address_are_for_a_proxy() -> None:
+    """They are no part of the host."""
+    request = Send("https://ann:se%40cret@[::1]", "GET", "/", {}, None, 1)
+    address = wire.address_of(request.node)
+    lines = wire.encode_request(request, address).split(b"\r\n")
+    assert address[:3] == ("::1", 443, True)
+    assert {b"Host: [::1]", b"Authorization: Basic YW5uOnNlQGNyZXQ="} <= set(lines)
