@@ -151,6 +151,7 @@ bench: $(DEV) ## measure this machine; prints ratios, writes bench-results.json
 bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue beside other queues, which it installs (Debian); writes peers-results.json
 	benchmarks/peers/install.sh
 	$(BIN)/python -m benchmarks.peers
+	$(BIN)/python -m benchmarks.task_queues
 
 faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
 	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py

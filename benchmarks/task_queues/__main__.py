@@ -1,0 +1,98 @@
+"""`python -m benchmarks.task_queues`: typed tasks beside Celery, Dramatiq and Taskiq on Redis.
+
+Each has one server, one producer that adds calls one by one, and then one worker process. They take turns, and the
+medians count. benchmarks/peers/install.sh installs the others; one that is missing is left out.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+import click
+
+from benchmarks.guard import guard
+from benchmarks.peers.cqueue import Cqueue
+from benchmarks.peers.peer import FSYNC, INSTALLED, MEMORY, Peer, Stage
+from benchmarks.peers.redis import RedisList
+
+WORKERS: Final = {
+    "cqueue": "cqueue worker {}:app --log-level error",
+    "celery": "celery -A {} worker --concurrency 1",
+    "dramatiq": "dramatiq {} --processes 1",
+    "taskiq": "taskiq worker {}:broker --workers 1 --log-level ERROR",
+}
+"""The command of each library that starts one worker process for a module."""
+COLUMNS: Final = ("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", "worker runs/s", "result ms")
+WORK_S_MAX: Final = 300
+
+
+def measure(library: str, stage: Stage, jobs: int) -> dict[str, float]:
+    """The figures of one round, by their columns."""
+    peer: Peer = Cqueue() if library == "cqueue" else RedisList()
+    module = f"benchmarks.task_queues.with_{library}"
+    with tempfile.TemporaryDirectory() as folder:
+        (server,) = peer.start(stage, Path(folder, "data") if library == "cqueue" else Path(folder))
+        rate_file = Path(folder, "rate")
+        settings = {"PORT": server.address[1], "JOBS": jobs, "RATE_FILE": rate_file}
+        variables = os.environ | {f"TASK_QUEUES_{name}": str(value) for name, value in settings.items()}
+
+        def run(what: str) -> dict[str, float]:
+            figures: dict[str, float] = json.loads(
+                subprocess.check_output([sys.executable, "-m", module, what], env=variables, timeout=WORK_S_MAX)
+            )
+            return figures
+
+        try:
+            server.wait_until_ready()
+            added = run("add")
+            command = [sys.executable, "-m", *WORKERS[library].format(module).split()]
+            with subprocess.Popen(
+                command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            ) as worker:
+                try:
+                    return added | {"worker runs/s": _rate_in(rate_file)} | run("result")
+                finally:
+                    worker.terminate()
+        finally:
+            server.stop()
+
+
+def _rate_in(file: Path) -> float:
+    until_s = time.monotonic() + WORK_S_MAX
+    while not (file.exists() and file.read_text()):
+        if time.monotonic() > until_s:
+            raise click.ClickException(f"a worker has not run its jobs within {WORK_S_MAX} seconds")
+        time.sleep(0.1)
+    return float(file.read_text())
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.option("--jobs", default=10_000, show_default=True, type=click.IntRange(2), help="Calls of each kind.")
+@click.option("--rounds", default=3, show_default=True, type=click.IntRange(1), help="How often to measure each.")
+@click.option("--only", multiple=True, type=click.Choice(list(WORKERS)), help="Only this library; repeatable.")
+def main(jobs: int, rounds: int, only: tuple[str, ...]) -> None:
+    """Print a table for servers that keep their jobs in memory, and one for servers that sync them to disk."""
+    os.environ["PATH"] = f"{INSTALLED / 'bin'}:{os.environ['PATH']}"
+    libraries = [name for name in only or WORKERS if name == "cqueue" or (find_spec(name) and RedisList().is_there())]
+    for keeps in (MEMORY, FSYNC):
+        measured = [{name: measure(name, Stage(1, keeps), jobs) for name in libraries} for _ in range(rounds)]
+        click.echo(f"{keeps:10}" + "".join(f"{column:>18}" for column in COLUMNS))
+        for name in libraries:
+            known = [
+                column in measured[0][name] and median(each[name][column] for each in measured) for column in COLUMNS
+            ]
+            click.echo(f"{name:10}" + "".join(f"{figure:18,.1f}" if figure else " " * 18 for figure in known))
+
+
+if __name__ == "__main__":
+    guard()
+    main()

@@ -1,0 +1,23 @@
+"""The program in cqueue, which delivers at least once by default."""
+
+from benchmarks.task_queues import measured
+from cqueue import App
+
+app = App(f"127.0.0.1:{measured.PORT}")
+
+
+@app.task
+def count(number: int) -> None:
+    """Do almost nothing."""
+    del number
+    measured.work()
+
+
+@app.task
+def double(number: int) -> int:
+    """Have a result."""
+    return 2 * number
+
+
+if __name__ == "__main__":
+    measured.main(count.enqueue, count.enqueue_async, lambda number: double.enqueue(number).result())

@@ -1,0 +1,30 @@
+"""The program in Dramatiq on Redis, which delivers at least once by default."""
+
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
+from dramatiq.results import Results
+from dramatiq.results.backends import RedisBackend
+
+from benchmarks.task_queues import measured
+
+URL = f"redis://127.0.0.1:{measured.PORT}"
+broker = RedisBroker(url=URL)
+broker.add_middleware(Results(backend=RedisBackend(url=URL)))
+dramatiq.set_broker(broker)
+
+
+@dramatiq.actor
+def count(number: int) -> None:
+    """Do almost nothing."""
+    del number
+    measured.work()
+
+
+@dramatiq.actor(store_results=True)
+def double(number: int) -> int:
+    """Have a result."""
+    return 2 * number
+
+
+if __name__ == "__main__":
+    measured.main(count.send, None, lambda number: double.send(number).get_result(block=True))
