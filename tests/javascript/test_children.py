@@ -12,6 +12,7 @@ import pytest
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S
 from tests.javascript.package import start
+from tests.scenarios.lossy import LossyServer
 
 PROGRAM: Final = """
 import { Dead, Worker } from "cqueue-client";
@@ -32,9 +33,9 @@ def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
     """Runs a handler for job 1, and its children, until no job is ready. broken: the child that fails."""
     q.enqueue(type="whole", backoff={"seconds": 0})
 
-    def run(handler: str, broken: int = -1) -> None:
+    def run(handler: str, broken: int = -1, address: str = q.address) -> None:
         program = PROGRAM.replace("HANDLER", handler).replace("BROKEN", str(broken))
-        assert start(program, q.address, project, cleanup).wait(START_S) == 0
+        assert start(program, address, project, cleanup).wait(START_S) == 0
 
     return run
 
@@ -90,3 +91,21 @@ def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(q: LocalQueue
     q.advance(6)
     run(handler)
     assert (q.get(1).result, [job.payload for job in q.iter_jobs(queue="next")]) == (1, [7])
+
+
+@pytest.mark.parametrize(
+    ("handler", "status", "jobs"),
+    [
+        ('await context.gather("parts", parts(20, "x".repeat(5000)));', "CONCLUDED", 21),
+        ('context.enqueueNext(parts(20, "x".repeat(5000)));', "DEAD", 1),
+        ('return "x".repeat(100000);', "DEAD", 1),
+    ],
+)
+def test_what_is_too_large_for_a_proxy_is_divided_or_ends_the_job(
+    q: LocalQueue, run: Run, handler: str, status: str, jobs: int
+) -> None:
+    """The worker does not send the same body again and again."""
+    with LossyServer(f"http://{q.address.removeprefix('http://')}", bytes_max=30_000) as proxy:
+        run(handler, address=proxy.url)
+        proxy.shutdown()
+    assert (q.get(1).status, q.stats().total) == (status, jobs)

@@ -10,14 +10,17 @@ from urllib.parse import urlsplit
 
 
 class LossyServer(ThreadingHTTPServer):
-    """Passes requests on to a node. losing: how many of the next answers to lose. paths: of all requests."""
+    """Passes requests on to a node.
+
+    losing: how many of the next answers to lose. paths: of all requests. bytes_max: larger bodies are refused.
+    """
 
     daemon_threads = True
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, bytes_max: int | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.node = urlsplit(node).netloc
-        self.losing = 0
+        self.losing, self.bytes_max = 0, bytes_max
         self.paths: list[str] = []
         Thread(target=self.serve_forever, daemon=True).start()
 
@@ -37,6 +40,9 @@ class _Handler(BaseHTTPRequestHandler):
     def _pass_on(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.paths.append(self.path)
+        if self.server.bytes_max is not None and len(body) > self.server.bytes_max:
+            self.send_error(413)
+            return
         node = HTTPConnection(self.server.node, timeout=60)
         node.request(self.command, self.path, body, dict(self.headers))
         answer = node.getresponse()

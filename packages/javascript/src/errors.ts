@@ -85,6 +85,8 @@ export class ParentsGone extends Dead {
 
 /** One child has ended without a result. position: in the list that `gather` got. Without `job`, it was purged. */
 export class ChildFailed extends Dead {
+  override readonly name = "ChildFailed";
+
   constructor(
     readonly id: number,
     readonly position: number,
@@ -98,6 +100,7 @@ const NAMED_MAX = 5; // in a message
 
 /** Children have ended without a result. Unless a handler catches this, its job becomes DEAD. */
 export class ChildrenFailed extends Dead {
+  override readonly name = "ChildrenFailed";
   readonly errors: ChildFailed[];
 
   /** results: for each child, its result or its `ChildFailed`. */

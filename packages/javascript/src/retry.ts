@@ -79,10 +79,13 @@ const RELEASE_SECONDS_MAX = 3;
 const NOT_PASSED_ON = new Set([408, 425]); // RFC 9110, 15.5.9; RFC 8470, 5.2
 /** Answers of another server, which the request should not have reached. */
 const MISDIRECTED = new Set(["http_200", "http_404"]);
+/** A proxy will refuse the same body again. */
+const TOO_LARGE = "http_413";
 
-/** Whether trying again cannot help. Errors of a proxy in front of a node may be temporary. */
+/** Whether trying again cannot help. Other errors of a proxy in front of a node may be temporary. */
 export function isFinal(error: unknown): boolean {
-  return error instanceof Refused && (!error.code.startsWith("http_") || MISDIRECTED.has(error.code));
+  if (!(error instanceof Refused)) return false;
+  return !error.code.startsWith("http_") || MISDIRECTED.has(error.code) || error.code === TOO_LARGE;
 }
 
 /** Names the dequeues that follow each other, so that a node releases the jobs of an answer that did not arrive. */

@@ -448,7 +448,10 @@ export class Worker {
           void this.#end(attempt, "release", { delay_seconds: NO_ROOM_SECONDS });
           attempt.context.stop("lease_lost");
         } else if (isRefused(error) || !(error instanceof CqueueError)) throw error;
-        else await sleep(PAUSE_MS);
+        else {
+          this.#log("gathering_failed", { id: job.id, code });
+          await sleep(PAUSE_MS);
+        }
       }
     }
     throw new Cancelled(attempt?.context.reason ?? "lease_lost");
