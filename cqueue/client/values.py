@@ -50,6 +50,28 @@ def is_plain(value: Any) -> bool:
     return type(value) in _SCALARS
 
 
+def encode_repeatably(value: Any) -> bytes:
+    """`encode` with each set sorted. The order of a set differs between processes, but its JSON then does not."""
+    data = encode(value)
+    if b"[" not in data:
+        return data
+    plain = msgspec.json.decode(data)
+    ordered = _with_sorted_sets(value, plain)
+    return data if ordered == plain else encode(ordered)
+
+
+def _with_sorted_sets(value: Any, plain: Any) -> Any:
+    """A copy of `plain`, which is the decoded JSON of `value`, with the lists sorted that stand for sets."""
+    if isinstance(plain, list) and isinstance(value, list | tuple | set | frozenset) and len(plain) == len(value):
+        items = list(map(_with_sorted_sets, value, plain))
+        return sorted(items, key=encode) if isinstance(value, set | frozenset) else items
+    if isinstance(plain, dict) and isinstance(value, Mapping) and len(plain) == len(value):
+        return dict(zip(plain, map(_with_sorted_sets, value.values(), plain.values()), strict=True))
+    if isinstance(plain, dict):
+        return {name: _with_sorted_sets(getattr(value, name, None), each) for name, each in plain.items()}
+    return plain
+
+
 def check_arrival(
     sent: Any, arrived: Any, path: str, *, may_convert: bool = False, keeps_classes: bool = False
 ) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue.client.values import Decode, check_arrival, decoder_of, encode
+from cqueue.client.values import Decode, check_arrival, decoder_of, encode, encode_repeatably
 from cqueue.worker.outcomes import Dead
 
 _EMPTY: Final = inspect.Parameter.empty
@@ -66,7 +66,7 @@ class Signature:
         payload = {}
         for name, value in arguments.items():
             try:
-                data = encode(value)
+                data = encode_repeatably(value)  # `gather` compares the payloads of each call of a handler
                 check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
             except _UNFIT as error:
                 raise TypeError(self._unfit(name, error)) from None

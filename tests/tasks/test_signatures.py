@@ -351,3 +351,21 @@ def test_an_optional_argument_may_be_none() -> None:
     assert signature.arguments_of({"limit": None}) == {"limit": None}
     with pytest.raises(Dead):
         signature.arguments_of({"limit": "1"})
+
+
+class Labelled(pydantic.BaseModel):
+    """A model with a set."""
+
+    labels: set[str]
+
+
+def test_equal_sets_have_the_same_json_in_every_process() -> None:
+    """Otherwise a parent that goes on in another worker would seem to give other children. Lists keep their order."""
+
+    def task(models: list[Labelled], by_name: dict[str, frozenset[str]], listed: list[str]) -> None: ...
+
+    letters = list("abcdefghijklmnop")
+    arguments = [[Labelled(labels=set(letters))], {"z": frozenset(letters), "a": frozenset()}, letters[::-1]]
+    assert encode(Signature("task", task, is_batch=False).payload_of(arguments, {})) == encode(
+        {"models": [{"labels": letters}], "by_name": {"z": letters, "a": []}, "listed": letters[::-1]}
+    )
