@@ -23,6 +23,7 @@ from cqueue.core.operations import (
     Scoped,
     SetLimit,
     SetQueue,
+    Spawn,
     Update,
 )
 from cqueue.core.results import Dequeued, Result
@@ -322,6 +323,8 @@ def _may_refund(operation: Operation) -> bool:
     operation = operation.operation if isinstance(operation, Scoped) else operation
     if isinstance(operation, Release):
         return any(each.is_unbegun for each in operation.jobs)
+    if isinstance(operation, Spawn):
+        return any(each.held is not None and each.held.is_unbegun for each in operation.jobs)
     return isinstance(operation, Dequeue) and operation.key is not None
 
 
