@@ -13,6 +13,7 @@
     overload   three times what nodes can do: what is done of it?
     limits     what a job costs each part of a cluster, and what several clusters would do
     soak       full load for an hour, with killed leaders: which rate and memory last?
+    task_queues  typed tasks beside Celery, Dramatiq and Taskiq
 
 Each is a command, `python -m benchmarks.million` and so on, and keeps what it found in one file
 beside what the others found. `python -m benchmarks.scale scale-results.json` writes that file's
@@ -58,6 +59,7 @@ RUNS: Final = (
     "overload",
     "limits",
     "soak",
+    "task_queues",
 )
 """The long runs, in the order of the docs."""
 PICTURES: Final = {

@@ -12,17 +12,21 @@ import subprocess
 import sys
 import tempfile
 import time
+from importlib.metadata import version
 from importlib.util import find_spec
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Final
 
 import click
 
+from benchmarks import scale
 from benchmarks.guard import guard
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import FSYNC, INSTALLED, MEMORY, Peer, Stage
 from benchmarks.peers.redis import RedisList
+from benchmarks.scale import Figure
 
 WORKERS: Final = {
     "cqueue": "cqueue worker {}:app --log-level error",
@@ -32,14 +36,16 @@ WORKERS: Final = {
 }
 """The command of each library that starts one worker process for a module."""
 COLUMNS: Final = ("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", "worker runs/s", "result ms")
+CALL_US_MAX: Final = 100
+"""The target for the CPU time that a client takes to add a job."""
 WORK_S_MAX: Final = 300
 
 
-def measure(library: str, stage: Stage, jobs: int) -> dict[str, float]:
+def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str, float]:
     """The figures of one round, by their columns."""
     peer: Peer = Cqueue() if library == "cqueue" else RedisList()
     module = f"benchmarks.task_queues.with_{library}"
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory(dir=directory.absolute()) as folder:
         (server,) = peer.start(stage, Path(folder, "data") if library == "cqueue" else Path(folder))
         rate_file = Path(folder, "rate")
         settings = {"PORT": server.address[1], "JOBS": jobs, "RATE_FILE": rate_file}
@@ -79,18 +85,34 @@ def _rate_in(file: Path) -> float:
 @click.option("--jobs", default=10_000, show_default=True, type=click.IntRange(2), help="Calls of each kind.")
 @click.option("--rounds", default=3, show_default=True, type=click.IntRange(1), help="How often to measure each.")
 @click.option("--only", multiple=True, type=click.Choice(list(WORKERS)), help="Only this library; repeatable.")
-def main(jobs: int, rounds: int, only: tuple[str, ...]) -> None:
-    """Print a table for servers that keep their jobs in memory, and one for servers that sync them to disk."""
+@scale.data_dir_option
+@scale.options
+def main(*, jobs: int, rounds: int, only: tuple[str, ...], directory: Path, file: Path, check: bool) -> None:
+    """Measure with servers that keep their jobs in memory, and with servers that sync them to disk."""
     os.environ["PATH"] = f"{INSTALLED / 'bin'}:{os.environ['PATH']}"
     libraries = [name for name in only or WORKERS if name == "cqueue" or (find_spec(name) and RedisList().is_there())]
+    others = [f"{name} {version(name)}" for name in libraries if name != "cqueue"]
+    about = f"{jobs:,} calls of each kind, medians of {rounds} rounds. On Redis: {', '.join(others) or 'none'}."
+    scale.conclude("task_queues", about, lambda: _figures(libraries, jobs, rounds, directory), file, check=check)
+
+
+def _figures(libraries: list[str], jobs: int, rounds: int, directory: Path) -> list[Figure]:
+    medians: dict[str, float] = {}
     for keeps in (MEMORY, FSYNC):
-        measured = [{name: measure(name, Stage(1, keeps), jobs) for name in libraries} for _ in range(rounds)]
-        click.echo(f"{keeps:10}" + "".join(f"{column:>18}" for column in COLUMNS))
-        for name in libraries:
-            known = [
-                column in measured[0][name] and median(each[name][column] for each in measured) for column in COLUMNS
-            ]
-            click.echo(f"{name:10}" + "".join(f"{figure:18,.1f}" if figure else " " * 18 for figure in known))
+        measured = [
+            {name: measure(name, Stage(1, keeps), jobs, directory) for name in libraries} for _ in range(rounds)
+        ]
+        for column, name in product(COLUMNS, libraries):
+            if column in measured[0][name]:
+                medians[f"{keeps}, {name}: {column}"] = median(each[name][column] for each in measured)
+    figures = [
+        scale.at_most(what, figure, "", CALL_US_MAX) if what.startswith("memory, cqueue: CPU") else Figure(what, figure)
+        for what, figure in medians.items()
+    ]
+    if {"cqueue", "taskiq"} <= set(libraries):
+        ratio = medians["memory, cqueue: adds/s"] / medians["memory, taskiq: async adds/s"]
+        figures.append(scale.at_least("memory: adds / those of Taskiq", ratio, "", 1))
+    return figures
 
 
 if __name__ == "__main__":

@@ -37,6 +37,7 @@ MOMENTS = {
     "clusters": ["--repetitions", "1", "--slice-s", "0.05", "--quota", "0"],
     "limits": ["--repetitions", "1", "--slice-s", "0.05"],
     "soak": ["--seconds", "0.2"],
+    "task_queues": ["--jobs", "20", "--rounds", "1", "--only", "cqueue"],
     "waiting": [
         *("--consumers", "20", "--pollers", "20", "--wait-s", "1", "--seconds", "0.2"),
         *("--singles", "2", "--burst", "5"),
