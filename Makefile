@@ -17,7 +17,7 @@ endef
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # What `make test` leaves to other targets.
 OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
-	javascript/test_calls.py javascript/test_package.py javascript/test_steps.py \
+	javascript/test_calls.py javascript/test_children.py javascript/test_package.py javascript/test_steps.py \
 	packages/test_installation.py packages/test_guides.py)
 # $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
