@@ -82,7 +82,7 @@ def _rate_in(file: Path) -> float:
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--jobs", default=10_000, show_default=True, type=click.IntRange(2), help="Calls of each kind.")
+@click.option("--jobs", default=5_000, show_default=True, type=click.IntRange(2), help="Calls of each kind.")
 @click.option("--rounds", default=3, show_default=True, type=click.IntRange(1), help="How often to measure each.")
 @click.option("--only", multiple=True, type=click.Choice(list(WORKERS)), help="Only this library; repeatable.")
 @scale.data_dir_option

@@ -87,7 +87,22 @@ def _capacity(clusters: int) -> list[float]:
     ]
 
 
+def _task_queue(name: str) -> list[float]:
+    """A library's adds and runs a second, to the nearest hundred, and its milliseconds to a result."""
+    adds, runs, ms = (
+        _long_run("task_queues", f"memory, {name}: {what}")[0] for what in ("(async )?adds", "worker", "result")
+    )
+    return [round(adds, -2), round(runs, -2), round(ms)]
+
+
 CLAIMS: dict[str, Callable[[], bool]] = {
+    "| cqueue | 1,800 | 34,500 | 2 |": lambda: _task_queue("cqueue") == [1_800, 34_500, 2],
+    "| Celery 5.7 | 1,400 | 900 | 3 |": lambda: _task_queue("celery") == [1_400, 900, 3],
+    "| Dramatiq 2.2 | 4,600 | 2,000 | 9 |": lambda: _task_queue("dramatiq") == [4_600, 2_000, 9],
+    "| Taskiq 0.12 | 2,200 | 1,100 | 203 |": lambda: _task_queue("taskiq") == [2_200, 1_100, 203],
+    "over ten times as fast": lambda: all(
+        _task_queue("cqueue")[1] > 10 * _task_queue(other)[1] for other in ("celery", "dramatiq", "taskiq")
+    ),
     "8,000 to 24,000 requests a second on two cores": lambda: (
         (round(min(_rates(*ONE_BY_ONE)), -3), round(max(_rates(*ONE_BY_ONE)), -3)) == (8_000, 24_000)
     ),
