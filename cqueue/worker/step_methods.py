@@ -63,11 +63,7 @@ class StepMethods:
 
     async def _step_async(self, name: str, call: Callable[[], object]) -> Any:
         steps = self._own_steps()
-        with steps.branches.quietly():
-            returned = await steps.step(name, call, self._retries, TaskCaller(steps.branches))
-        if returned.error is not None:
-            steps.branches.note_error()
-        return returned.result()
+        return (await _in_branch(steps, partial(steps.step, name, call, self._retries))).result()
 
 
 class RetryingSteps(StepMethods):
@@ -169,15 +165,21 @@ class StepAndWaitMethods(StepMethods):
     async def gather_async(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
         """`gather` for handlers that are `async def`."""
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        with steps.branches.quietly():
-            returned = await steps.gather(name, news, convert, TaskCaller(steps.branches))
-        if returned.error is not None:
-            steps.branches.note_error()
+        returned = await _in_branch(steps, partial(steps.gather, name, news, convert))
         return _results_of(returned, return_errors=return_errors)
 
     def _children_of(self, _name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
         """The JSON of each child, and the function that converts their outcomes."""
         return encoded(jobs, CHILDREN_MAX), list
+
+
+async def _in_branch(steps: Steps, run: Callable[[TaskCaller], Awaitable[Returned]]) -> Returned:
+    """Run a step or a `gather` in this task. Other branches of the handler may run beside it."""
+    with steps.branches.quietly():
+        returned = await run(TaskCaller(steps.branches))
+    if returned.error is not None:
+        steps.branches.note_error()
+    return returned
 
 
 def _results_of(returned: Returned, *, return_errors: bool) -> list[Any]:
