@@ -7,8 +7,9 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from random import Random
 
 import pytest
@@ -50,6 +51,37 @@ def wait_for_batch(client: Client, count: int) -> None:
     while (batch := client._batcher._batches._open) is None or len(batch.calls) < count:
         assert time.monotonic() < until_s
         time.sleep(0.001)
+
+
+@contextmanager
+def interrupting(client: Client, batch_size: int, handle: Callable[[], None]) -> Iterator[None]:
+    """Call `handle` once, as the handler of a signal in this thread, when the open batch has `batch_size` calls.
+
+    The signal is repeated until it has been handled, because Python does not notice a signal that arrives just before
+    the thread blocks on a lock.
+    """
+    is_handled = False
+
+    def handle_once(*_: object) -> None:
+        nonlocal is_handled
+        if not is_handled:
+            is_handled = True
+            handle()
+
+    def signal_until_handled() -> None:
+        wait_for_batch(client, batch_size)
+        while not is_handled:
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+            time.sleep(0.01)
+
+    before = signal.signal(signal.SIGUSR1, handle_once)
+    sender = threading.Thread(target=signal_until_handled)
+    sender.start()
+    try:
+        yield
+    finally:
+        sender.join()
+        signal.signal(signal.SIGUSR1, before)
 
 
 def test_threads_share_a_request(cqueue_queue: LocalQueue, held: Held) -> None:
@@ -133,43 +165,32 @@ def test_a_signal_handler_can_enqueue_while_its_thread_does(cqueue_queue: LocalQ
     """Its job does not wait for the batch that the interrupted call has to send."""
     handled: list[int] = []
 
-    def handle(*_: object) -> None:
+    def handle() -> None:
         handled.append(client.enqueue("from the handler").id)
         held.may_go.set()
 
-    before = signal.signal(signal.SIGUSR1, handle)
-    try:
-        with Client(cqueue_queue.address) as client, ThreadPoolExecutor(CALLS_MAX) as threads:
-            Wire(client, lambda request: None if b"handler" in (request.body or b"") else held.answer(request))
-            calls = [threads.submit(client.enqueue) for _ in range(CALLS_MAX)]
-
-            def interrupt() -> None:
-                wait_for_batch(client, 1)
-                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
-
-            threading.Thread(target=interrupt).start()
+    with Client(cqueue_queue.address) as client, ThreadPoolExecutor(CALLS_MAX) as threads:
+        wire = Wire(client, lambda request: None if b"handler" in (request.body or b"") else held.answer(request))
+        calls = [threads.submit(client.enqueue) for _ in range(CALLS_MAX)]
+        while len(wire.sent) < CALLS_MAX:
+            time.sleep(0.001)
+        with interrupting(client, 1, handle):
             added = client.enqueue("interrupted")
-            assert len({added.id, *handled, *(call.result(DEADLINE_S).id for call in calls)}) == CALLS_MAX + 2
-    finally:
-        signal.signal(signal.SIGUSR1, before)
+        assert len({added.id, *handled, *(call.result(DEADLINE_S).id for call in calls)}) == CALLS_MAX + 2
 
 
 def test_an_interrupted_thread_that_waits_leaves_its_batch(cqueue_queue: LocalQueue, held: Held) -> None:
     """Its job is not added. The others do not notice."""
+
+    def press_ctrl_c() -> None:
+        raise KeyboardInterrupt
+
     with Client(cqueue_queue.address) as client, ThreadPoolExecutor(20) as threads:
         Wire(client, held.answer)
         calls = [threads.submit(client.enqueue, number) for number in range(20)]
         wait_for_batch(client, 20 - CALLS_MAX)
-
-        def interrupt() -> None:
-            wait_for_batch(client, 21 - CALLS_MAX)
-            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
-
-        interrupted = threading.Thread(target=interrupt)
-        interrupted.start()
-        with pytest.raises(KeyboardInterrupt):
+        with interrupting(client, 21 - CALLS_MAX, press_ctrl_c), pytest.raises(KeyboardInterrupt):
             client.enqueue("interrupted")
-        interrupted.join()
         held.may_go.set()
         assert len({call.result(DEADLINE_S).id for call in calls}) == 20
         assert {job.payload for job in client.iter_jobs()} == set(range(20))
