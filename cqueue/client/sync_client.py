@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from importlib import import_module
 from threading import Lock, local
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
@@ -134,6 +135,8 @@ class Stream(StreamOperations):
     """
 
     def __init__(self, protocol: StreamProtocol, http: Http) -> None:
+        # Before the threads start: two threads that import parts of websockets at the same time can deadlock.
+        import_module("websockets.sync.client")
         self._protocol, self._http = protocol, http
         self._is_open = False
         self._reset()
