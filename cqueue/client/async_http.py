@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -22,29 +22,39 @@ from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, relea
 _OK: Final = 200
 
 
-class Connection(asyncio.Protocol):
-    """One transport. opened: has this connection while it is open.
+class Connection(asyncio.BufferedProtocol):
+    """One transport of a pool.
 
     idle_s: since when it has been in the pool, on the monotonic clock.
+    _until_s: when the present `read` times out, on the clock of the event loop.
+    _timer: checks that limit at `_timer_s`. It stays between requests, and is set again when it fires too early,
+    because a new timer for each request costs much CPU time.
     """
 
     transport: asyncio.Transport
 
-    def __init__(self, opened: set[Connection]) -> None:
-        self._opened, self._loop = opened, asyncio.get_running_loop()
+    def __init__(self, pool: _Pool) -> None:
+        self._opened, self._buffer, self._loop = pool.open, pool.buffer, asyncio.get_running_loop()
         self.responses = wire.Responses()
-        self.idle_s = 0.0
+        self.idle_s = self._until_s = self._timer_s = 0.0
+        self._descriptor = self._unsent_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
         self._arrived: asyncio.Future[None] | None = None
         self._is_paused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See `asyncio.Protocol`."""
         self.transport = cast("asyncio.Transport", transport)
+        self._descriptor = transport.get_extra_info("socket").fileno()
         self._opened.add(self)
 
-    def data_received(self, data: bytes) -> None:
-        """See `asyncio.Protocol`. A reader of events that falls behind must not make this process buffer them all."""
-        self.responses.feed(data)
+    def get_buffer(self, _size_hint: int) -> memoryview:
+        """See `asyncio.BufferedProtocol`."""
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        """Read what has arrived. A reader of events that falls behind must not make this process buffer them all."""
+        self.responses.feed(bytes(self._buffer[:size]))
         if not self._wake() and not self.responses.is_over:
             self._is_paused = True
             self.transport.pause_reading()
@@ -52,6 +62,8 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """See `asyncio.Protocol`."""
         self._opened.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
         self.responses.feed(b"") if error is None else self.responses.end(why_failed(error))
         self._wake()
 
@@ -63,28 +75,34 @@ class Connection(asyncio.Protocol):
         """Whether an idle connection can carry a request. The event loop may not have noticed yet that it has ended."""
         if not self.responses.is_reusable or self.transport.is_closing():
             return False
-        descriptor = self.transport.get_extra_info("socket").fileno()
-        return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not wire.is_readable(descriptor)
+        return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not wire.is_readable(self._descriptor)
 
-    async def read(self, answer_s: float) -> None:
+    def read(self, answer_s: float) -> Awaitable[None]:
         """Wait for the next part of the response. answer_s: for how long the node may neither read nor write."""
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
-        arrived = self._arrived = self._loop.create_future()
-        timer = self._loop.call_later(answer_s, self._check_progress, self.transport.get_write_buffer_size())
-        try:
-            await arrived
-        finally:
-            timer.cancel()
+        self._until_s, self._unsent_bytes = self._loop.time() + answer_s, self.transport.get_write_buffer_size()
+        if self._timer is None or self._until_s < self._timer_s:
+            self._set_timer()
+        self._arrived = self._loop.create_future()
+        return self._arrived
 
     async def read_all(self, answer_s: float) -> None:
         """Wait for the rest of the response."""
         while not self.responses.is_over:
             await self.read(answer_s)
 
-    def _check_progress(self, unsent_bytes: int) -> None:
-        if self._wake() and self.transport.get_write_buffer_size() == unsent_bytes:
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_s = self._loop.call_at(self._until_s, self._check_progress), self._until_s
+
+    def _check_progress(self) -> None:
+        self._timer = None
+        if self._timer_s < self._until_s:
+            self._set_timer()
+        elif self._wake() and self.transport.get_write_buffer_size() == self._unsent_bytes:
             self.responses.end(wire.SILENT)
 
     def _wake(self) -> bool:
@@ -97,11 +115,16 @@ class Connection(asyncio.Protocol):
 
 
 class _Pool:
-    """The connections of one event loop. open: all of them. idle: by node, the one that was used last at the end."""
+    """The connections of one event loop.
+
+    open: all connections. idle: by node, the one that was used last at the end. buffer: receives the data of each
+    connection, which copies the data at once.
+    """
 
     def __init__(self) -> None:
         self.open: set[Connection] = set()
         self.idle: dict[str, list[Connection]] = {}
+        self.buffer = memoryview(bytearray(4 * wire.PIECE_BYTES))
         self.closer = _closing(self.open)
 
     def take(self, node: str) -> Connection | None:
@@ -230,7 +253,7 @@ class Http:
 
     async def _connect(self, pool: _Pool, address: wire.Address) -> Connection | NotSent:
         """Try the addresses of a host in turn, each with its own time limit, as `socket.create_connection` does."""
-        loop, make = asyncio.get_running_loop(), partial(Connection, pool.open)
+        loop, make = asyncio.get_running_loop(), partial(Connection, pool)
         tls: dict[str, Any] = {"ssl": self._context(), "server_hostname": address.host} if address.is_tls else {}
         try:
             hosts = await _resolve(address)

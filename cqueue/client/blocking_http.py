@@ -16,11 +16,10 @@ from weakref import finalize
 from cqueue.client import wire
 from cqueue.client.connections import Tls, call_after_fork, why_failed
 from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+from cqueue.client.wire import PIECE_BYTES
 
 CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
-PIECE_BYTES: Final = 65_536
-"""What is read or written at a time. The time limit of a request holds for each piece."""
 
 _OK: Final = 200
 

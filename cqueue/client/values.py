@@ -80,6 +80,8 @@ def check_arrival(
     may_convert: a part may also arrive as another type, as a `UUID` does as a text, unless it arrives as None.
     keeps_classes: a subclass must not become its base class.
     """
+    if type(sent) is type(arrived) and type(sent) in _SCALARS and sent == arrived:
+        return
     sent = sent.tolist() if hasattr(sent, "tolist") else sent
     check = partial(check_arrival, may_convert=may_convert, keeps_classes=keeps_classes)
     if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):

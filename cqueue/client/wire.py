@@ -21,6 +21,8 @@ HEAD_BYTES_MAX: Final = 1024 * 1024
 """Whatever sends longer headers is no node."""
 CLOSED: Final = "the connection was closed"
 SILENT: Final = "timed out"
+PIECE_BYTES: Final = 65_536
+"""What is read or written at a time. The time limit of a request holds for each piece."""
 
 _FINAL_STATUS_MIN: Final = 200
 _WITHOUT_BODY: Final = frozenset(("GET", "DELETE"))
@@ -93,13 +95,15 @@ class Responses:
     """
 
     __slots__ = (
-        *("_errors", "_head_bytes", "_inflate", "_parser", "_parts"),
-        *("failure", "headers", "is_over", "is_reusable", "status"),
+        *("_errors", "_head_bytes", "_inflate", "_lines", "_parser", "_parts"),
+        *("failure", "headers", "is_over", "is_reusable", "on_header", "status"),
     )
 
     def __init__(self) -> None:
         import httptools  # noqa: PLC0415 - see above
 
+        self._lines: dict[bytes, bytes] = {}
+        self.on_header = self._lines.__setitem__
         self._parser = httptools.HttpResponseParser(self)
         self._errors = httptools.HttpParserError, httptools.HttpParserUpgrade
         self.begin()
@@ -108,6 +112,7 @@ class Responses:
         """Expect the response to a new request."""
         self.status = self._head_bytes = 0
         self.headers: dict[str, str] = {}
+        self._lines.clear()  # a chunked body may be followed by further headers
         self._parts: list[bytes] = []
         self._inflate: Any = None
         self.failure: str | None = None
@@ -149,17 +154,14 @@ class Responses:
         if self.is_over:
             raise ValueError("no request has asked for it")
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """Keep a header."""
-        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1").strip()
-
     def on_headers_complete(self) -> None:
         """Skip an interim response, such as 103 Early Hints."""
         status = self._parser.get_status_code()
+        headers = {name.decode("latin-1").lower(): text.decode("latin-1").strip() for name, text in self._lines.items()}
         if status < _FINAL_STATUS_MIN:
-            self.headers = {}
+            self._lines.clear()
             return
-        self.status = status
+        self.status, self.headers = status, headers
         if self.headers.get("content-encoding") in {"gzip", "deflate"}:  # a proxy may compress without being asked
             import zlib  # noqa: PLC0415
 

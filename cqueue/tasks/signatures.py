@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
-from functools import partial, reduce
+from functools import lru_cache, partial, reduce
 from operator import or_
 from types import SimpleNamespace, UnionType
 from typing import Any, Final, Union, get_args, get_origin, get_type_hints
@@ -31,6 +31,7 @@ class Signature:
 
     def __init__(self, name: str, function: Callable[..., Any], *, is_batch: bool) -> None:
         self._name, self._signature = name, _signature_of(function)
+        self._positions = lru_cache(self._bind)
         parameters = self._signature.parameters.values()
         self._decoders: dict[str, Decode | None] = {}
         """For each parameter; None: it has no annotation."""
@@ -58,13 +59,9 @@ class Signature:
         Raises:
             TypeError: the call is wrong.
         """
-        try:
-            arguments = self._signature.bind(*args, **kwargs).arguments
-        except TypeError as error:
-            raise TypeError(f"{self._name}(): {error}") from None
-        arguments |= arguments.pop(self._rest or "", {})
-        payload = {}
-        for name, value in arguments.items():
+        values, payload = (*args, *kwargs.values()), {}
+        for name, position in self._positions(len(args), *kwargs).items():
+            value = values[position]
             try:
                 data = encode_repeatably(value)  # `gather` compares the payloads of each call of a handler
                 check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
@@ -72,6 +69,16 @@ class Signature:
                 raise TypeError(self._unfit(name, error)) from None
             payload[name] = Raw(data)
         return payload
+
+    def _bind(self, count: int, /, *keywords: str) -> dict[str, int]:
+        """The position of each argument by its name, in a call with `count` positional arguments and these keywords."""
+        try:
+            by_keyword = {keyword: position for position, keyword in enumerate(keywords, count)}
+            positions = self._signature.bind(*range(count), **by_keyword).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._name}(): {error}") from None
+        positions |= positions.pop(self._rest or "", {})
+        return positions
 
     def arguments_of(self, payload: Any) -> dict[str, Any]:
         """The arguments for a payload, by name. A job without a payload is a call without arguments.
