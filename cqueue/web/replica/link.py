@@ -258,7 +258,7 @@ class ReplicaLink:
         if self._socket is None:
             return
         try:
-            if not self._outgoing.write(self._socket):
+            if not self._outgoing.write(self._socket._sock):
                 self._watchers[1].start(self._on_writable)
         except OSError as error:
             self._drop(str(error))
@@ -269,7 +269,7 @@ class ReplicaLink:
 
     def _on_readable(self) -> None:
         try:
-            size = self._socket.recv_into(self._received)
+            size = self._socket._sock.recv_into(self._received)
         except BlockingIOError:
             return
         except OSError as error:

@@ -314,14 +314,15 @@ def _no_cursor() -> Refused:
 # -- headers ----------------------------------------------------------------------------------------
 
 
-_QUOTED: Final = re.compile(rf'"((?:[ !#-\[\]-~]|\\["\\]){{1,{limits.KEY_CHARS_MAX}}})"')
-"""A string of RFC 8941, 3.3.3."""
+_UNESCAPED: Final = r"[ !#-\[\]-~]"
+_ESCAPED: Final = re.compile(r'\\["\\]')
+_QUOTED: Final = re.compile(rf'"((?:{_UNESCAPED}++|{_ESCAPED.pattern})++)"')
+"""A string of RFC 8941, 3.3.3, of any length: to count the characters in the pattern takes several times as long."""
 _BARE: Final = re.compile(rf"[!#-+\--~]{{1,{limits.KEY_CHARS_MAX}}}")
 """Printable ASCII without spaces, quotes and commas."""
 _DEQUEUE_KEY: Final = re.compile(r"([A-Za-z0-9_-]{1,64})\.([0-9]{1,15})\.([0-9]{1,15})")
 _AWAITED: Final = re.compile("[1-9][0-9]{0,14}")
 _WAIT: Final = re.compile(r'(?:^|[,;])\s*wait\s*=\s*"?([0-9]{1,9})"?\s*(?=[,;]|$)', re.IGNORECASE)
-_ESCAPED: Final = re.compile(r'\\(["\\])')
 
 
 KEY: Final = "HTTP_IDEMPOTENCY_KEY"
@@ -333,7 +334,7 @@ Key = Annotated[
     about(
         "makes repeats safe: requests with the same key take effect once",
         '"order-1017"',
-        pattern=f"^(?:{_QUOTED.pattern}|{_BARE.pattern})$",
+        pattern=f'^(?:"((?:{_UNESCAPED}|{_ESCAPED.pattern}){{1,{limits.KEY_CHARS_MAX}}})"|{_BARE.pattern})$',
     ),
 ]
 ConsumerName = Annotated[
@@ -476,8 +477,10 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
     if value is None:
         return operation
     quoted = _QUOTED.fullmatch(value)
-    key = _ESCAPED.sub(r"\1", quoted[1]) if quoted else value if _BARE.fullmatch(value) else ""
-    if not key:
+    key = quoted[1] if quoted else value if _BARE.fullmatch(value) else ""
+    if quoted and "\\" in key:
+        key = _ESCAPED.sub(lambda escaped: escaped[0][1], key)
+    if not 0 < len(key) <= limits.KEY_CHARS_MAX:
         raise Refused(
             f"the header Idempotency-Key takes 1 to {limits.KEY_CHARS_MAX} printable ASCII characters, "
             "in double quotes or without spaces, quotes and commas"
