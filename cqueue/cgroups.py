@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from math import ceil
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -19,6 +20,7 @@ _CACHES: Final = {
     "memory": ("total_active_file", "total_inactive_file"),
 }
 """The lines of `memory.stat` with memory that the kernel can free, in version 2 and in version 1."""
+_UNLIMITED_BYTES: Final = 2**62
 
 
 def usable_cores() -> int:
@@ -49,7 +51,10 @@ def memory_limits() -> Iterator[tuple[int, int]]:
         for group in _groups(controller):
             # A group without a limit has no such file, or has "max" (version 2) or a huge number (version 1) in it.
             with suppress(OSError, ValueError):
-                limit_bytes, used_bytes = (int((group / name).read_text()) for name in (limit_name, usage_name))
+                limit_bytes = int((group / limit_name).read_bytes())
+                if limit_bytes >= _UNLIMITED_BYTES:
+                    continue
+                used_bytes = int((group / usage_name).read_bytes())
                 lines = map(str.split, (group / "memory.stat").read_text().splitlines())
                 cached_bytes = sum(int(size) for name, size in lines if name in _CACHES[controller])
                 yield limit_bytes, limit_bytes - used_bytes + cached_bytes
@@ -60,10 +65,16 @@ def _groups(controller: str) -> list[Path]:
 
     Some of the directories may not exist: a container sees its own group as the topmost one.
     """
-    group = PurePosixPath("/")
+    group = "/"
     with suppress(OSError):
         for line in MEMBERSHIPS.read_text(errors="surrogateescape").splitlines():
             _, controllers, path = line.split(":", 2)
             if controller in controllers.split(","):
-                group = PurePosixPath(path)
-    return [MOUNTS / controller / each.relative_to("/") for each in (group, *group.parents)]
+                group = path
+    return _directories(MOUNTS, controller, group)
+
+
+@lru_cache
+def _directories(mounts: Path, controller: str, group: str) -> list[Path]:
+    path = PurePosixPath(group)
+    return [mounts / controller / each.relative_to("/") for each in (path, *path.parents)]

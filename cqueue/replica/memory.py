@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import resource
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -52,6 +53,7 @@ STEP_BYTES: Final = 16 * MIB
 COLLECT_JOBS: Final = 50_000
 """After so many new jobs, garbage is collected. Python does not count jobs when it plans a collection, but visits all
 that were added since the last one: for five million, that delays a heartbeat."""
+_SIZE: Final = re.compile(rb"\n(RssAnon|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB")
 
 
 class Memory(NamedTuple):
@@ -99,10 +101,9 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
 
 
 def _sizes_in(path: Path) -> dict[str, int]:
-    """The lines such as `MemTotal: 16384 kB` of a file in /proc, in bytes; none on systems without it."""
+    """The sizes of `_SIZE` in a file in /proc, in bytes; none on systems without it."""
     with suppress(OSError):
-        lines = [line.split() for line in path.read_text(errors="replace").splitlines() if line.endswith(" kB")]
-        return {name.removesuffix(":"): int(kib) * 1024 for name, kib, _ in lines}
+        return {name.decode(): int(kib) * 1024 for name, kib in _SIZE.findall(path.read_bytes())}
     return {}
 
 
