@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sees to it that the other queues are there, and their client libraries for Python, in .venv. With micromamba, queues of
+# Sees to it that the other queues are there, and their client libraries for Python. With micromamba, queues of
 # which conda-forge has a newer version come from there, the others from Debian. What cannot be had is skipped by the
 # benchmark.
 set -euo pipefail
@@ -12,6 +12,8 @@ readonly policy=/usr/sbin/policy-rc.d
 
 .venv/bin/python -m pip install -q --disable-pip-version-check --group bench ||
     echo "install.sh: the client libraries cannot be installed" >&2
+.venv/bin/python -m pip install -q --disable-pip-version-check --upgrade --target .sdks/task-queues --group task-queues ||
+    echo "install.sh: the other task queues cannot be installed" >&2
 
 [ -d .sdks/peers/bin ] ||
     micromamba create -y -q -p .sdks/peers -c conda-forge --override-channels "${newest[@]}" >/dev/null 2>&1 ||

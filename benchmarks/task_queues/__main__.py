@@ -39,6 +39,8 @@ COLUMNS: Final = ("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", 
 CALL_US_MAX: Final = 100
 """The target for the CPU time that a client takes to add a job."""
 WORK_S_MAX: Final = 300
+LIBRARIES: Final = INSTALLED.with_name("task-queues")
+"""The directory into which install.sh puts the other libraries."""
 
 
 def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str, float]:
@@ -50,6 +52,8 @@ def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str,
         rate_file = Path(folder, "rate")
         settings = {"PORT": server.address[1], "JOBS": jobs, "RATE_FILE": rate_file}
         variables = os.environ | {f"TASK_QUEUES_{name}": str(value) for name, value in settings.items()}
+        if library != "cqueue":
+            variables["PYTHONPATH"] = str(LIBRARIES)
 
         def run(what: str) -> dict[str, float]:
             figures: dict[str, float] = json.loads(
@@ -90,6 +94,7 @@ def _rate_in(file: Path) -> float:
 def main(*, jobs: int, rounds: int, only: tuple[str, ...], directory: Path, file: Path, check: bool) -> None:
     """Measure with servers that keep their jobs in memory, and with servers that sync them to disk."""
     os.environ["PATH"] = f"{INSTALLED / 'bin'}:{os.environ['PATH']}"
+    sys.path.insert(0, str(LIBRARIES))
     libraries = [name for name in only or WORKERS if name == "cqueue" or (find_spec(name) and RedisList().is_there())]
     others = [f"{name} {version(name)}" for name in libraries if name != "cqueue"]
     about = f"{jobs:,} calls of each kind, medians of {rounds} rounds. On Redis: {', '.join(others) or 'none'}."
