@@ -62,6 +62,7 @@ class LogReplication(Histories):
     _acknowledged: (term, index) up to which this node has acknowledged that term's log since it started.
     _quorum: (term, index) up to which this node and the leader of that term hold the log, where two are a majority.
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
+    _proposer: the follower that proposed an entry last. It is sent entries first, because its clients wait for them.
     """
 
     _on_install: Callable[[Piece], None]
@@ -74,6 +75,7 @@ class LogReplication(Histories):
     _recovering: dict[Peer, int]
     _acknowledged = (0, 0)
     _quorum = (0, 0)
+    _proposer: Peer | None = None
     _is_synced_by_leader = True
     _outgoing: dict[Peer, _Outgoing]
     _incoming: _Incoming | None = None
@@ -94,7 +96,7 @@ class LogReplication(Histories):
         incorrectly, and floods a follower with messages while a snapshot is made.
         """
         self._heartbeat_at_s = self._clock.monotonic_s() + self._timing.heartbeat_s
-        for peer in self._peers | self._learners:
+        for peer in sorted(self._peers | self._learners, key=lambda each: each != self._proposer):
             if peer not in self._connected:
                 self._outgoing.pop(peer, None)
             elif self._next_index[peer] <= self._journal[0][1]:

@@ -289,7 +289,8 @@ class Consensus(Membership):
             self._commit(last)
             self._apply_committed()
 
-    def _on_apply_command(self, _node: Peer, message: Message) -> bool:
+    def _on_apply_command(self, node: Peer, message: Message) -> bool:
+        self._proposer = node
         self._append_proposal(message["command"][1:])
         return False
 
