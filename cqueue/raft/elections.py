@@ -256,7 +256,7 @@ class Elections(Raft):
             return
         me = self._me.id
         last, held = (self.last_term, self.last_index), self._journal.entry_at(self.commit_index)
-        committed = (0, 0) if held is None else (held[2], held[1])
+        committed = (0, 0) if held is None else (held.term, held.index)
         is_over = recovery.is_over(me, self._configuration.others(me), last, committed)
         if is_over and self._is_incarnation_logged():
             self._regain_vote()
@@ -393,8 +393,9 @@ class Recovery:
         if me not in self._members:
             return False
         term, index = self._leader
+        (last_term, last_index), (committed_term, committed_index) = last, committed
         if len(self._members) == PAIR:
             # All old votes and acknowledgements went to the other member, which leads. An entry of its term in this log
             # shows that both logs agree.
-            return last[0] == term and last[1] >= index
-        return committed[0] == term and committed[1] > index
+            return last_term == term and last_index >= index
+        return committed_term == term and committed_index > index

@@ -189,24 +189,24 @@ class FileStore(Store):
                     _repeat(_decode_record(payload), entries, segment.path)
             except OSError as error:
                 raise unusable(segment.path, error) from error
-            self._read = {entry[1]: entry for entry in entries if entry[1] <= segment.last_index}
+            self._read = {entry.index: entry for entry in entries if entry.index <= segment.last_index}
         return self._read[index]
 
     def append(self, entry: Entry) -> None:
         """See `Store`."""
         self._appended.append(entry)
-        self.meta.first = self.meta.first or entry[1]
-        self.meta.last = entry[1]
+        self.meta.first = self.meta.first or entry.index
+        self.meta.last = entry.index
 
     def delete_from(self, index: int) -> None:
         """See `Store`."""
-        self._appended = [entry for entry in self._appended if entry[1] < index]
+        self._appended = [entry for entry in self._appended if entry.index < index]
         self._cut = min(self._cut or index, index)
         self._set_range(self.meta.first, min(self.meta.last, index - 1))
 
     def delete_before(self, index: int) -> None:
         """See `Store`."""
-        self._appended = [entry for entry in self._appended if entry[1] >= index]
+        self._appended = [entry for entry in self._appended if entry.index >= index]
         self._set_range(max(self.meta.first, index), self.meta.last)
 
     def _set_range(self, first: int, last: int) -> None:
@@ -386,7 +386,7 @@ def read_journal(directory: Path, *, is_new: bool = False) -> Contents:
             meta = record.meta
             _repeat(record, entries, segment.path)
             note_indexes(segments[: position + 1], record.cut, record.entries)
-    if meta is not None and (meta.first, meta.last) != ((entries[0][1], entries[-1][1]) if entries else (0, 0)):
+    if meta is not None and (meta.first, meta.last) != ((entries[0].index, entries[-1].index) if entries else (0, 0)):
         raise damaged_file(directory, f"entries {meta.first} to {meta.last} are not all there")
     return Contents(meta, entries, segments, leftovers)
 
@@ -411,13 +411,13 @@ def _segments(directory: Path, *, is_new: bool) -> tuple[list[Segment], list[Pat
 def _repeat(record: Record, entries: list[Entry], path: Path) -> None:
     """Repeat a transaction."""
     if entries and record.cut:
-        del entries[max(0, record.cut - entries[0][1]) :]
+        del entries[max(0, record.cut - entries[0].index) :]
     if not record.meta.first:
         entries.clear()
-    elif entries and record.meta.first > entries[0][1]:
-        del entries[: record.meta.first - entries[0][1]]
-    if entries and record.entries and record.entries[0][1] != entries[-1][1] + 1:
-        raise damaged_file(path, f"entry {entries[-1][1] + 1} is missing")
+    elif entries and record.meta.first > entries[0].index:
+        del entries[: record.meta.first - entries[0].index]
+    if entries and record.entries and record.entries[0].index != entries[-1].index + 1:
+        raise damaged_file(path, f"entry {entries[-1].index + 1} is missing")
     entries += record.entries
 
 
@@ -427,5 +427,5 @@ def note_indexes(segments: Sequence[Segment], cut: int, appended: Sequence[Entry
         for segment in segments:
             segment.last_index = min(segment.last_index, cut - 1)
     if appended:
-        segments[-1].first_index = min(segments[-1].first_index or sys.maxsize, appended[0][1])
-        segments[-1].last_index = appended[-1][1]
+        segments[-1].first_index = min(segments[-1].first_index or sys.maxsize, appended[0].index)
+        segments[-1].last_index = appended[-1].index

@@ -76,7 +76,7 @@ def force(directory: Path, members: list[str]) -> NodeData:
         if not len(journal):
             journal.add(NO_OP, 1, 0)
         journal.setCurrentTerm(term, None)
-        journal.add(MEMBERS + encode_members(forced), journal[-1][1] + 1, term)
+        journal.add(MEMBERS + encode_members(forced), journal[-1].index + 1, term)
         journal.set_voter()
         journal.commit()
         return _found(node, journal)

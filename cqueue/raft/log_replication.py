@@ -99,7 +99,7 @@ class LogReplication(Histories):
         for peer in sorted(self._peers | self._learners, key=lambda each: each != self._proposer):
             if peer not in self._connected:
                 self._outgoing.pop(peer, None)
-            elif self._next_index[peer] <= self._journal[0][1]:
+            elif self._next_index[peer] <= self._journal[0].index:
                 self._send_piece(peer)
             else:
                 self._send_entries(peer)
@@ -115,14 +115,15 @@ class LogReplication(Histories):
             if previous is None:  # it claims more entries than the log has; its answer will say where its log ends
                 following[peer] = self.last_index + 1
                 previous = self._journal[-1]
-            on_its_way = self._journal.bytes_between(self._window_from.setdefault(peer, previous[1]), previous[1])
+            acknowledged = self._window_from.setdefault(peer, previous.index)
+            on_its_way = self._journal.bytes_between(acknowledged, previous.index)
             entries = self._journal.slice(following[peer], APPEND_BYTES_MAX) if on_its_way < WINDOW_BYTES_MAX else []
             self._send(
                 peer,
                 "append_entries",
                 commit_index=self.commit_index,
-                prevLogIdx=previous[1],
-                prevLogTerm=previous[2],
+                prevLogIdx=previous.index,
+                prevLogTerm=previous.term,
                 entries=entries,
                 log_ms=self._leader_clock.now_ms(),
                 **(unsynced if entries else {}),
@@ -209,7 +210,7 @@ class LogReplication(Histories):
         copied = sorted([self._match_index[peer] for peer in self._peers])
         index = copied[len(copied) // 2] if copied else 0
         held = self._journal.entry_at(index)
-        if held is not None and held[2] == self.term:
+        if held is not None and held.term == self.term:
             self._commit(index)
             self._leader_commit_index = self.commit_index
 
@@ -230,27 +231,27 @@ class LogReplication(Histories):
         PySyncObj deletes everything after `prevLogIdx` and appends the entries anew, so that a late message deletes
         acknowledged entries. Entries may be deleted only where terms conflict (Raft 3.5, figure 3.1 step 3).
         """
-        entries: list[Entry] = message["entries"]
+        entries = list(map(Entry._make, message["entries"]))
         held = self._journal.entry_at(message["prevLogIdx"])
         if held is None:
             # prevLogIdx may lie before the first entry held: all entries there are committed and therefore the same.
-            known = max(0, min(self._journal[0][1] - message["prevLogIdx"], len(entries)))
+            known = max(0, min(self._journal[0].index - message["prevLogIdx"], len(entries)))
             held = self._journal.entry_at(message["prevLogIdx"] + known) if known else None
             if held is None:
                 # The log of a forced cluster may end before the first entry held here, so that none can be compared.
-                base = self._journal[0][1]
+                base = self._journal[0].index
                 is_before = message["prevLogIdx"] < base
                 return is_before and self._is_between_histories and self._is_committed_conflict(node, message, base)
-            if held[2] != entries[known - 1][2]:
-                return self._is_committed_conflict(node, message, held[1])
-        elif held[2] != message["prevLogTerm"]:
-            return self._is_committed_conflict(node, message, held[1])
+            if held.term != entries[known - 1].term:
+                return self._is_committed_conflict(node, message, held.index)
+        elif held.term != message["prevLogTerm"]:
+            return self._is_committed_conflict(node, message, held.index)
         else:
             known = 0
         while known < len(entries):
-            mine = self._journal.entry_at(entries[known][1])
-            if mine is None or mine[2] != entries[known][2]:
-                if mine is not None and self._is_committed_conflict(node, message, mine[1]):
+            mine = self._journal.entry_at(entries[known].index)
+            if mine is None or mine.term != entries[known].term:
+                if mine is not None and self._is_committed_conflict(node, message, mine.index):
                     return True
                 break
             held = mine
@@ -303,7 +304,7 @@ class LogReplication(Histories):
         Only copies of entries of this term count (Raft 3.6.2), by the newest configuration (4.1).
         """
         configuration, held = self._journal.configuration, self._journal.entry_at(index)
-        is_of_term = held is not None and held[2] == self.term
+        is_of_term = held is not None and held.term == self.term
         both = {str(self._me.id), str(peer.id)}
         return is_of_term and configuration is not None and configuration.is_majority(both)
 
@@ -355,7 +356,7 @@ class LogReplication(Histories):
     def _send_piece(self, peer: Peer) -> None:
         """Send the next piece of a snapshot, or an empty message as a heartbeat if none is due."""
         image = self._snapshots.latest
-        if image is None or image.index < self._journal[0][1]:
+        if image is None or image.index < self._journal[0].index:
             self.compaction.is_wanted = True
             self._send_snapshot_message(peer, Image(0, 0, 0), 0, b"")
             return

@@ -211,7 +211,11 @@ class Membership(LogReplication):
         the entry. A forced bootstrap is never undone, so the members that it left behind are not among them.
         """
         committed = self._journal.entry_at(self.commit_index)
-        if committed is None or history_of(committed[2]) != history_of(self.term) or not self._has_open_configuration():
+        if (
+            committed is None
+            or history_of(committed.term) != history_of(self.term)
+            or not self._has_open_configuration()
+        ):
             return set()
         return self._journal.members_since(self.commit_index) - {*self._configuration.members, str(self._me.id)}
 

@@ -166,7 +166,7 @@ class Consensus(Membership):
     def applied_term(self) -> int:
         """Term of the last applied entry; the log keeps that entry at least until a later one is applied."""
         held = self._journal.entry_at(self.applied_index)
-        return 0 if held is None else held[2]
+        return 0 if held is None else held.term
 
     @property
     def has_unapplied(self) -> bool:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any, Final, NoReturn, Self
+from typing import Any, Final, NamedTuple, NoReturn, Self
 
 import pysyncobj.journal
 import pysyncobj.pickle
@@ -40,8 +40,13 @@ ROLES: Final = ("follower", "candidate", "leader")
 REGULAR, NO_OP = b"\x00", b"\x01"
 
 Message = dict[str, Any]
-Epoch = tuple[int, TCPNode | None]
-"""(term, leader)"""
+
+
+class Epoch(NamedTuple):
+    """A term and its leader, as far as this node knows. leader: None while no leader is known."""
+
+    term: int
+    leader: TCPNode | None
 
 
 class LoopPoller(Poller):  # type: ignore[misc]
@@ -216,7 +221,7 @@ class Raft(SyncObj):  # type: ignore[misc]
     @property
     def epoch(self) -> Epoch:
         """The current term and leader. When it changes, proposals sent before may have been lost."""
-        return self.term, self._leader
+        return Epoch(self.term, self._leader)
 
     @property
     def is_leader(self) -> bool:
@@ -231,12 +236,12 @@ class Raft(SyncObj):  # type: ignore[misc]
     @property
     def last_index(self) -> int:
         """Index of the last entry in the log."""
-        return self._journal[-1][1]
+        return self._journal[-1].index
 
     @property
     def last_term(self) -> int:
         """Term of the last entry in the log."""
-        return self._journal[-1][2]
+        return self._journal[-1].term
 
     def _send(self, node: Peer, kind: str, /, **fields: Any) -> None:
         self._transport.send(node, {"type": kind, "term": self.term, **fields})

@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from itertools import accumulate
-from typing import Any, Final, overload
+from typing import Any, Final, NamedTuple, overload
 
 from msgspec import Struct
 from pysyncobj.journal import Journal as PySyncObjJournal
@@ -22,8 +22,13 @@ from cqueue.raft.configuration import MEMBERS, Configuration, decode_members, en
 from cqueue.raft.data_directory import damaged
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
-Entry = tuple[bytes, int, int]
-"""(command, index, term), as PySyncObj represents an entry."""
+
+class Entry(NamedTuple):
+    """One entry of the log. PySyncObj reads the fields by their positions, and messages carry them as an array."""
+
+    command: bytes
+    index: int  # type: ignore[assignment] # hides a method of tuples
+    term: int
 
 
 _BASE_COMMAND: Final = b"\x01"
@@ -137,7 +142,7 @@ class Store:
 class Journal(PySyncObjJournal):  # type: ignore[misc]
     """The Raft log. Its first entry is the base: everything up to it may exist only in a snapshot.
 
-    _entries: list of (command, index, term), with consecutive indexes. Before the index `_held_from`, the commands are
+    _entries: the entries, with consecutive indexes. Before the index `_held_from`, the commands are
     empty: use `command_at` or `slice` to get a command.
     _ends: for each entry, the total size in bytes of all commands up to and including it.
     _configurations: list of (index, Configuration), ascending: one as of `Meta.members_index`, which overrides all
@@ -171,30 +176,32 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     def entry_at(self, index: int) -> Entry | None:
         """The entry with this log index, perhaps without its command, or None if the log does not hold it."""
-        position = index - self._entries[0][1]
+        position = index - self._entries[0].index
         return self._entries[position] if 0 <= position < len(self._entries) else None
 
     def command_at(self, index: int) -> bytes:
         """The command of the entry with this log index, which the log must hold."""
-        return (self._store.read(index) if index < self._held_from else self._entries[index - self._entries[0][1]])[0]
+        if index < self._held_from:
+            return self._store.read(index).command
+        return self._entries[index - self._entries[0].index].command
 
     def _unload_old_commands(self) -> None:
         """Keep only the newest commands in memory. Call this only when the store has all entries."""
         if not self._store.has_files or not self._entries:
             return
-        base, held_from = self._entries[0][1], self.reach_back(self._entries[-1][1], HELD_BYTES)
+        base, held_from = self._entries[0].index, self.reach_back(self._entries[-1].index, HELD_BYTES)
         for index in range(max(self._held_from, base), held_from):
-            self._entries[index - base] = (b"", index, self._entries[index - base][2])
+            self._entries[index - base] = Entry(b"", index, self._entries[index - base].term)
         self._held_from = max(self._held_from, held_from)
 
     def bytes_between(self, first: int, last: int) -> int:
         """Size in bytes of the commands held after log index `first`, up to and including `last`."""
-        base, end = self._entries[0][1], len(self._ends) - 1
+        base, end = self._entries[0].index, len(self._ends) - 1
         return self._ends[max(0, min(last - base, end))] - self._ends[max(0, min(first - base, end))]
 
     def reach_back(self, index: int, bytes_max: int) -> int:
         """The lowest log index such that the entries after it, up to `index`, take at most `bytes_max`."""
-        base = self._entries[0][1]
+        base = self._entries[0].index
         end = self._ends[max(0, min(index - base, len(self._ends) - 1))]
         return base + bisect_left(self._ends, end - bytes_max)
 
@@ -204,12 +211,14 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     def slice(self, index: int, bytes_max: int) -> list[Entry]:
         """The entries from `index` on that fit into `bytes_max`; at least one if there is any."""
-        position = index - self._entries[0][1]
+        position = index - self._entries[0].index
         if position >= len(self._entries):
             return []
         limit = self._ends[position] - len(self.command_at(index)) + bytes_max
         entries = self._entries[position : max(position + 1, bisect_right(self._ends, limit, position))]
-        return entries if index >= self._held_from else [(self.command_at(at), at, term) for _, at, term in entries]
+        if index >= self._held_from:
+            return entries
+        return [entry._replace(command=self.command_at(entry.index)) for entry in entries]
 
     @property
     def configuration(self) -> Configuration | None:
@@ -250,8 +259,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         discarded (Raft figure 5.3, steps 6 and 7).
         """
         held = self.entry_at(index) if self._entries else None
-        if held is not None and held[2] == term:
-            self.deleteEntriesTo(index - self._entries[0][1])
+        if held is not None and held.term == term:
+            self.deleteEntriesTo(index - self._entries[0].index)
         else:
             self.clear()
             self.add(_BASE_COMMAND, index, term)
@@ -268,7 +277,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         Raises:
             Unusable: the log or the snapshot is missing, or entries between them are.
         """
-        first = self._entries[0][1] if self._entries else None
+        first = self._entries[0].index if self._entries else None
         kept = 0 if restored is None else restored.index
         if restored is None and first is None:
             return
@@ -279,12 +288,12 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             )
         if restored is not None:
             held = self.entry_at(kept)
-            if held is None or held[2] != restored.term:
+            if held is None or held.term != restored.term:
                 self.start_over(kept, restored.term, decode_members(restored.members))
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry."""
-        entry = (command, idx, term)
+        entry = Entry(command, idx, term)
         self._entries.append(entry)
         self._ends.append((self._ends[-1] if self._ends else 0) + len(command))
         self._store.append(entry)
@@ -296,7 +305,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def clear(self) -> None:
         """Delete every entry."""
         if self._entries:
-            self._store.delete_from(self._entries[0][1])
+            self._store.delete_from(self._entries[0].index)
             self._entries.clear()
             self._ends.clear()
             self._held_from = 0
@@ -305,7 +314,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - PySyncObj's name
         """Delete the entries from position `entryFrom` on."""
         if entryFrom < len(self._entries):
-            index = self._entries[entryFrom][1]
+            index = self._entries[entryFrom].index
             self._store.delete_from(index)
             while self._configurations and self._configurations[-1][0] >= max(index, self._meta.members_index + 1):
                 self._configurations.pop()
@@ -318,7 +327,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803 - PySyncObj's name
         """Delete the entries before position `entryTo`."""
         if 0 < entryTo < len(self._entries):
-            index = self._entries[entryTo][1]
+            index = self._entries[entryTo].index
             configuration = self.configuration_at(index)
             if configuration is not None and self._configurations[0][0] < index:
                 self.set_configuration(index, configuration)
@@ -333,7 +342,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 - PySyncObj's name
         """The stored commit index, which may lag behind; never past the last entry."""
-        return min(max(1, self._meta.commit_index), self._entries[-1][1]) if self._entries else 1
+        return min(max(1, self._meta.commit_index), self._entries[-1].index) if self._entries else 1
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803 - PySyncObj's name
         """Store the current term and the vote."""
@@ -450,8 +459,8 @@ class LogCompaction:
             if held is not None:
                 members = encode_members(self._journal.configuration_at(applied))
                 self._bytes_begun, self.applying_s = self._state_bytes(), 0.0
-                self._snapshots.begin(applied, held[2], self._state, members)
-        base = self._journal[0][1]
+                self._snapshots.begin(applied, held.term, self._state, members)
+        base = self._journal[0].index
         if base < self._drop_before:
             self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))
 

@@ -116,10 +116,10 @@ def _read(path: Path, db: sqlite3.Connection) -> Earlier:
     for index, term, crc, command in db.execute("SELECT idx, term, crc, command FROM entry ORDER BY idx"):
         if crc != zlib.crc32(command, zlib.crc32(b"%d %d" % (index, term))):
             raise damaged_file(path, f"entry {index} fails its checksum")
-        if entries and index != entries[-1][1] + 1:
-            raise damaged_file(path, f"entry {entries[-1][1] + 1} is missing")
-        entries.append((command, index, term))
-    if (meta.first, meta.last) != ((entries[0][1], entries[-1][1]) if entries else (0, 0)):
+        if entries and index != entries[-1].index + 1:
+            raise damaged_file(path, f"entry {entries[-1].index + 1} is missing")
+        entries.append(Entry(command, index, term))
+    if (meta.first, meta.last) != ((entries[0].index, entries[-1].index) if entries else (0, 0)):
         raise damaged_file(path, f"entries {meta.first} to {meta.last} are not all there")
     return Earlier(Meta(*structs.astuple(meta)), entries)
 

@@ -139,7 +139,7 @@ class _Open:
     order: Order
     until_s: float
     first_leader: str | None = None
-    epoch: Epoch = (0, None)
+    epoch: Epoch | None = None
     sent_s: float = float("-inf")
     sends: int = 0
 
@@ -405,8 +405,9 @@ class ConsistencyCheck:
 
     def _give_up(self, error: Failed) -> None:
         self._work = None
-        log.error("digest_failed", index=self._work_for[1], why=str(error))
-        self._keep(*self._work_for, b"")
+        number, index = self._work_for
+        log.error("digest_failed", index=index, why=str(error))
+        self._keep(number, index, b"")
 
     def _keep(self, number: int, index: int, digest: bytes) -> None:
         self._kept[number] = index, digest
@@ -416,7 +417,8 @@ class ConsistencyCheck:
     def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
         kept = self._kept.get(message["number"])
         if kept is not None:
-            self._consensus.send_message(node_id, DIGEST, number=message["number"], index=kept[0], digest=kept[1])
+            index, digest = kept
+            self._consensus.send_message(node_id, DIGEST, number=message["number"], index=index, digest=digest)
 
 
 WAITS_WANTED: Final = "waits_wanted"
@@ -491,7 +493,8 @@ def compare_digests(index: int, members: list[str], digests: dict[str, tuple[int
 
     If they differ, the nodes that disagree with a majority are reported as different; without such a majority, all are.
     """
-    found = {node_id: digests[node_id][1] for node_id in members if digests.get(node_id, (0, b""))[0] == index}
+    at_index = {node_id: digest for node_id, (its_index, digest) in digests.items() if its_index == index}
+    found = {node_id: at_index[node_id] for node_id in members if node_id in at_index}
     known = Counter(digest for digest in found.values() if digest)
     most, count = known.most_common(1)[0] if known else (b"", 0)
     right = most if len(known) == 1 or count > len(members) / 2 else b""

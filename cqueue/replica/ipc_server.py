@@ -106,8 +106,8 @@ class Connection:
             self.close()
             return
         try:
-            for frame in self._frames.feed(bytes(_RECEIVED[:size])):
-                (self._on_notice if frame[1] in _NOTICES else self._on_request)(*frame)
+            for request_id, kind, wait_ms, body in self._frames.feed(bytes(_RECEIVED[:size])):
+                (self._on_notice if kind in _NOTICES else self._on_request)(request_id, kind, wait_ms, body)
         except ipc.FrameError as error:
             log.warning("worker_frame_refused", error=str(error))
             self.close()
@@ -204,23 +204,31 @@ def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: Reply) -> Re
     return both.dequeue
 
 
+class _PartReply(Struct, gc=False):
+    """The reply to one of the two operations: its outcome (see `cqueue.ipc`), the log index, and the encoded result."""
+
+    outcome: int
+    index: int
+    body: bytes
+
+
 class _Both(Struct, eq=False):
     """Collects the replies to the two operations.
 
-    settled, dequeued: (outcome, log index, body) of each; None: it has none yet. is_over: the request is answered.
+    settled, dequeued: the reply to each operation, or None until it arrives. is_over: the request is answered.
     """
 
     replica: Replica
     reply: Reply
     is_strict: bool
     dequeue: Request | None = None
-    settled: tuple[int, int, bytes] | None = None
-    dequeued: tuple[int, int, bytes] | None = None
+    settled: _PartReply | None = None
+    dequeued: _PartReply | None = None
     is_over: bool = False
 
     def on_settled(self, outcome: int, index: int, body: bytes) -> None:
         """Take the reply to the first operation. If it was not done, that is the reply to both."""
-        self.settled = outcome, index, body
+        self.settled = _PartReply(outcome, index, body)
         dequeue = self.dequeue
         if outcome != ipc.RESULT:
             self.is_over = True
@@ -234,16 +242,17 @@ class _Both(Struct, eq=False):
 
     def on_dequeued(self, outcome: int, index: int, body: bytes) -> None:
         """Take the reply to the second operation."""
-        self.dequeued = outcome, index, body
+        self.dequeued = _PartReply(outcome, index, body)
         if self.settled is not None and not self.is_over:
             self._answer(self.settled, self.dequeued)
 
-    def _answer(self, settled: tuple[int, int, bytes], dequeued: tuple[int, int, bytes]) -> None:
+    def _answer(self, settled: _PartReply, dequeued: _PartReply) -> None:
         self.is_over = True
-        if dequeued[0] == ipc.RESULT:
-            self.reply(ipc.RESULT, max(settled[1], dequeued[1]), _ARRAY_OF_TWO + settled[2] + dequeued[2])
+        if dequeued.outcome == ipc.RESULT:
+            self.reply(ipc.RESULT, max(settled.index, dequeued.index), _ARRAY_OF_TWO + settled.body + dequeued.body)
         else:
-            self.reply(ipc.FIRST, settled[1], ipc.encode(ipc.First(settled[2], *dequeued)))
+            first = ipc.First(settled.body, dequeued.outcome, dequeued.index, dequeued.body)
+            self.reply(ipc.FIRST, settled.index, ipc.encode(first))
 
 
 def _is_refusal(body: bytes) -> bool:

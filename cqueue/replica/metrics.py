@@ -83,7 +83,7 @@ class ReplicaMetrics:
 
     def observe_leader(self, epoch: Epoch) -> None:
         """Count changes of the leader: the first one known is none, the same one in a new term is one."""
-        if epoch == self._leader or epoch[1] is None:
+        if epoch == self._leader or epoch.leader is None:
             return
         if self._leader is not None:
             self._counted.count(_LEADERS)

@@ -115,7 +115,7 @@ class Proposals:
     def propose_again(self, now_s: float) -> None:
         """Propose again the batches that may have been lost, after a change of leader or a timeout."""
         epoch = self._consensus.epoch
-        if epoch[1] is None:
+        if epoch.leader is None:
             return
         for batch in self._batches.values():
             if batch.epoch != epoch or now_s - batch.proposed_s >= PROPOSE_AGAIN_S * batch.proposals:

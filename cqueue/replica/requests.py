@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from heapq import heappop, heappush
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Struct
@@ -144,6 +144,11 @@ def decode_request(kind: int, body: bytes) -> Any:
         raise InvalidRequest(f"a request of kind {kind} cannot be read: {error}") from error
 
 
+class _WaitEnd(NamedTuple):
+    due_s: float
+    request: Request
+
+
 class Timeouts:
     """The time limits of requests: when each must be answered at the latest, and when its wait for an event ends.
 
@@ -153,19 +158,19 @@ class Timeouts:
 
     def __init__(self) -> None:
         self._deadlines: deque[Request] = deque()
-        self._wait_ends: list[tuple[float, Request]] = []
+        self._wait_ends: list[_WaitEnd] = []
 
     def add(self, request: Request) -> None:
         """Watch a request from now on."""
         if request.wait_until_s:
-            heappush(self._wait_ends, (min(request.wait_until_s, request.deadline_s), request))
+            heappush(self._wait_ends, _WaitEnd(min(request.wait_until_s, request.deadline_s), request))
         elif not request.done:
             self._deadlines.append(request)
 
     @property
     def next_wait_end_s(self) -> float:
         """When the next wait has to be checked, in monotonic seconds."""
-        return self._wait_ends[0][0] if self._wait_ends else inf
+        return self._wait_ends[0].due_s if self._wait_ends else inf
 
     def overdue(self, now_s: float) -> Iterator[Request]:
         """Remove the requests that are out of time, or done; yields those that still have to be ended."""
@@ -174,11 +179,11 @@ class Timeouts:
             request = deadlines.popleft()
             if not request.done:
                 yield request
-        while wait_ends and (wait_ends[0][1].done or wait_ends[0][0] <= now_s):
-            request = heappop(wait_ends)[1]
+        while wait_ends and (wait_ends[0].request.done or wait_ends[0].due_s <= now_s):
+            request = heappop(wait_ends).request
             due_s = request.wait_until_s if request.parked else request.deadline_s
             if due_s > now_s and not request.done:
-                heappush(wait_ends, (due_s, request))
+                heappush(wait_ends, _WaitEnd(due_s, request))
             else:
                 yield request
 
@@ -205,16 +210,21 @@ class LongRequest(Protocol):
         """Answer a request now, because the worker that sent it is about to stop."""
 
 
+class _IndexWait(NamedTuple):
+    wanted: int
+    request: Request
+
+
 class IndexWaiters:
     """Requests that wait until this replica has applied a log index.
 
-    _waiting: (index, request), lowest index first. open: the same requests by arrival; answered ones stay in it
+    _waiting: the requests, lowest wanted index first. open: the same requests by arrival; answered ones stay in it
     until their deadline.
     """
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[int, Request]] = []
-        self.open: deque[tuple[int, Request]] = deque()
+        self._waiting: list[_IndexWait] = []
+        self.open: deque[_IndexWait] = deque()
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
         """See `LongRequest`."""
@@ -222,14 +232,14 @@ class IndexWaiters:
         if wanted <= index:
             request.answer(ipc.RESULT, index, b"")
         else:
-            insort(self._waiting, (wanted, request))
-            self.open.append((wanted, request))
+            insort(self._waiting, _IndexWait(wanted, request))
+            self.open.append(_IndexWait(wanted, request))
 
     def reached(self, index: int) -> None:
         """Answer the requests that waited for `index` or less, which this replica has now applied."""
         waiting = self._waiting
-        if waiting and waiting[0][0] <= index:
-            count = bisect_left(waiting, index + 1, key=lambda pair: pair[0])
+        if waiting and waiting[0].wanted <= index:
+            count = bisect_left(waiting, index + 1, key=lambda wait: wait.wanted)
             for _, request in waiting[:count]:
                 request.answer(ipc.RESULT, index, b"")
             del waiting[:count]
@@ -238,7 +248,7 @@ class IndexWaiters:
         """See `LongRequest`. Also needed because Raft's own entries and snapshots move the index without `reached`."""
         self.reached(index)
         by_arrival = self.open
-        while by_arrival and (by_arrival[0][1].done or by_arrival[0][1].deadline_s <= now_s):
+        while by_arrival and (by_arrival[0].request.done or by_arrival[0].request.deadline_s <= now_s):
             wanted, request = by_arrival.popleft()
             self._drop(wanted, request, index)
 
@@ -248,6 +258,6 @@ class IndexWaiters:
 
     def _drop(self, wanted: int, request: Request, index: int) -> None:
         position = bisect_left(self._waiting, (wanted, request))
-        if position < len(self._waiting) and self._waiting[position][1] is request:
+        if position < len(self._waiting) and self._waiting[position].request is request:
             del self._waiting[position]
             request.answer(ipc.UNAVAILABLE, index, _NOT_REACHED)

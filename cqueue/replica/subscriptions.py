@@ -137,7 +137,7 @@ class Subscriptions:
 
 
 def _text(place: Place) -> str:
-    return f"{place[0]}.{place[1]}"
+    return ".".join(map(str, place))
 
 
 class PushTargets:

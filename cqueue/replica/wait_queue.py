@@ -178,8 +178,9 @@ class WaitQueue:
 
     def _rarest(self, criteria: Criteria) -> tuple[str, str] | None:
         """The tag for which the fewest groups wait, so that a job with a common tag does not find all of them."""
-        found = self._found_by.get(criteria[0][0], {})
-        return min(criteria[2], key=lambda tag: len(found.get(tag, ())), default=None)
+        queues, _, tags, _ = criteria
+        found = self._found_by.get(queues[0], {})
+        return min(tags, key=lambda tag: len(found.get(tag, ())), default=None)
 
     @property
     def may_wake(self) -> bool:

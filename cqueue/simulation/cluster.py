@@ -485,7 +485,7 @@ class SimJournal(Journal):
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """See `Journal`."""
-        self._on_add((command, idx, term))
+        self._on_add(Entry(command, idx, term))
         super().add(command, idx, term)
 
     def commit(self) -> None:

@@ -108,7 +108,7 @@ def furthest(cluster: Cluster, survivors: Sequence[str]) -> str:
 
     def last(node_id: str) -> tuple[int, int]:
         consensus = cluster.nodes[node_id].consensus
-        return (0, 0) if consensus is None else (consensus._journal[-1][2], consensus.last_index)
+        return (0, 0) if consensus is None else (consensus._journal[-1].term, consensus.last_index)
 
     return max(survivors, key=last)
 

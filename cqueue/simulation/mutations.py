@@ -163,7 +163,7 @@ def _retry_failed_entry(self: Any) -> bool:
 
 
 def _discard_journal_after_snapshot(self: Any, restored: Any) -> None:
-    if restored is not None and self[0][1] < restored.index:
+    if restored is not None and self[0].index < restored.index:
         _start_over_empty(self, restored.index, restored.term, decode_members(restored.members))
     _reconcile(self, restored)
 

@@ -93,7 +93,7 @@ def outdated_snapshot(stage: Stage, *ids: str) -> None:
     stage.withhold(n1, n2, since=is_kind("append_entries"))
     stage.release(n3, n1)
     stage.reach(lambda: is_done(*written))
-    stage.reach(lambda: stage.node(n2)._journal[0][1] > known + 2)
+    stage.reach(lambda: stage.node(n2)._journal[0].index > known + 2)
     stage.release(n2, n1)
     stage.run(0.05)
     stage.release(n1, n2)
@@ -114,7 +114,7 @@ def snapshot_before_acknowledged_entries(stage: Stage, *ids: str) -> None:
     stage.withhold(n1, n2, since=commits_beyond(known))
     stage.release(n2, n1)
     stage.withhold(n2, n1, since=acknowledges_beyond(known + 2))
-    stage.reach(lambda: stage.node(n1)._journal[0][1] == known + 2)
+    stage.reach(lambda: stage.node(n1)._journal[0].index == known + 2)
     stage.release(n2, n1)
     stage.reach(lambda: is_done(*written))
     stage.write_each(n1, SMALL)
@@ -247,7 +247,7 @@ def snapshot_from_before_the_others(stage: Stage, n1: str, n2: str, n3: str) -> 
     stage.release(n3, n2)
     stage.lead(n3)
     stage.write_through(n3)
-    begin = stage.node(n3)._journal[0][1]
+    begin = stage.node(n3)._journal[0].index
     for a, b in ((n1, n3), (n3, n1)):
         stage.release(a, b)
     stage.withhold(n3, n1, lambda message: message["type"] == "append_entries" and stage.node(n1).last_index == begin)

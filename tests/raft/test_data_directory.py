@@ -24,7 +24,7 @@ from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SQLITE_JOURNAL, cause_of, why_not_written
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
-from cqueue.raft.raft_log import Journal, NotWritten
+from cqueue.raft.raft_log import Entry, Journal, NotWritten
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.replica import backups
 from tests.raft import images
@@ -112,7 +112,7 @@ def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
 def test_a_file_size_limit_is_reported(directory: Path) -> None:
     """The advice names the settings to raise."""
     with closing(opened(directory)) as store:
-        store.append((b"entry" * 10_000, 1, 1))
+        store.append(Entry(b"entry" * 10_000, 1, 1))
         with limited(resource.RLIMIT_FSIZE, 20_000), pytest.raises(NotWritten) as caught:
             store.commit()
         with limited(resource.RLIMIT_FSIZE, 20_000):
@@ -204,7 +204,7 @@ def test_files_are_created_for_their_owner_only(open_directory: Path, monkeypatc
     monkeypatch.delattr(os, "chmod")
     kept = FileSnapshots(open_directory)
     with closing(FileStore(open_directory, NODE, "always", SystemClock())) as store:
-        store.append((b"entry", 1, 1))
+        store.append(Entry(b"entry", 1, 1))
         store.commit()
         images.install(kept, images.encode(1, 1, b"state"))
         assert kept.keep_replaced(1, 1, lambda: [b"backup"]) is None

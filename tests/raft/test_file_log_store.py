@@ -22,7 +22,7 @@ from cqueue.raft import file_log_store, segment
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
 from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.file_log_store import SYNC_AFTER_S, SYNC_AFTER_S_MAX, FileStore
-from cqueue.raft.raft_log import Journal, Meta, NotWritten
+from cqueue.raft.raft_log import Entry, Journal, Meta, NotWritten
 from tests.raft.media import NODE, ManualClock, Stored, stored_in
 from tests.raft.writer import entries_after
 from tests.support import eventually
@@ -59,7 +59,7 @@ def directory(tmp_path: Path) -> Path:
     place = tmp_path / "data"
     with closing(opened(place)) as store:
         for index in range(1, 61):
-            store.append((b"entry %d " % index * 10, index, 1))
+            store.append(Entry(b"entry %d " % index * 10, index, 1))
         store.meta.term, store.meta.voted_for = 7, "10.0.0.2:4000"
         store.meta.commit_index, store.meta.is_voter = 33, True
         store.commit()
@@ -162,7 +162,7 @@ def test_a_journal_with_a_missing_file_is_refused(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(file_log_store, "SEGMENT_BYTES", 500)
     with closing(opened(tmp_path / "whole")) as store:
         for index in range(1, 41):
-            store.append((b"entry %d " % index * 5, index, 1))
+            store.append(Entry(b"entry %d " % index * 5, index, 1))
             store.commit()
     names = sorted(path.name for path in (tmp_path / "whole/journal").iterdir())
 
@@ -200,7 +200,7 @@ def test_files_that_are_deleted_while_a_node_runs_are_written_again(
     directory, clock = tmp_path / "data", ManualClock()
     with closing(FileStore(directory, NODE, "always", clock)) as store:
         for index in range(1, 41):
-            store.append((b"entry %d " % index * 5, index, 1))
+            store.append(Entry(b"entry %d " % index * 5, index, 1))
             store.commit()
         names = {path.relative_to(directory) for path in directory.rglob("*")}
         path = directory / deleted
@@ -210,7 +210,7 @@ def test_files_that_are_deleted_while_a_node_runs_are_written_again(
         assert {path.relative_to(directory) for path in directory.rglob("*")} == names
         with pytest.raises(Unusable, match="in use by another node"):
             opened(directory)
-        store.append((b"later", 41, 1))
+        store.append(Entry(b"later", 41, 1))
         store.commit()
         copy = shutil.copytree(directory, tmp_path / "copy")
 
@@ -262,7 +262,7 @@ def test_with_fsync_interval_the_last_commit_is_synced_while_the_node_is_idle(
     clock = ManualClock()
     with closing(FileStore(tmp_path, NODE, "interval", clock)) as store:
         synced.clear()
-        store.append((b"entry", 1, 1))
+        store.append(Entry(b"entry", 1, 1))
         store.commit()
         store.maintain()
         at_once = list(synced)
@@ -299,7 +299,7 @@ def test_a_failed_background_sync_stops_the_node(tmp_path: Path, monkeypatch: py
     """Its data may be lost, and later syncs would not report it."""
     clock = ManualClock()
     store = FileStore(tmp_path, NODE, "interval", clock)
-    store.append((b"entry", 1, 1))
+    store.append(Entry(b"entry", 1, 1))
     store.commit()
 
     def fail(_descriptor: int) -> None:
@@ -323,7 +323,7 @@ def test_a_failed_background_sync_stops_the_node(tmp_path: Path, monkeypatch: py
 def test_closing_keeps_what_was_committed(tmp_path: Path) -> None:
     """A node that stops within an iteration, because of an error, may have made half of a change."""
     store = opened(tmp_path)
-    store.append((b"entry", 1, 1))
+    store.append(Entry(b"entry", 1, 1))
     store.commit()
     store.delete_from(1)
     store.close()
@@ -357,7 +357,7 @@ def _replace(directory: Path, content: bytes) -> None:
 def test_nothing_is_committed_after_a_failed_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A smaller transaction might fit, but must not be stored without the failed one."""
     store = opened(tmp_path)
-    store.append((b"kept", 1, 1))
+    store.append(Entry(b"kept", 1, 1))
     store.commit()
 
     def write_half(descriptor: int, data: bytes, place: int) -> int:
@@ -368,11 +368,11 @@ def test_nothing_is_committed_after_a_failed_commit(tmp_path: Path, monkeypatch:
     with monkeypatch.context() as patch:
         write = os.pwrite
         patch.setattr(os, "pwrite", write_half)
-        store.append((b"lost" * 10_000, 2, 1))
+        store.append(Entry(b"lost" * 10_000, 2, 1))
         with pytest.raises(NotWritten, match="No space left"):
             store.commit()
 
-    store.append((b"small", 3, 1))
+    store.append(Entry(b"small", 3, 1))
     with pytest.raises(NotWritten, match="No space left"):
         store.commit()
     store.close()
@@ -388,7 +388,7 @@ def test_space_is_returned_once_a_snapshot_replaces_entries(tmp_path: Path, monk
         directory = tmp_path / fsync
         with closing(FileStore(directory, NODE, fsync, clock)) as store:
             for index in range(1, 101):
-                store.append((bytes(10_000), index, 1))
+                store.append(Entry(bytes(10_000), index, 1))
                 store.commit()
 
             def size(directory: Path = directory) -> int:
@@ -407,7 +407,7 @@ def test_space_is_returned_once_a_snapshot_replaces_entries(tmp_path: Path, monk
             assert [index for _, index, _ in store.load()] == list(range(95, 101))
 
             store.delete_from(95)
-            store.append((b"entry", 50, 2))
+            store.append(Entry(b"entry", 50, 2))
             store.commit()
         assert kept_in(directory)[1] == [(b"entry", 50, 2)]
 
@@ -416,7 +416,7 @@ def test_damage_is_no_unfinished_write(tmp_path: Path) -> None:
     """A flipped bit is found before the first sync as well. Only the end of the last record may be missing."""
     with closing(opened(tmp_path / "whole")) as store:
         for index in range(1, 11):
-            store.append((b"entry %d " % index * 10, index, 1))
+            store.append(Entry(b"entry %d " % index * 10, index, 1))
             store.commit()
         copy = shutil.copytree(tmp_path / "whole", tmp_path / "copy")  # as SIGKILL leaves it
         wanted = stored_in(store)
@@ -469,7 +469,7 @@ def test_an_unfinished_record_may_lack_any_sectors(tmp_path: Path, before: int) 
 def test_an_unfinished_write_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """With its size, because with `--fsync never` it may have been half a minute of jobs."""
     with closing(opened(tmp_path)) as store:
-        store.append((b"entry", 1, 1))
+        store.append(Entry(b"entry", 1, 1))
         store.commit()
     with (tmp_path / FILE).open("ab") as file:
         file.write(b"\0\0\1\0" + bytes([7]) * 50)
@@ -484,7 +484,7 @@ def test_with_fsync_never_the_journal_is_synced_within_half_a_minute(tmp_path: P
     clock = ManualClock()
     with closing(FileStore(tmp_path, NODE, "never", clock)) as store:
         synced.clear()
-        store.append((b"entry", 1, 1))
+        store.append(Entry(b"entry", 1, 1))
         store.commit()
         clock.now_s += SYNC_AFTER_S_MAX - 1
         store.maintain()

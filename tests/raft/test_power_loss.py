@@ -17,7 +17,7 @@ from cqueue.errors import Unusable
 from cqueue.raft import file_log_store
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.file_log_store import SYNC_AFTER_S, FileStore
-from cqueue.raft.raft_log import NotWritten
+from cqueue.raft.raft_log import Entry, NotWritten
 from cqueue.simulation.disk import Crashed, Disk
 from cqueue.simulation.virtual_time import World
 from tests.raft.media import NODE, ManualClock, Stored, stored_in
@@ -47,7 +47,7 @@ class Writer:
                 self._store.delete_before(first)
                 entries = [entry for entry in entries if entry[1] >= first]
             last = entries[-1][1] if entries else self._chance.randint(0, 50)
-            added = [(self._chance.randbytes(self._chance.randint(0, 900)), last + 1 + n, term) for n in range(2)]
+            added = [Entry(self._chance.randbytes(self._chance.randint(0, 900)), last + 1 + n, term) for n in range(2)]
             for entry in added:
                 self._store.append(entry)
             self._store.meta.term, self._store.meta.voted_for = term, NODE

@@ -40,7 +40,7 @@ def medium(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Medium]:
 
 def given_entries(first: int, last: int, term: int = 1) -> list[Entry]:
     """Entries whose commands contain their index and term."""
-    return [(b"entry %d of term %d" % (index, term), index, term) for index in range(first, last + 1)]
+    return [Entry(b"entry %d of term %d" % (index, term), index, term) for index in range(first, last + 1)]
 
 
 def test_an_empty_store_loads_an_empty_log(medium: Medium) -> None:
@@ -134,7 +134,7 @@ def test_deleting_missing_entries_changes_nothing(medium: Medium) -> None:
 def test_commands_may_hold_any_bytes(medium: Medium) -> None:
     """Empty, binary and large ones, in one transaction."""
     commands = [b"", b"\0", bytes(range(256)), b"\xff" * 1_000_000, "ü".encode()]
-    entries = [(command, index, 1) for index, command in enumerate(commands, 1)]
+    entries = [Entry(command, index, 1) for index, command in enumerate(commands, 1)]
     store = medium.open()
     for entry in entries:
         store.append(entry)

@@ -18,7 +18,7 @@ from tests.raft.media import NODE
 
 def entry(index: int, term: int) -> Entry:
     """The entry at `index` in `term`; a few are large."""
-    return b"entry %d of term %d " % (index, term) * (2000 if index % 50 == 0 else 5), index, term
+    return Entry(b"entry %d of term %d " % (index, term) * (2000 if index % 50 == 0 else 5), index, term)
 
 
 def entries_after(transaction: int) -> list[Entry]:

@@ -30,6 +30,7 @@ from cqueue.core.operations import (
 from cqueue.core.schedules import Schedule, Schedules
 from cqueue.ipc import encode
 from cqueue.metrics import Histogram, Series, Tally
+from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
@@ -238,7 +239,7 @@ def test_the_first_leader_is_not_a_change() -> None:
     counted = ReplicaMetrics()
     series = ("cqueue_raft_leader_changes_total",)
     for epoch, changes in (((1, None), 0), ((2, "a"), 0), ((2, "a"), 0), ((3, None), 0), ((3, "a"), 1), ((4, "b"), 2)):
-        counted.observe_leader(epoch)
+        counted.observe_leader(Epoch(*epoch))
         assert metrics.decode(counted.encoded(Schedules(), 0)).counts.get(series, 0) == changes
 
 

@@ -119,8 +119,9 @@ class ReplicaClient:
         """
         if reply is None:
             reply = yield Ask(OPERATE, operation, wait_ms, caller)
-        if reply[1] == WAIT:
-            reply = yield Ask(OPERATE, operation, decode_wait_ms(reply[3]), caller)
+        _, outcome, _, body = reply
+        if outcome == WAIT:
+            reply = yield Ask(OPERATE, operation, decode_wait_ms(body), caller)
         dequeued, index = result_of(dequeue.decode, reply)
         return dequeued.jobs, index
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import gevent
 from gevent import getcurrent, socket
@@ -79,11 +79,20 @@ _WRITABLE: Final = 2
 _SWEEP_S: Final = 1.0
 
 
+class _InFlight(Struct):
+    """A request whose reply has not arrived. deadline_s: on the monotonic clock."""
+
+    receiver: Receiver
+    kind: int
+    deadline_s: float
+
+
 class ReplicaLink:
     """The client end of `cqueue.ipc`, for the greenlets of one thread.
 
-    prompt: requests in flight that do not wait for an event, oldest first: {request id: (receiver, kind, deadline on
-    the monotonic clock)}. waiting: the others. on_drain: called by `drain`. on_sweep: called about once a second.
+    prompt: requests in flight that do not wait for an event, by their ids, oldest first.
+    waiting: the requests in flight that may wait for an event.
+    on_drain: called by `drain`. on_sweep: called about once a second.
 
     request_timeout_s: the longest time the replica takes to answer. overload_ms: refuse new work when the oldest
     request has been in flight for longer; 0: never.
@@ -95,11 +104,12 @@ class ReplicaLink:
         self._deadline_s = request_timeout_s + DEADLINE_MARGIN_S
         self._hub = gevent.get_hub()
         self._socket: Any = None
-        self._watchers: tuple[Any, ...] = ()
+        self._readable: Any = None
+        self._writable: Any = None
         self._reader = FrameReader(REPLY)
         self._received = memoryview(bytearray(READ_BYTES))
-        self._prompt: dict[int, tuple[Receiver, int, float]] = {}
-        self._waiting: dict[int, tuple[Receiver, int, float]] = {}
+        self._prompt: dict[int, _InFlight] = {}
+        self._waiting: dict[int, _InFlight] = {}
         self._oldest = 0
         self._outgoing = SocketWriter()
         self._last_id = 0
@@ -137,11 +147,11 @@ class ReplicaLink:
         self._last_id = request_id = self._last_id % _REQUEST_ID_MAX + 1
         deadline_s = time.monotonic() + self._deadline_s
         if wait_ms:
-            self._waiting[request_id] = (receiver, kind, deadline_s + wait_ms / 1000)
+            self._waiting[request_id] = _InFlight(receiver, kind, deadline_s + wait_ms / 1000)
             if caller is not None:
                 self.clients.add(request_id, kind, caller)
         else:
-            self._prompt[request_id] = (receiver, kind, deadline_s)
+            self._prompt[request_id] = _InFlight(receiver, kind, deadline_s)
         self._send(request(request_id, kind, body, WAIT_OF_QUEUE if wait_ms is None else wait_ms))
         return request_id
 
@@ -184,7 +194,7 @@ class ReplicaLink:
             return False
         if self._oldest not in prompt:
             self._oldest = next(iter(prompt))
-        sent_s = prompt[self._oldest][2] - self._deadline_s
+        sent_s = prompt[self._oldest].deadline_s - self._deadline_s
         return sent_s < time.monotonic() - factor * self._overload_s
 
     def check_load(self, *, holds: bool = False) -> None:
@@ -223,8 +233,8 @@ class ReplicaLink:
         self._reader = FrameReader(REPLY)
         self._outgoing = SocketWriter()
         loop, descriptor = self._hub.loop, connection.fileno()
-        self._watchers = (loop.io(descriptor, _READABLE), loop.io(descriptor, _WRITABLE))
-        self._watchers[0].start(self._on_readable)
+        self._readable, self._writable = loop.io(descriptor, _READABLE), loop.io(descriptor, _WRITABLE)
+        self._readable.start(self._on_readable)
         self._socket = connection
         log.debug("replica_connected")
 
@@ -232,10 +242,9 @@ class ReplicaLink:
         connection, self._socket = self._socket, None
         if connection is None:
             return
-        for watcher in self._watchers:
+        for watcher in (self._readable, self._writable):
             watcher.stop()
             watcher.close()
-        self._watchers = ()
         connection.close()
         lost = [*self._prompt.values(), *self._waiting.values()]
         for request_id in self._waiting:
@@ -245,8 +254,8 @@ class ReplicaLink:
         if not self._closed:
             log.warning("replica_disconnected", requests_on_their_way=len(lost), why=why)
             self._connector = gevent.spawn(self._connect)
-        for receiver, kind, _ in lost:
-            self._hub.loop.run_callback(receiver.throw, _lost(kind, why))
+        for asked in lost:
+            self._hub.loop.run_callback(asked.receiver.throw, _lost(asked.kind, why))
 
     def _send(self, frame: bytes) -> None:
         outgoing = self._outgoing
@@ -259,12 +268,12 @@ class ReplicaLink:
             return
         try:
             if not self._outgoing.write(self._socket._sock):
-                self._watchers[1].start(self._on_writable)
+                self._writable.start(self._on_writable)
         except OSError as error:
             self._drop(str(error))
 
     def _on_writable(self) -> None:
-        self._watchers[1].stop()
+        self._writable.stop()
         self._flush()
 
     def _on_readable(self) -> None:
@@ -282,11 +291,11 @@ class ReplicaLink:
             for reply in self._reader.feed(bytes(self._received[:size])):
                 asked = self._prompt.pop(reply[0], None) or self._take(reply[0])
                 if asked is not None:
-                    asked[0].switch(reply)
+                    asked.receiver.switch(reply)
         except FrameError as error:
             self._drop(f"the replica sent {error}")
 
-    def _take(self, request_id: int) -> tuple[Receiver, int, float] | None:
+    def _take(self, request_id: int) -> _InFlight | None:
         asked = self._prompt.pop(request_id, None)
         if asked is None and request_id in self._waiting:
             self.clients.remove(request_id)
@@ -300,14 +309,14 @@ class ReplicaLink:
         # One comprehension, for speed: thousands of requests may be waiting, and on an idle node this is most of the
         # work.
         overdue = [
-            (each, receiver, kind)
+            (request_id, asked)
             for requests in (self._prompt, self._waiting)
-            for each, (receiver, kind, deadline) in requests.items()
-            if deadline <= now
+            for request_id, asked in requests.items()
+            if asked.deadline_s <= now
         ]
-        for request_id, receiver, kind in overdue:
+        for request_id, asked in overdue:
             self.cancel(request_id)
-            receiver.throw(_lost(kind, "this node's replica did not answer in time"))
+            asked.receiver.throw(_lost(asked.kind, "this node's replica did not answer in time"))
 
 
 def _lost(kind: int, why: str) -> CqueueError:
@@ -316,20 +325,24 @@ def _lost(kind: int, why: str) -> CqueueError:
     return Unavailable(why, code="not_ready")
 
 
+class _Watched(NamedTuple):
+    client: ClientConnection
+    since_s: float
+    watcher: Any
+
+
 class WaitingClients:
     """The clients of the requests of one link that wait: ends the wait when they disconnect, and counts consumers.
 
     Most requests that may wait are answered within milliseconds, and watching a connection costs several system calls.
     So a client is watched only from the next look on, `LOOK_EVERY_S` at most. If it disconnects before, its wait ends
     then. on_left: called with the id of a request whose client has disconnected.
-
-    _watched: {request id: (client, since when on the monotonic clock, what watches it)}.
     """
 
     def __init__(self, loop: Any, on_left: Callable[[int], None]) -> None:
         self._on_left = on_left
         self._new: dict[int, ClientConnection] = {}
-        self._watched: dict[int, tuple[ClientConnection, float, Any]] = {}
+        self._watched: dict[int, _Watched] = {}
         self._consumers: set[int] = set()
         self._timer = loop.timer(LOOK_EVERY_S, repeat=LOOK_EVERY_S, ref=False)
 
@@ -351,8 +364,8 @@ class WaitingClients:
         self._consumers.discard(request_id)
         if self._new.pop(request_id, None) is None:
             watched = self._watched.pop(request_id, None)
-            if watched is not None and watched[2] is not None:
-                watched[2].close()
+            if watched is not None and watched.watcher is not None:
+                watched.watcher.close()
 
     def waiting(self) -> list[tuple[int, ClientConnection, float]]:
         """The requests that wait for a job: their ids, their clients, and since when on the monotonic clock."""
@@ -372,7 +385,7 @@ class WaitingClients:
             self._timer.stop()
         now_s = time.monotonic()
         for request_id, client in new.items():
-            self._watched[request_id] = client, now_s, client.watch(partial(self._on_left, request_id))
+            self._watched[request_id] = _Watched(client, now_s, client.watch(partial(self._on_left, request_id)))
 
 
 # -- steps ---------------------------------------------------------------------------------------------
