@@ -35,26 +35,24 @@ validation:
 
 nav:
   - Home: index.md
-  - Guides:
-      - Tutorial: tutorial.md
+  - Start:
+      - Concepts: concepts.md
       - Installation: installation.md
+      - Tutorial: tutorial.md
       - Moving from other queues: moving.md
-      - Jobs: jobs.md
-      - What a job keeps: job-changes.md
-      - Schedules: schedules.md
-      - Dependencies: dependencies.md
-      - Limits and fairness: limits-and-fairness.md
-      - Shared limits: limits.md
+      - Comparison with other queues: comparison.md
+      - Is it ready for production?: production.md
+  - Programs:
       - Python tasks: tasks.md
-      - Python client: client.md
       - Workers: worker.md
       - Jobs of several steps: steps.md
+      - Python client: client.md
       - Node.js and TypeScript: javascript.md
-      - Database transactions: transactions.md
-      - Push delivery: push.md
       - Django: django.md
       - Celery and SQS clients: sqs.md
       - SQS in tests: sqs-testing.md
+      - Database transactions: transactions.md
+      - Push delivery: push.md
       - Tracing: tracing.md
       - Recipes:
           - recipes/README.md
@@ -65,15 +63,22 @@ nav:
           - recipes/keda.md
           - recipes/bash.md
           - recipes/go.md
+  - Jobs:
+      - The life of a job: jobs.md
+      - Schedules: schedules.md
+      - Dependencies: dependencies.md
+      - Limits and fairness: limits-and-fairness.md
+      - Shared limits: limits.md
+      - What happens to a job: job-changes.md
   - Operations:
       - Deployment: deployment.md
-      - Operations: operations.md
-      - Several clusters: clusters.md
-      - Versions and upgrades: versions.md
       - Security: security.md
+      - Operations: operations.md
       - Web page: ui.md
-      - Releasing: releasing.md
+      - Versions and upgrades: versions.md
+      - Several clusters: clusters.md
   - Reference:
+      - Guarantees: consistency.md
       - HTTP API:
           - protocol.md
           - api/jobs.md
@@ -89,16 +94,13 @@ nav:
       - Commands: cli.md
       - Settings: settings.md
       - Metrics: metrics.md
-  - Concepts:
-      - Guarantees: consistency.md
-      - Is it ready for production?: production.md
-      - Comparison with other queues: comparison.md
   - Internals:
       - Architecture: architecture.md
+      - Design decisions: adr/README.md
       - Links between nodes: links.md
       - Threat model: threat-model.md
       - Performance: performance.md
       - Benchmarks: benchmarks.md
-      - Design decisions: adr/README.md
+      - Releasing: releasing.md
 not_in_nav: |
   adr/0*
