@@ -10,11 +10,12 @@ import pytest
 
 import cqueue
 from cqueue.addresses import NODE_VARIABLE
-from cqueue.client import batching, retry
+from cqueue.client import batching, blocking_http, retry, wire
 from cqueue.core import limits
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
 from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
+from tests.docs.pages import unstated
 
 DOCS = Path(__file__).parents[2] / "docs"
 TEXT = (DOCS / "client.md").read_text(encoding="utf-8")
@@ -33,8 +34,8 @@ def test_every_operation_with_a_span_is_in_the_table_of_spans() -> None:
     told = {verb: tuple(row[2:4]) for row in rows for verb in re.findall(r"`(\w+)`", row[0])}
     for verb, kind in OPERATIONS.items():
         assert told[verb] == ("producer" if verb == "enqueue" else "client", f"`{kind}`"), verb
-    for figure in (f"({TAGS_MAX} tags)", f"{TAG_CHARS_MAX} characters"):
-        assert figure in TRACING
+    place = "tracing.md#what-a-job-carries"
+    assert not unstated([(place, "tags", TAGS_MAX), (place, "`tracestate`", TAG_CHARS_MAX)])
     assert (TAGS_MAX, TAG_CHARS_MAX) == (limits.TAGS_MAX, limits.TAG_CHARS_MAX)
 
 
@@ -49,12 +50,14 @@ def test_every_method_and_argument_is_documented() -> None:
 
 def test_documented_defaults_and_limits_are_correct() -> None:
     """They are compared with the constants."""
-    for figure in (
-        f"| `timeout_s` | {retry.TIMEOUT_S_DEFAULT:.0f} |",
-        f"tried again; {retry.TIMEOUT_S_MAX:.0f} at most",
-        f"| `answer_s` | {retry.ANSWER_S_DEFAULT:.0f} |",
-        f"| nodes | `{NODE_VARIABLE}`, or `{retry.NODE_DEFAULT}` |",
-        f"Up to {batching.CALLS_MAX} calls at a time",
-        f"more than {batching.JOB_BYTES_MAX:,} bytes",
-    ):
-        assert figure in TEXT, figure
+    settings, combined = "client.md#settings", "client.md#enqueue-from-many-threads-or-tasks"
+    assert not unstated(
+        [
+            (settings, f"| `timeout_s` | {retry.TIMEOUT_S_DEFAULT:g} |", retry.TIMEOUT_S_MAX),
+            (settings, f"| `answer_s` | {retry.ANSWER_S_DEFAULT:g} |"),
+            (settings, f"`{NODE_VARIABLE}`", f"`{retry.NODE_DEFAULT}`"),
+            ("client.md#connections", blocking_http.CONNECTIONS_MAX, wire.IDLE_S_MAX),
+            (combined, "`enqueue`", batching.CALLS_MAX),
+            (combined, "bytes", batching.JOB_BYTES_MAX),
+        ]
+    )

@@ -37,10 +37,10 @@ from cqueue.web.schemas import queues as queue_settings
 from cqueue.web.schemas.queues import LimitBody
 from cqueue.web.server import admission, gunicorn, request_reader
 from cqueue.web.stream import session, subscription, websocket
+from tests.docs.pages import DOCS, Fact, rows_of, section_at, sections_of, unstated
 from tests.docs.reference import ERROR
-from tests.docs.test_docs import ROOT, SPECS, prose_of, rows_of, section_at, sections_of
+from tests.docs.test_docs import SPECS
 
-DOCS: Final = ROOT / "docs"
 NOUNS: Final = sorted(f"api/{path.name}" for path in (DOCS / "api").glob("*.md"))
 PAGES: Final = {page: (DOCS / page).read_text(encoding="utf-8") for page in ("protocol.md", "errors.md", *NOUNS)}
 ROUTE: Final = re.compile(r"`((?:GET|PUT|POST|DELETE|PATCH) /\S*)`")
@@ -113,6 +113,15 @@ def test_the_diagram_shows_every_transition_and_no_other() -> None:
     expected: set[tuple[str, str, str]] = {(start, to, event) for (start, event), to in TRANSITIONS.items()}
     expected |= {("[*]", status, "enqueue") for status in WAITING} | {(status, "[*]", "") for status in FINISHED}
     assert arrows == expected
+
+
+def test_the_page_of_concepts_has_every_status_and_only_real_transitions() -> None:
+    """Its diagram leaves out the rare transitions."""
+    text = (DOCS / "concepts.md").read_text(encoding="utf-8")
+    assert sorted(row[0].strip("`") for row in rows_of(section_at(text, "statuses"))) == sorted(STATUSES)
+    arrows = set(re.findall(r"^ +(\w+) --> (\w+): (\w+)$", text, re.MULTILINE))
+    assert arrows <= {(start, to, event) for (start, event), to in TRANSITIONS.items()}
+    assert {status for arrow in arrows for status in arrow[:2]} == set(STATUSES)
 
 
 # -- fields --------------------------------------------------------------------------------------------
@@ -243,109 +252,105 @@ def test_every_counter_of_a_queue_is_documented() -> None:
 
 # -- limits --------------------------------------------------------------------------------------------
 
+ENQUEUE: Final = "api/jobs.md#put-jobsenqueue"
+DEQUEUE: Final = "api/jobs.md#post-jobsdequeue"
+REPORT: Final = "api/jobs.md#report-on-a-job"
+SETTINGS: Final = "api/queues.md#settings"
+SCHEDULE: Final = "api/schedules.md#put-schedulesname"
+CLUSTER: Final = "protocol.md#limits"
 
-def seconds(ms: int) -> str:
-    """A limit in milliseconds as the reference writes it, in seconds."""
-    return f"{ms // 1000:,}"
-
-
-CHARS: Final = "string of 1 to {:,} printable characters"
-PRIORITIES: Final = ", ".join(f'"{name}": {priority}' for name, priority in limits.PRIORITY_BY_TYPE.items())
-LIMITS: Final = {
-    "TYPE_CHARS_MAX": CHARS.format(limits.TYPE_CHARS_MAX),
-    "QUEUE_CHARS_MAX": CHARS.format(limits.QUEUE_CHARS_MAX),
-    "CONSUMER_CHARS_MAX": CHARS.format(limits.CONSUMER_CHARS_MAX),
-    "FAIRNESS_KEY_CHARS_MAX": CHARS.format(limits.FAIRNESS_KEY_CHARS_MAX),
-    "LIMIT_KEY_CHARS_MAX": CHARS.format(limits.LIMIT_KEY_CHARS_MAX),
-    "ORDER_KEY_CHARS_MAX": CHARS.format(limits.ORDER_KEY_CHARS_MAX),
-    "UNIQUE_KEY_CHARS_MAX": f"| `unique_key` | 1 to {limits.UNIQUE_KEY_CHARS_MAX} printable characters |",
-    "ERROR_CHARS_MAX": f"The last {limits.ERROR_CHARS_MAX:,} characters are kept",
-    "OLD_ERROR_CHARS_MAX": f"and {limits.OLD_ERROR_CHARS_MAX:,} once another attempt has failed",
-    "SHORT_ERROR_CHARS_MAX": f"only the last {limits.SHORT_ERROR_CHARS_MAX} characters of a new error",
-    "NOTE_CHARS_MAX": f"| `note` | up to {limits.NOTE_CHARS_MAX:,} characters |",
-    "LOG_REPORT_LINES_MAX": f"| `log` | array of up to {limits.LOG_REPORT_LINES_MAX} strings |",
-    "LOG_LINE_CHARS_MAX": f"the first {limits.LOG_LINE_CHARS_MAX:,} characters",
-    "LOG_LINES_MAX": f"The newest {limits.LOG_LINES_MAX} lines",
-    "SPAWN_JOBS_MAX": f"| `enqueue` | array of 1 to {limits.SPAWN_JOBS_MAX:,} jobs |",
-    "CHILDREN_MAX": f"up to {limits.CHILDREN_MAX:,} under one step",
-    "FAILED_CHILDREN_SHOWN": f"the first {limits.FAILED_CHILDREN_SHOWN} ids in `first_failed`",
-    "STEPS_MAX": f"| `steps` | array of 1 to {limits.STEPS_MAX:,} objects |",
-    "STEP_CHARS_MAX": CHARS.format(limits.STEP_CHARS_MAX),
-    "STEPS_BYTES_MAX": f"with {limits.STEPS_BYTES_MAX:,} bytes of values in all",
-    "TAGS_MAX": f"| `tags` | object, up to {limits.TAGS_MAX} |",
-    "TAG_CHARS_MAX": f"Names have 1 to {limits.TAG_CHARS_MAX} printable characters without `:`, values up to"
-    f" {limits.TAG_CHARS_MAX}",
-    "ATTRIBUTES_MAX": f"| `attributes` | object, up to {limits.ATTRIBUTES_MAX} |",
-    "ENQUEUE_JOBS_MAX": f"send an array of 1 to {limits.ENQUEUE_JOBS_MAX:,} objects",
-    "DEQUEUE_JOBS_MAX": f"| `count` | 0 to {limits.DEQUEUE_JOBS_MAX:,} |",
-    "DEQUEUE_NAMES_MAX": f"| `queues` | array of 1 to {limits.DEQUEUE_NAMES_MAX} queues |",
-    "SETTLE_JOBS_MAX": f"| `ids` | array of 1 to {limits.SETTLE_JOBS_MAX:,} ids |",
-    "DEQUEUE_PAYLOAD_BYTES_MAX": f"up to {limits.DEQUEUE_PAYLOAD_BYTES_MAX >> 20} MiB of payloads",
-    "SEARCHES_MAX": f"the last {limits.SEARCHES_MAX} kinds of dequeue",
-    "PAUSES_MAX": f"after more than {limits.PAUSES_MAX} pauses",
-    "PAGE_JOBS_MAX": f"| `limit` | 1 to {limits.PAGE_JOBS_MAX:,} | {parameters.LIMIT_DEFAULT} |",
-    "INDEX_JOBS_MAX": f"{limits.INDEX_JOBS_MAX:,} jobs with keys or tags of their own",
-    "SEARCH_CHARS_MAX": f"| `text`, 1 to {limits.SEARCH_CHARS_MAX} characters |",
-    "SEARCH_JOB_BYTES_MAX": f"up to {limits.SEARCH_JOB_BYTES_MAX >> 20} MiB of it",
-    "WEIGHT_MAX": f"queues, each 1 to {limits.WEIGHT_MAX:,} |",
-    "FAIRNESS_WEIGHTS_MAX": f"object, up to {limits.FAIRNESS_WEIGHTS_MAX:,} keys, each 1 to {limits.WEIGHT_MAX:,} |",
-    "PARENTS_MAX": f"| `depends_on` | array of up to {limits.PARENTS_MAX:,} ids |",
-    "ENQUEUE_PARENTS_MAX": f"{limits.ENQUEUE_PARENTS_MAX:,} dependencies in one enqueue",
-    "GRAPH_IDS_MAX": f"up to {limits.GRAPH_IDS_MAX:,} ids",
-    "SHARE": f"have at most 1 in {limits.SHARE}",
-    "RESERVE": "the last tenth of them",
-    "QUEUES_MAX": f"{limits.QUEUES_MAX:,} queues",
-    "QUEUE_PRIORITIES_MAX": f"object, up to {limits.QUEUE_PRIORITIES_MAX} types, each 0 to {limits.PRIORITY_MAX:,} |",
-    "LABELS_MAX": f"| `labels` | object, up to {limits.LABELS_MAX}, each up to",
-    "LABEL_NAME_CHARS_MAX": f"Names have 1 to {limits.LABEL_NAME_CHARS_MAX} printable characters; with them",
-    "LABEL_CHARS_MAX": f"each up to {limits.LABEL_CHARS_MAX:,} characters | `{{}}` |",
-    "LABELS_CHARS_MAX": f"all have up to {limits.LABELS_CHARS_MAX:,}",
-    "LEASE_MS_MIN": f"| `lease_seconds` | {seconds(limits.LEASE_MS_MIN)} to",
-    "LEASE_MS_MAX": f"to {seconds(limits.LEASE_MS_MAX)} |",
-    "LEASE_MS_DEFAULT": f"{seconds(limits.LEASE_MS_MAX)} | {seconds(limits.LEASE_MS_DEFAULT)} |",
-    "PUSH_TIMEOUT_MS_DEFAULT": f"| `push_timeout_seconds` | 1 to 3,600 | {seconds(limits.PUSH_TIMEOUT_MS_DEFAULT)} |",
-    "PUSH_CONCURRENCY_DEFAULT": f"| `push_concurrency` | 1 to 1,000 | {limits.PUSH_CONCURRENCY_DEFAULT} |",
-    "ATTEMPTS_MAX_DEFAULT": f"{limits.ATTEMPTS_MAX_MAX:,} | {limits.ATTEMPTS_MAX_DEFAULT} |",
-    "ATTEMPTS_MAX_MAX": f"| `max_attempts` | 1 to {limits.ATTEMPTS_MAX_MAX:,} |",
-    "CHANGES_KEPT_MAX": f"and up to {limits.CHANGES_KEPT_MAX} changes, oldest first",
-    "DELAY_MS_MAX": f"| `delay_seconds` | number, 0 to {seconds(limits.DELAY_MS_MAX)} |",
-    "PRIORITY_DEFAULT": f"{limits.PRIORITY_DEFAULT} for other types",
-    "PRIORITY_MAX": f"| `priority` | 0 to {limits.PRIORITY_MAX:,} |",
-    "PRIORITY_BY_TYPE": f"| `{{{PRIORITIES}}}` |",
-    "RETENTION_JOBS_DEFAULT": f"| {limits.RETENTION_JOBS_DEFAULT:,} | finished jobs that stay readable",
-    "RETENTION_MS_DEFAULT": f"| {seconds(limits.RETENTION_MS_DEFAULT)} | how long finished jobs stay readable",
-    "RETENTION_MS_MAX": f"number, 0 to {seconds(limits.RETENTION_MS_MAX)} |",
-    "JOBS_MAX_DEFAULT": f"{limits.JOBS_MAX_DEFAULT:,} unfinished jobs (`--max-jobs`)",
-    "BYTES_MAX_DEFAULT": f"{limits.BYTES_MAX_DEFAULT:,} bytes",
-    "JOB_BYTES": f"as {limits.JOB_BYTES} bytes each",
-    "PARENT_BYTES": f"{limits.PARENT_BYTES} for each dependency",
-    "ROOM_JOBS_MAX": f"up to {limits.ROOM_JOBS_MAX:,} by one enqueue",
-    "UNIQUE_KEYS_MAX": f"{limits.UNIQUE_KEYS_MAX:,} unique keys",
-    "KEY_CHARS_MAX": f"1 to {limits.KEY_CHARS_MAX} printable ASCII characters",
-    "KEY_MS": f"remembered for {limits.KEY_MS // 60_000} minutes",
-    "KEYS_BYTES_MIN": f"at least {limits.KEYS_BYTES_MIN:,} and",
-    "KEYS_BYTES_MAX": f"at most {limits.KEYS_BYTES_MAX:,} bytes",
-    "KEYS_MEMORY_SHARE": f"no more than 1/{limits.KEYS_MEMORY_SHARE} of the smallest member's memory",
-    "KEYS_WEIGHT_MAX": f"no longer {limits.KEYS_WEIGHT_MAX:,} of them",
-    "SESSION_KEYS_MAX": f"{limits.SESSION_KEYS_MAX:,} keys of one session",
-    "UNSEEN_ANSWERS_MAX": f"last {limits.UNSEEN_ANSWERS_MAX} answers",
-    "DELIVERED_JOBS_MAX": f"until {limits.DELIVERED_JOBS_MAX:,} jobs",
-    "SHARED_LIMITS_MAX": f"{limits.SHARED_LIMITS_MAX:,} shared limits",
-    "SCHEDULES_MAX": f"{limits.SCHEDULES_MAX:,} schedules",
-    "SCHEDULE_PAYLOAD_BYTES_MAX": f"payload up to {limits.SCHEDULE_PAYLOAD_BYTES_MAX:,} bytes",
-    "EVERY_MS_MIN": f"| `every_seconds` | number, {seconds(limits.EVERY_MS_MIN)} to",
-    "MISSED_SLOTS_MAX": f"| `missed_max` | 1 to {limits.MISSED_SLOTS_MAX:,} |",
-    "SLOT_LATE_MS": f"more than {seconds(limits.SLOT_LATE_MS)} seconds late",
-    "SLOT_AGAIN_MS": f"every {seconds(limits.SLOT_AGAIN_MS)} seconds",
-    "SLOTS_PLANNED_MIN": f"fewer than {limits.SLOTS_PLANNED_MIN} are left",
-    "SLOTS_PLANNED_MAX": f"up to {limits.SLOTS_PLANNED_MAX} at a time",
-    "HISTORY_SERIES_MAX": f"The {limits.HISTORY_SERIES_MAX:,} most used pairs of queue and type",
-    "HISTORY_SERIES_NEW_MAX": f"within a minute up to {limits.HISTORY_SERIES_NEW_MAX} new ones",
-    "FAILURES_MAX": f"The {limits.FAILURES_MAX:,} most recent groups are kept",
-    "CONSUMERS_MAX": f"one of {limits.CONSUMERS_MAX:,} places",
-    "CONSUMERS_NEW_MAX": f"of {limits.CONSUMERS_NEW_MAX} for new ones",
+LIMITS: Final[dict[str, Fact]] = {
+    "TYPE_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.TYPE_CHARS_MAX),
+    "QUEUE_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.QUEUE_CHARS_MAX),
+    "CONSUMER_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.CONSUMER_CHARS_MAX),
+    "FAIRNESS_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.FAIRNESS_KEY_CHARS_MAX),
+    "LIMIT_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.LIMIT_KEY_CHARS_MAX),
+    "ORDER_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.ORDER_KEY_CHARS_MAX),
+    "STEP_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.STEP_CHARS_MAX),
+    "UNIQUE_KEY_CHARS_MAX": (ENQUEUE, "`unique_key`", limits.UNIQUE_KEY_CHARS_MAX),
+    "ERROR_CHARS_MAX": (REPORT, "`error`", limits.ERROR_CHARS_MAX),
+    "OLD_ERROR_CHARS_MAX": (REPORT, "`error`", limits.OLD_ERROR_CHARS_MAX),
+    "SHORT_ERROR_CHARS_MAX": ("deployment.md#the-limit-for-jobs", "characters", limits.SHORT_ERROR_CHARS_MAX),
+    "NOTE_CHARS_MAX": (REPORT, "`note`", limits.NOTE_CHARS_MAX),
+    "LOG_REPORT_LINES_MAX": (REPORT, "`log`", limits.LOG_REPORT_LINES_MAX),
+    "LOG_LINE_CHARS_MAX": ("api/jobs.md#get-jobsidlog", limits.LOG_LINE_CHARS_MAX),
+    "LOG_LINES_MAX": ("api/jobs.md#get-jobsidlog", limits.LOG_LINES_MAX),
+    "SPAWN_JOBS_MAX": (REPORT, "`enqueue`", limits.SPAWN_JOBS_MAX),
+    "CHILDREN_MAX": ("api/jobs.md#children", limits.CHILDREN_MAX),
+    "FAILED_CHILDREN_SHOWN": ("api/jobs.md#get-jobsidexplain", "`first_failed`", limits.FAILED_CHILDREN_SHOWN),
+    "STEPS_MAX": ("api/jobs.md#steps", "`steps_full`", limits.STEPS_MAX),
+    "STEPS_BYTES_MAX": ("api/jobs.md#steps", "`steps_full`", limits.STEPS_BYTES_MAX),
+    "TAGS_MAX": (ENQUEUE, "`tags`", limits.TAGS_MAX),
+    "TAG_CHARS_MAX": (ENQUEUE, "`tags`", limits.TAG_CHARS_MAX),
+    "ATTRIBUTES_MAX": (ENQUEUE, "`attributes`", limits.ATTRIBUTES_MAX),
+    "ENQUEUE_JOBS_MAX": (ENQUEUE, "array", limits.ENQUEUE_JOBS_MAX),
+    "DEQUEUE_JOBS_MAX": (DEQUEUE, "`count`", limits.DEQUEUE_JOBS_MAX),
+    "DEQUEUE_NAMES_MAX": (DEQUEUE, "`queues`", limits.DEQUEUE_NAMES_MAX),
+    "SETTLE_JOBS_MAX": ("api/jobs.md#many-jobs", "`ids`", limits.SETTLE_JOBS_MAX),
+    "DEQUEUE_PAYLOAD_BYTES_MAX": (DEQUEUE, "MiB", limits.DEQUEUE_PAYLOAD_BYTES_MAX >> 20),
+    "SEARCHES_MAX": (DEQUEUE, "tags", limits.SEARCHES_MAX),
+    "PAUSES_MAX": ("api/queues.md#expiry", limits.PAUSES_MAX),
+    "PAGE_JOBS_MAX": ("protocol.md#lists", "`limit`", limits.PAGE_JOBS_MAX),
+    "INDEX_JOBS_MAX": (CLUSTER, "`QUEUED`", limits.INDEX_JOBS_MAX),
+    "SEARCH_CHARS_MAX": ("protocol.md#filters", "`text`", limits.SEARCH_CHARS_MAX),
+    "SEARCH_JOB_BYTES_MAX": ("protocol.md#filters", "MiB", limits.SEARCH_JOB_BYTES_MAX >> 20),
+    "WEIGHT_MAX": (DEQUEUE, "`queues`", limits.WEIGHT_MAX),
+    "FAIRNESS_WEIGHTS_MAX": (SETTINGS, "`fairness_weights`", limits.FAIRNESS_WEIGHTS_MAX),
+    "PARENTS_MAX": (ENQUEUE, "`depends_on`", limits.PARENTS_MAX),
+    "ENQUEUE_PARENTS_MAX": (CLUSTER, limits.ENQUEUE_PARENTS_MAX),
+    "GRAPH_IDS_MAX": ("api/jobs.md#get-jobsidgraph", limits.GRAPH_IDS_MAX),
+    "SHARE": (CLUSTER, "%", limits.SHARE),
+    "RESERVE": (CLUSTER, "%", 100 / limits.RESERVE),
+    "QUEUES_MAX": (CLUSTER, "`too_many_queues`", limits.QUEUES_MAX),
+    "QUEUE_PRIORITIES_MAX": (SETTINGS, "`priorities`", limits.QUEUE_PRIORITIES_MAX),
+    "LABELS_MAX": (SETTINGS, "`labels`", limits.LABELS_MAX),
+    "LABEL_NAME_CHARS_MAX": (SETTINGS, "`labels`", limits.LABEL_NAME_CHARS_MAX),
+    "LABEL_CHARS_MAX": (SETTINGS, "`labels`", limits.LABEL_CHARS_MAX),
+    "LABELS_CHARS_MAX": (SETTINGS, "`labels`", limits.LABELS_CHARS_MAX),
+    "LEASE_MS_MIN": (SETTINGS, "`lease_seconds`", limits.LEASE_MS_MIN / 1000),
+    "LEASE_MS_MAX": (SETTINGS, "`lease_seconds`", limits.LEASE_MS_MAX / 1000),
+    "LEASE_MS_DEFAULT": (SETTINGS, "`lease_seconds`", limits.LEASE_MS_DEFAULT / 1000),
+    "PUSH_TIMEOUT_MS_DEFAULT": (SETTINGS, "`push_timeout_seconds`", limits.PUSH_TIMEOUT_MS_DEFAULT / 1000),
+    "PUSH_CONCURRENCY_DEFAULT": (SETTINGS, "`push_concurrency`", limits.PUSH_CONCURRENCY_DEFAULT),
+    "ATTEMPTS_MAX_DEFAULT": (SETTINGS, "`max_attempts`", limits.ATTEMPTS_MAX_DEFAULT),
+    "ATTEMPTS_MAX_MAX": (SETTINGS, "`max_attempts`", limits.ATTEMPTS_MAX_MAX),
+    "CHANGES_KEPT_MAX": ("api/jobs.md#get-jobsidhistory", limits.CHANGES_KEPT_MAX),
+    "DELAY_MS_MAX": (ENQUEUE, "`delay_seconds`", limits.DELAY_MS_MAX / 1000),
+    "PRIORITY_DEFAULT": (SETTINGS, "`priorities`", limits.PRIORITY_DEFAULT),
+    "PRIORITY_MAX": (ENQUEUE, "`priority`", limits.PRIORITY_MAX),
+    "PRIORITY_BY_TYPE": (SETTINGS, "`priorities`", json.dumps(limits.PRIORITY_BY_TYPE)),
+    "RETENTION_JOBS_DEFAULT": (SETTINGS, "`retention_jobs`", limits.RETENTION_JOBS_DEFAULT),
+    "RETENTION_MS_DEFAULT": (SETTINGS, "`retention_seconds`", limits.RETENTION_MS_DEFAULT / 1000),
+    "RETENTION_MS_MAX": (SETTINGS, "`retention_seconds`", limits.RETENTION_MS_MAX / 1000),
+    "JOBS_MAX_DEFAULT": (CLUSTER, "`--max-jobs`", limits.JOBS_MAX_DEFAULT),
+    "BYTES_MAX_DEFAULT": (CLUSTER, "`--max-bytes`", limits.BYTES_MAX_DEFAULT),
+    "PARENT_BYTES": (CLUSTER, "`--max-bytes`", limits.PARENT_BYTES),
+    "ROOM_JOBS_MAX": (CLUSTER, "`--max-bytes`", limits.ROOM_JOBS_MAX),
+    "UNIQUE_KEYS_MAX": (CLUSTER, "unique keys", limits.UNIQUE_KEYS_MAX),
+    "KEY_CHARS_MAX": ("protocol.md#idempotency-key", "ASCII", limits.KEY_CHARS_MAX),
+    "KEY_MS": ("protocol.md#idempotency-key", "minutes", limits.KEY_MS / 60_000),
+    "KEYS_BYTES_MIN": (CLUSTER, limits.KEYS_BYTES_MIN),
+    "KEYS_BYTES_MAX": (CLUSTER, limits.KEYS_BYTES_MAX),
+    "KEYS_MEMORY_SHARE": (CLUSTER, f"1/{limits.KEYS_MEMORY_SHARE}"),
+    "SESSION_KEYS_MAX": (CLUSTER, "`keys_full`", limits.SESSION_KEYS_MAX),
+    "UNSEEN_ANSWERS_MAX": ("protocol.md#dequeue-key", "stream", limits.UNSEEN_ANSWERS_MAX),
+    "DELIVERED_JOBS_MAX": ("protocol.md#dequeue-key", limits.DELIVERED_JOBS_MAX),
+    "SHARED_LIMITS_MAX": (CLUSTER, "`too_many_limits`", limits.SHARED_LIMITS_MAX),
+    "SCHEDULES_MAX": (CLUSTER, "`too_many_schedules`", limits.SCHEDULES_MAX),
+    "SCHEDULE_PAYLOAD_BYTES_MAX": (SCHEDULE, "`job`", limits.SCHEDULE_PAYLOAD_BYTES_MAX),
+    "EVERY_MS_MIN": (SCHEDULE, "`every_seconds`", limits.EVERY_MS_MIN / 1000),
+    "MISSED_SLOTS_MAX": (SCHEDULE, "`missed_max`", limits.MISSED_SLOTS_MAX),
+    "SLOT_LATE_MS": (SCHEDULE, "missed", limits.SLOT_LATE_MS / 1000),
+    "SLOT_AGAIN_MS": (SCHEDULE, "503", limits.SLOT_AGAIN_MS / 1000),
+    "SLOTS_PLANNED_MIN": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MIN),
+    "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
+    "HISTORY_SERIES_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
+    "HISTORY_SERIES_NEW_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),
+    "FAILURES_MAX": ("api/statistics.md#get-failures", limits.FAILURES_MAX),
+    "CONSUMERS_MAX": ("api/statistics.md#get-consumers", limits.CONSUMERS_MAX),
+    "CONSUMERS_NEW_MAX": ("api/statistics.md#get-consumers", limits.CONSUMERS_NEW_MAX),
 }
-"""How the reference says each limit of `cqueue.core.limits` that clients can reach."""
+"""Where the docs state each limit of `cqueue.core.limits` that clients can reach."""
 STEPS: Final = {
     "LOOK_JOBS_MAX",
     "SEARCH_BYTES_MAX",
@@ -357,52 +362,51 @@ STEPS: Final = {
     "SESSIONS_MAX",
 }
 """Sizes of the steps in which nodes do long work."""
+OF_OLD_LEVELS: Final = {"JOB_BYTES", "KEYS_WEIGHT_MAX"}
+"""Limits that apply only to log entries of earlier feature levels."""
 
-LIMITS_OF_HTTP: Final = (
-    f"| `{BACKOFF_DEFAULT.kind}` | the wait",
-    f"| id | integer from 1 to {fields.ID_MAX:,};",
-    f"before the year {fields.RUN_AT_MAX.year}",
-    f"with up to {request_body.NESTING_LEVELS_MAX} levels of nesting",
-    f"(0 to {fields.WAIT_S_MAX})",
-    f"| `max_depth` | 0 to {settings.COUNT_MAX:,} |",
-    f"| `rate_per_second` | number, 0 or 0.001 to {settings.RATE_MAX:,} |",
-    f"| `rate_burst` | 0 to {settings.RATE_MAX:,} |",
-    f"Names have 1 to {attributes.CHARS_MAX} printable characters.",
-    "| `ageing_seconds` | number, 0 or 0.001 to 86,400 |",
-    f"stopped after {jobs.TIME_S_MAX} seconds",
-    f"about {'a' if LIST_TIME_S_MAX == 1 else LIST_TIME_S_MAX} second",
-    f"takes up to {backup.BACKUP_S_MAX} seconds to create",
-    f"reads nothing for {backup.STALLED_S_MAX} seconds",
-    f"(0 to {backup.VERIFY_S_MAX}, default {backup.VERIFY_S_DEFAULT})",
-    f"may cache for {admission.PREFLIGHT_S:,} seconds",
-    f"authenticates its caller for {authenticator.TICKET_S} seconds",
-    f"up to {admission.CALLERS_MAX:,} callers",
-    f"{connection.HANDSHAKE_S_MAX:.0f} seconds in a TLS handshake",
-    f"a second for each {request_reader.BODY_BYTES_PER_S_MIN:,} bytes",
-    f"{gunicorn.STALLED_S_MAX} seconds without reading an answer",
-    f"0 to {stream.CREDIT_MAX:,}",
-    f"1 to 86,400 | {stream.GRACE_S_DEFAULT} |",
-    f"string of up to {stream.MESSAGE_ID_CHARS_MAX} characters",
-    f"while {session.OPEN_MESSAGES_MAX:,} messages are unanswered",
-    f"leaves {subscription.UNSENT_BYTES_MAX // (1024 * 1024)} MiB of answers",
-    f"cut to {websocket.REASON_BYTES_MAX} bytes",
-    f"| {websocket.STALLED} |",
-)
-"""How the reference says the limits that are no part of the log's format."""
-
-VERSIONS: Final = (DOCS / "versions.md").read_text(encoding="utf-8")
-TEXT: Final = " ".join(" ".join(map(prose_of, (*PAGES.values(), VERSIONS))).split())
+STREAM: Final = "api/events.md#get-stream"
+HTTP: Final = "protocol.md#limits-of-the-http-api"
+LIMITS_OF_HTTP: Final[list[Fact]] = [
+    ("api/jobs.md#backoff", "`kind`", f"| `{BACKOFF_DEFAULT.kind}` |"),
+    ("api/jobs.md#attributes", attributes.CHARS_MAX),
+    ("protocol.md#bodies", "| id |", fields.ID_MAX),
+    ("protocol.md#bodies", "| time |", str(fields.RUN_AT_MAX.year)),
+    ("protocol.md#bodies", "| any |", request_body.NESTING_LEVELS_MAX),
+    ("protocol.md#waiting", "`wait`", fields.WAIT_S_MAX),
+    ("protocol.md#lists", "`limit`", parameters.LIMIT_DEFAULT),
+    ("protocol.md#lists", "a second" if LIST_TIME_S_MAX == 1 else LIST_TIME_S_MAX),
+    ("protocol.md#filters", '`"done":false`', jobs.TIME_S_MAX),
+    ("protocol.md#from-a-browser", admission.PREFLIGHT_S),
+    (SETTINGS, "`max_depth`", settings.COUNT_MAX),
+    (SETTINGS, "`rate_per_second`", 0.001, settings.RATE_MAX),
+    (SETTINGS, "`rate_burst`", settings.RATE_MAX),
+    (SETTINGS, "`ageing_seconds`", 0.001, 86_400),
+    ("api/cluster.md#get-clusterbackup", backup.BACKUP_S_MAX, backup.STALLED_S_MAX),
+    ("api/cluster.md#post-clusterverify", "`wait`", backup.VERIFY_S_MAX, backup.VERIFY_S_DEFAULT),
+    ("api/authentication.md#post-tickets", authenticator.TICKET_S),
+    ("api/authentication.md#request-rate", admission.CALLERS_MAX),
+    (HTTP, "TLS", connection.HANDSHAKE_S_MAX, gunicorn.STALLED_S_MAX),
+    (HTTP, "`too_slow`", request_reader.BODY_BYTES_PER_S_MIN),
+    (STREAM, "`credit`", stream.CREDIT_MAX),
+    (STREAM, "`grace_seconds`", 86_400, stream.GRACE_S_DEFAULT),
+    (STREAM, "`id`", stream.MESSAGE_ID_CHARS_MAX),
+    (STREAM, session.OPEN_MESSAGES_MAX, subscription.UNSENT_BYTES_MAX >> 20, "MiB"),
+    (STREAM, websocket.REASON_BYTES_MAX, "bytes"),
+    (STREAM, f"| {websocket.STALLED} |", "`--stream-silence-s`"),
+]
+"""Where the docs state the limits that are no part of the log's format."""
 
 
 def test_every_limit_of_the_core_is_documented() -> None:
     """With its value. These are the constants in `cqueue.core.limits`."""
-    assert set(LIMITS) | STEPS == {name for name in vars(limits) if name.isupper()}
-    assert {name: words for name, words in LIMITS.items() if words not in TEXT} == {}
+    assert set(LIMITS) | STEPS | OF_OLD_LEVELS == {name for name in vars(limits) if name.isupper()}
+    assert not unstated(LIMITS.values())
 
 
 def test_every_limit_of_the_http_api_is_documented() -> None:
     """With its value, in a sentence or a table."""
-    assert [words for words in LIMITS_OF_HTTP if words not in TEXT] == []
+    assert not unstated(LIMITS_OF_HTTP)
 
 
 def test_every_header_that_cors_allows_is_documented() -> None:

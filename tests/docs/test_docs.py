@@ -6,14 +6,12 @@ It reads headings, tables, figures and links, not the sentences around them.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from cqueue import config, logs
 from cqueue.raft import secure_channel, transport
-from cqueue.raft import transport as connection
 from cqueue.replica import event_loop
 from cqueue.web.auth import authenticator, jwt
 from cqueue.web.auth.api_tokens import TokenBody
@@ -22,9 +20,9 @@ from cqueue.web.replica import link as replica_link
 from cqueue.web.routes.route_spec import specs_of
 from cqueue.web.server import admission
 from tests.contract.documents import given_app
+from tests.docs.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
 from tests.docs.reference import PAGES, made
 
-ROOT = Path(__file__).parents[2]
 SECURITY = (ROOT / "docs" / "security.md").read_text(encoding="utf-8")
 NOT_OURS = {"node_modules", "build", "dist"}
 SPECS = specs_of(given_app())
@@ -39,64 +37,16 @@ def given_markdown_files() -> list[Path]:
     return sorted(path for path in found if NOT_OURS.isdisjoint(path.relative_to(ROOT).parts))
 
 
-def prose_of(text: str) -> str:
-    """The text without its fenced blocks, in which `#` and `|` have other meanings."""
-    return re.sub(r"^```.*?^```$", "", text, flags=re.MULTILINE | re.DOTALL)
-
-
-def sections_of(text: str) -> dict[str, str]:
-    """{heading: the text below it, up to the next heading of any level}."""
-    parts = re.split(r"^#{1,6} (.+)$", prose_of(text), flags=re.MULTILINE)
-    return dict(zip(parts[1::2], parts[2::2], strict=True))
-
-
-def rows_of(section: str) -> Iterator[list[str]]:
-    """The cells of each table row in a section, without headers and separators."""
-    lines = section.splitlines()
-    for number, line in enumerate(lines):
-        is_header = number + 1 < len(lines) and re.fullmatch(r"\|[-| ]+\|", lines[number + 1])
-        if line.startswith("|") and not is_header and not re.fullmatch(r"\|[-| ]+\|", line):
-            yield [cell.strip() for cell in line.strip("|").split("|")]
-
-
-def anchor_of(heading: str) -> str:
-    """The fragment GitHub gives a heading."""
-    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
-
-
-def anchors_of(text: str) -> set[str]:
-    """All anchors that links may have: those of headings, and those in tables."""
-    return {anchor_of(heading) for heading in sections_of(text)} | set(re.findall(r'<a id="([\w-]+)">', text))
-
-
-def section_at(text: str, anchor: str) -> str:
-    """The text below a heading, with all its subsections."""
-    parts = re.split(r"^(#{1,6}) (.+)$", prose_of(text), flags=re.MULTILINE)
-    found, level = "", 0
-    for signs, heading, below in zip(parts[1::3], parts[2::3], parts[3::3], strict=True):
-        if level and len(signs) <= level:
-            break
-        if anchor_of(heading) == anchor:
-            level = len(signs)
-        if level:
-            found += below
-    assert level, f"no section {anchor!r}"
-    return found
-
-
-def subsections_of(text: str, heading: str) -> dict[str, str]:
-    """The `###` sections below one `##` heading."""
-    chapter = re.search(rf"^## {re.escape(heading)}$(.*?)(?=^## |\Z)", prose_of(text), re.MULTILINE | re.DOTALL)
-    assert chapter is not None, f"no chapter {heading!r}"
-    return sections_of(chapter[1])
-
-
 def test_the_limits_of_load_shedding_are_documented() -> None:
     """With their values, in docs/operations.md."""
-    section = " ".join(sections_of((ROOT / "docs/operations.md").read_text(encoding="utf-8"))["Overload"].split())
-    assert f"from {replica_link.HELD_FACTOR} times `--overload-ms` on" in section
-    assert f"`Retry-After: {replica_link.OVERLOADED_RETRY_S}`" in section
-    assert f"at least {replica_link.REQUESTS_MIN} are" in section
+    place = "operations.md#overload"
+    assert not unstated(
+        [
+            (place, replica_link.HELD_FACTOR, "`--overload-ms`"),
+            (place, f"`Retry-After: {replica_link.OVERLOADED_RETRY_S}`"),
+            (place, replica_link.REQUESTS_MIN, "`--overload-ms`"),
+        ]
+    )
 
 
 def test_every_attack_in_the_threat_model_has_an_existing_test() -> None:
@@ -113,17 +63,18 @@ def test_every_attack_in_the_threat_model_has_an_existing_test() -> None:
 
 def test_the_limits_of_links_between_nodes_are_documented() -> None:
     """With their values, in docs/links.md."""
-    text = (ROOT / "docs" / "links.md").read_text(encoding="utf-8")
-    for figure in (
-        f"at most {secure_channel.HANDSHAKE_BYTES_MAX} bytes",
-        f"{event_loop.LINK_BYTES_MAX // (1024 * 1024)} MiB and twice `--body-bytes-max`",
-        f"{transport.HANDSHAKE_S_MAX:.0f} s for the whole handshake; {transport.CONNECT_S_MAX:.0f} s for the caller's",
-        f"{transport.UNAUTHENTICATED_MAX} that are not known; {transport.ACCEPTED_MAX} accepted in a round",
-        f"in {logs.REFUSALS_S:.0f} seconds, and {logs.REFUSED_HOSTS_MAX} hosts",
-        f"{connection.SILENCE_MS_MAX // 1000} s without an acknowledgement",
-        f"`{secure_channel.MAGIC.decode().strip()}\\n`",
-    ):
-        assert figure in " ".join(text.split()), figure
+    refused = "links.md#refused-connections"
+    assert not unstated(
+        [
+            ("links.md#frames", secure_channel.HANDSHAKE_BYTES_MAX, "bytes"),
+            ("links.md#frames", event_loop.LINK_BYTES_MAX >> 20, "MiB", "`--body-bytes-max`"),
+            ("links.md#handshake", f"`{secure_channel.MAGIC.decode().strip()}\\n`"),
+            (refused, transport.HANDSHAKE_S_MAX, transport.CONNECT_S_MAX),
+            (refused, transport.UNAUTHENTICATED_MAX, transport.ACCEPTED_MAX),
+            (refused, "`link_refused`", logs.REFUSALS_S, logs.REFUSED_HOSTS_MAX),
+            (refused, transport.SILENCE_MS_MAX / 1000),
+        ]
+    )
 
 
 def test_every_role_is_documented() -> None:
@@ -139,20 +90,26 @@ def test_the_generated_tables_are_up_to_date(page: str) -> None:
 
 def test_the_limits_of_authentication_are_documented() -> None:
     """With their values, in docs/security.md, which also lists the routes that need no token."""
-    text = " ".join(SECURITY.split())
-    for figure in (
-        f"up to {QUEUES_MAX} patterns, of {QUEUES_BYTES_MAX:,} bytes together",
-        f"1 to {NAME_CHARS_MAX} printable characters",
-        f"Clocks may differ by {jwt.LEEWAY_S} seconds",
-        f"up to {jwt.CACHE_TOKENS_MAX:,} of them in each process",
-        f"for {authenticator.TICKET_S} seconds",
-        f"may show {admission.FAILURES_MAX} wrong tokens",
-        f"forgiven every {admission.FORGIVEN_S} seconds",
-        f"up to {admission.ADDRESSES_MAX:,} addresses",
-        f"once in {admission.LOG_INTERVAL_S} seconds",
-        *sorted(route for route, spec in SPECS.items() if spec.roles is None),
-    ):
-        assert figure in text, figure
+    assert not unstated(
+        [
+            ("security.md#api-tokens", "`queues`", QUEUES_MAX, QUEUES_BYTES_MAX),
+            ("security.md#api-tokens", "`name`", NAME_CHARS_MAX),
+            ("security.md#jwts", "`exp`", jwt.LEEWAY_S),
+            ("security.md#jwts", jwt.CACHE_TOKENS_MAX),
+            ("security.md#browsers", authenticator.TICKET_S),
+            ("security.md#wrong-tokens", admission.FAILURES_MAX, admission.FORGIVEN_S),
+            ("security.md#wrong-tokens", admission.ADDRESSES_MAX),
+            ("security.md#wrong-tokens", "`callers_told_to_wait`", admission.LOG_INTERVAL_S),
+            *(("security.md#authentication", f"`{route}`") for route, spec in SPECS.items() if spec.roles is None),
+        ]
+    )
+
+
+def test_a_fact_needs_its_whole_figures_in_one_passage() -> None:
+    """A part of a longer number does not count, nor does the figure of another row."""
+    place = "api/jobs.md#put-jobsenqueue"
+    wrong = [(place, "`priority`", 100), (place, "`priority`", 86_400), (place, "`lease_seconds`", 400)]
+    assert unstated([(place, "`lease_seconds`", 86_400), *wrong]) == wrong
 
 
 def test_the_keys_in_the_tokens_file_are_documented() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cqueue import logs
-from tests.docs.test_docs import ROOT, sections_of
+from tests.docs.pages import ROOT, sections_of
 
 SECTION: Final = sections_of((ROOT / "docs" / "operations.md").read_text(encoding="utf-8"))["The log"]
 ITEM: Final = re.compile(r"^- ((?:`\w+`,?\s+)*`\w+`)(?: \((.+?)\))?[:.]", re.MULTILINE)

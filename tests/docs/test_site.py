@@ -31,6 +31,15 @@ def test_every_page_is_in_the_navigation_once() -> None:
     )
 
 
+def test_the_index_has_the_topics_and_the_order_of_the_navigation() -> None:
+    """Of a group of pages, such as the recipes, the index links to the first one."""
+    rows = re.findall(r"^\| \*\*(.+?)\*\* \|(.*)$", (DOCS / "index.md").read_text(encoding="utf-8"), re.MULTILINE)
+    _home, *topics = SITE["nav"]
+    assert [(name, re.findall(r"\]\((\S+\.md)\)", links)) for name, links in rows] == [
+        (name, [pages_in(entry)[0] for entry in entries]) for topic in topics for name, entries in topic.items()
+    ]
+
+
 @pytest.mark.parametrize("folder", ["adr", "recipes"])
 def test_the_readme_of_a_folder_links_to_all_its_pages(folder: str) -> None:
     """So readers can find each of them there."""

@@ -19,6 +19,7 @@ from cqueue.worker.outcomes import RETRY_S_MAX
 from tests.cluster.fixtures import StartCommand
 from tests.cluster.harness import Ports
 from tests.docs.examples import DOCS, said, steps_of
+from tests.docs.pages import unstated
 from tests.support import eventually
 
 PAGE = (DOCS / "steps.md").read_text(encoding="utf-8")
@@ -109,6 +110,6 @@ def test_the_programs_do_what_the_guide_describes(  # noqa: PLR0915 - one reader
 
 def test_the_limits_are_documented() -> None:
     """With their values."""
-    text = " ".join(PAGE.split())
-    assert f"up to {steps.STEPS_MAX:,} steps, with names of up to {steps.NAME_CHARS_MAX} characters" in text
-    assert f"up to {RETRY_S_MAX // DAY_S} days" in text
+    assert not unstated(
+        [("steps.md#rules", steps.STEPS_MAX, steps.NAME_CHARS_MAX), ("steps.md#waits", RETRY_S_MAX / DAY_S, "days")]
+    )

@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 
 from tests.cluster.fixtures import cleanup
-from tests.docs.examples import DOCS, follow, terminals
+from tests.docs.examples import DOCS, FENCE, follow, terminals
 from tests.packages.environments import ROOT, Environment, interpreters
 from tests.recipes.test_pages import copy_checkout, prefix
 
@@ -28,15 +28,16 @@ NEWEST: Final = next(iter(INTERPRETERS))
 START: Final = "```sh\ncqueue serve\n```\nIn another terminal:\n"
 
 
-def section(page: str, begin: str, end: str) -> str:
-    """A part of a page of docs/."""
-    return (DOCS / page).read_text(encoding="utf-8").partition(begin)[2].partition(end)[0]
+def section(page: str, heading: str, blocks: int) -> str:
+    """A page of docs/ from a heading on, with so many fenced blocks."""
+    text = (DOCS / page).read_text(encoding="utf-8").partition(f"{heading}\n")[2]
+    return text[: list(FENCE.finditer(text))[blocks - 1].end() + 1]
 
 
 GUIDES: Final = {
-    "django": section("django.md", "## From an empty folder", "\n**"),
-    "celery": START + section("sqs.md", "## Celery", "\n- **"),
-    "worker": START + section("worker.md", "# Workers", "\nThis runs"),
+    "django": section("django.md", "## From an empty folder to a task that ran", 4),
+    "celery": START + section("sqs.md", "## Celery", 4),
+    "worker": START + section("worker.md", "# Workers", 4),
     "fastapi": START + (DOCS / "recipes" / "fastapi.md").read_text(encoding="utf-8"),
 }
 

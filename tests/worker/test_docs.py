@@ -14,6 +14,7 @@ from cqueue.worker import context, engine, lease_keeper, outcomes, reporter, sub
 from cqueue.worker.settings import RANGES
 from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
+from tests.docs.pages import unstated
 
 TEXT = (Path(__file__).parents[2] / "docs" / "worker.md").read_text(encoding="utf-8")
 
@@ -44,25 +45,22 @@ def test_every_name_is_documented() -> None:
 
 def test_documented_defaults_and_limits_are_correct() -> None:
     """They are compared with the constants."""
-    for figure in (
-        f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |",
-        f"1 to {RANGES['concurrency'][1]:,} |",
-        f"1 to {RANGES['processes'][1]} |",
-        f"| `prefetch` | as many as end in {engine.AHEAD_S:g} s, up to {engine.AHEAD_JOBS_MAX:,} |",
-        f"0 to {RANGES['prefetch'][1]:,} |",
-        f"| `lease_seconds` | {worker.LEASE_S_DEFAULT} |",
-        f"1 to {RANGES['lease_seconds'][1]:,} |",
-        f"| `grace_s` | {worker.GRACE_S_DEFAULT:.0f} |",
-        f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:.0f} |",
-        f"for {engine.STRANDED_S:.0f} s goes back to the queue",
-        f"{time_limits.HUNG_MAX} handlers hang",
-        f"blocked the event loop for {time_limits.BLOCKED_S_MAX:.0f} s more",
-        f"up to {worker.TYPES_MAX:,} of them",
-        f"up to {context.NOTE_CHARS_MAX:,} characters",
-        f"more than {outcomes.ERROR_CHARS_MAX:,} characters the end is kept",
-        f"at most {lease_keeper.JOBS_MAX:,} jobs, and {reporter.REPORT_BYTES_MAX:,} bytes of results",
-        f"| {subprocess_handler.EXIT_RETRY} |",
-        f"| {subprocess_handler.EXIT_DEAD} |",
-        f"up to {subprocess_handler.RESULT_BYTES_MAX:,} bytes",
-    ):
-        assert figure in TEXT, figure
+    settings, commands = "worker.md#settings", "worker.md#any-program-is-a-worker"
+    assert not unstated(
+        [
+            (settings, f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |", *RANGES["concurrency"]),
+            (settings, "| `processes` |", *RANGES["processes"]),
+            (settings, "| `prefetch` |", *RANGES["prefetch"], engine.AHEAD_S, engine.AHEAD_JOBS_MAX, engine.STRANDED_S),
+            (settings, f"| `lease_seconds` | {worker.LEASE_S_DEFAULT} |", *RANGES["lease_seconds"]),
+            (settings, f"| `grace_s` | {worker.GRACE_S_DEFAULT:g} |", *RANGES["grace_s"]),
+            (settings, f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:g} |", *RANGES["cleanup_s"]),
+            (settings, lease_keeper.JOBS_MAX, reporter.REPORT_BYTES_MAX),
+            ("worker.md", "types", worker.TYPES_MAX),
+            ("worker.md", "`context.progress(", context.NOTE_CHARS_MAX),
+            ("worker.md#time-limits", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),
+            ("worker.md#results-retries-and-dead-jobs", "`errors`", outcomes.ERROR_CHARS_MAX),
+            (commands, f"| {subprocess_handler.EXIT_RETRY} |"),
+            (commands, f"| {subprocess_handler.EXIT_DEAD} |", "`DEAD`"),
+            (commands, "`CONCLUDED`", subprocess_handler.RESULT_BYTES_MAX),
+        ]
+    )
