@@ -51,7 +51,7 @@ class Access:
             self._jwts.load_keys()
 
     def renew(self, *, with_keys: bool) -> bool:
-        """Reload the files. False: they are invalid, and the previous content stays in use."""
+        """Reload the token and JWKS files. Return False, and keep the previous credentials, if a file is invalid."""
         try:
             tokens, jwts = self._read()
             if with_keys and jwts is not None:
@@ -63,7 +63,7 @@ class Access:
         return True
 
     def recall(self, shown: str) -> Principal | None:
-        """The caller of an API token, or of a JWT that was verified before. This is cheap."""
+        """Look up the caller of an API token or an already verified JWT, cheaply. Return None if unknown or expired."""
         digest = digest_of(shown)
         token = self._tokens.get(digest)
         if token is not None and not token.has_expired:
@@ -71,7 +71,7 @@ class Access:
         return None if self._jwts is None else self._jwts.recall(digest)
 
     def check(self, shown: str) -> Principal:
-        """The caller of a token that `recall` does not know. Raises `InvalidToken` if it is not accepted."""
+        """Verify a token that the quick lookup `recall` did not find. Return its caller, or raise `InvalidToken`."""
         if digest_of(shown) in self._tokens:
             raise InvalidToken("it has expired")
         if self._jwts is None:
@@ -92,7 +92,7 @@ class Access:
             raise Refused("the token was removed or changed, or has expired", code="invalid_token")
 
     def _read(self) -> tuple[dict[bytes, Token], Jwts | None]:
-        """The API tokens by their SHA-256, and what verifies JWTs."""
+        """Read the files. Return the API tokens by their SHA-256, and the JWT verifier, or None without a JWKS file."""
         settings = self._settings
         tokens = api_tokens.read(Path(settings.tokens)) if settings.tokens else ()
         return {token.digest: token for token in tokens}, Jwts(settings) if settings.jwt_jwks else None
@@ -101,7 +101,7 @@ class Access:
 # -- tickets -------------------------------------------------------------------------------------------
 
 TICKET_S: Final = 30
-"""Lifetime in seconds: enough to open one connection, with slightly different clocks."""
+"""The lifetime of a ticket in seconds: enough to open one connection, even with slightly different clocks."""
 TICKET_CHARS_MAX: Final = 3_072
 
 Ticket = Annotated[
@@ -147,7 +147,10 @@ class Tickets:
         return urlsafe_b64encode(self._mac(claims) + claims).decode().rstrip("="), expires_ms
 
     def redeem(self, ticket: str) -> Principal | None:
-        """The caller of a ticket; None: it is invalid or has expired. It has one part for each cluster."""
+        """Return the caller of a ticket, or None if it is invalid or expired.
+
+        A ticket has one part for each cluster, separated by dots. One valid part is enough.
+        """
         if len(ticket) > TICKET_CHARS_MAX:
             return None
         return next(filter(None, map(self._caller_of, ticket.split("."))), None)
@@ -176,7 +179,7 @@ _SCOPE: Final = re.compile(r"AWS4-[A-Z0-9-]+ .*?\bCredential=([^/,\s]+)(?:/[0-9]
 
 
 def bearer_of(environ: Environ) -> str | None:
-    """The header `Authorization` as other routes take it, `Bearer` and the token; None: there is none.
+    """Return the `Authorization` header, with an AWS signature converted to `Bearer <token>`, or None if it is absent.
 
     In a request that is signed for AWS (Signature Version 4), the access key id is a token of cqueue. A JWT can be the
     session token instead, which has no limit on its length. The signature is not checked: that takes the token's
@@ -193,6 +196,6 @@ def bearer_of(environ: Environ) -> str | None:
 
 
 def region_of(environ: Environ) -> str:
-    """The region that the client signed for. It only occurs in ARNs."""
+    """Return the AWS region in the request's signature, or the default region. It is only used to build ARNs."""
     scope = _SCOPE.match(environ.get("HTTP_AUTHORIZATION", ""))
     return (scope and scope[2]) or REGION_DEFAULT

@@ -33,7 +33,7 @@ ALGORITHMS: Final = frozenset(
 LEEWAY_S: Final = 30
 """Allowed difference between the clocks of the provider and this node, in seconds."""
 CACHE_TOKENS_MAX: Final = 10_000
-"""Verified tokens that are cached until they expire."""
+"""The most verified tokens that are cached, each until it expires."""
 
 _ROLES: Final = frozenset(get_args(Role))
 

@@ -33,7 +33,7 @@ CONSUMERS: Final[Roles] = frozenset(("consumer", "operator", "admin"))
 VIEWERS: Final[Roles] = frozenset(("viewer", "operator", "admin"))
 OPERATORS: Final[Roles] = frozenset(("operator", "admin"))
 ADMINS: Final[Roles] = frozenset(("admin",))
-"""The roles that may call a route."""
+"""Each of these sets has the roles that may call one kind of route."""
 NAME_CHARS_MAX: Final = 128
 """Longer names from JWTs are truncated."""
 QUEUES_MAX: Final = 16
@@ -58,10 +58,12 @@ Op = TypeVar("Op", bound=CallerOperation)
 
 
 class Principal(Struct, frozen=True):
-    """One caller. What it may not do raises `Refused`, with the code insufficient_scope.
+    """An authenticated caller and its permissions. Failed checks raise `Refused`, with the code insufficient_scope.
 
-    name: for the audit log. queues: patterns of the queues it may use; None: all queues; in tickets, which
-    nodes of other versions read, its name is `reach`. identity: see `identity_of`; "" without authentication.
+    name: identifies the caller in the audit log.
+    queues: patterns of the queues it may use, or None for all queues. The field is encoded as `reach`, because nodes of
+        other versions read it under that name in tickets.
+    identity: the unique id from `identity_of`; "" without authentication.
     """
 
     name: str
@@ -131,7 +133,7 @@ class Principal(Struct, frozen=True):
 
 
 _known: Final[set[str]] = set()
-"""Queues that callers with a restriction have added jobs to: it takes less to add more."""
+"""Queues that callers limited to some queues have enqueued to. Further enqueues there skip the `Scoped` wrapper."""
 
 ANYBODY: Final = Principal("anybody", frozenset(("admin",)))
 """The caller of every request on a node without authentication."""
@@ -142,14 +144,14 @@ def identity_of(kind: str, *names: str) -> str:
 
     Names are not unique: an API token and a JWT can have the same one, and long names are truncated.
 
-    kind: of the token. names: the name of an API token; issuer and subject of a JWT.
+    `kind` is "token" or "jwt". `names` is the name of an API token, or the issuer and the subject of a JWT.
     """
     digest = sha256("\n".join((kind, *names)).encode("utf-8", "surrogatepass")).digest()
     return urlsafe_b64encode(digest[:_IDENTITY_BYTES]).decode().rstrip("=")
 
 
 def check_patterns(queues: list[str], roles: frozenset[Role]) -> Reach | None:
-    """Check a caller's queue patterns; None: it may use all queues.
+    """Check and return a caller's queue patterns. Return None if the caller may use all queues.
 
     Raises:
         ValueError: there are too many patterns, one is invalid, or the role does not allow a restriction.

@@ -24,7 +24,7 @@ class Forbidden(Exception):
 
 
 class PushHosts:
-    """`--push-hosts`: names, `*.example.com` for all below one, `*` for all names, addresses and networks."""
+    """The allowlist `--push-hosts`: host names, `*.example.com` (subdomains), `*` (any name), addresses, networks."""
 
     def __init__(self, listed: Iterable[str]) -> None:
         self._names: list[str] = []

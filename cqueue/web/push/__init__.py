@@ -1,6 +1,6 @@
-"""Push delivery: sends the jobs of a queue to an HTTP endpoint, and settles them by its response.
+"""Push delivery: sends a queue's jobs to an HTTP endpoint (the target), whose response concludes or fails each job.
 
-Here runs one delivery for each target, in one web worker of the leader's node. The workers of a node compete for a lock
+One web worker of the leader's node runs a delivery for each target. The workers of a node compete for a lock
 on a shared file; the kernel releases it when its owner exits. While no queue has a target, this costs one pending
 request to the replica.
 
@@ -32,9 +32,9 @@ PATIENCE_S: Final = 3.0
 
 
 class Pusher:
-    """Starts delivering once this worker has the lock.
+    """Runs a `Delivery` for each queue with a push target, once this web worker holds the node's file lock.
 
-    ended: stopped deliveries with jobs still in progress. lock: descriptor of the file that the workers lock.
+    `lock` is the descriptor of the locked file. `_ended` has the stopped deliveries that still have jobs in progress.
     """
 
     def __init__(self, link: ReplicaLink, hosts: PushHosts, lock: int) -> None:

@@ -1,8 +1,8 @@
-"""Delivers the jobs of one queue to its target, and settles them by the response.
+"""Posts the jobs of one queue to its HTTP endpoint (the target), and concludes, releases or fails each by the response.
 
     2xx                      conclude, with the response as the result
     429, 503 and Retry-After release, which costs no attempt; the whole queue pauses for that time
-    no connection            the same: the target got nothing; the pause grows up to `UNREACHED_S_MAX`
+    no connection            release, as the target got nothing; the queue's pause grows up to `UNREACHED_S_MAX`
     other or no response     fail: the queue's backoff and attempts apply
 
 A lease is longer than the target's timeout, so it is still valid when the job is settled.
@@ -72,10 +72,11 @@ _Note = tuple[PushState, int, str | None]
 
 
 class Delivery:
-    """Delivers jobs until `end` is called.
+    """Dequeues the jobs of one queue and sends them to its target, until `end` is called.
 
-    resumes_s: end of the current pause, on the monotonic clock. unreached_s: length of the pause after the last failed
-    connection; 0 once the target has responded. now: current state of the target. reported: the last one reported.
+    resumes_s: the end of the current pause, on the monotonic clock.
+    unreached_s: the length of the pause after the last failed connection; 0 once the target has responded.
+    now, reported: the target's current state, and the state that was last reported to the cluster.
     """
 
     def __init__(self, link: ReplicaLink, target: Target, hosts: PushHosts) -> None:
@@ -154,7 +155,7 @@ class Delivery:
         return []
 
     def _pause(self, state: PushState, error: str, pause_s: float) -> None:
-        """Take no jobs for a while, and end the request in flight."""
+        """Take no jobs for `pause_s` seconds, record the target's state, and stop the dequeue that is waiting."""
         self._resumes_s = max(self._resumes_s, time.monotonic() + pause_s)
         self._note(state, error, now_ms() + int(pause_s * 1000))
         if self._request_id is not None:
@@ -190,7 +191,7 @@ class Delivery:
                     self._settle(job, operations.Release([held]))
 
     def _settle(self, job: Job, operation: operations.Operation) -> None:
-        """Settle a job, and retry until the replica has answered or the lease has expired."""
+        """Conclude, fail or release a job, and retry until the replica has answered or the lease has expired."""
         while not self._is_done(operation) and now_ms() < job.due_ms:
             gevent.sleep(AGAIN_S)
 
@@ -200,7 +201,7 @@ class Delivery:
         return False
 
     def _note(self, state: PushState, error: str | None = None, until_ms: int = 0) -> None:
-        """Record the target's state. During a pause only the pause is recorded."""
+        """Record the target's state for the next report. During a pause, a state without `until_ms` is ignored."""
         if until_ms or time.monotonic() >= self._resumes_s:
             self._now = state, until_ms, error
             if self._now != self._reported and self._reporter is None:
@@ -228,7 +229,7 @@ TEXT_CHARS_MAX: Final = 500
 """Characters of an error response that are kept in the job's `errors`."""
 PAUSE_S_MIN: Final = 1.0
 PAUSE_S_MAX: Final = 3_600.0
-"""Longer pauses are shortened to this."""
+"""The longest pause that a target can request with `Retry-After`, in seconds. Longer pauses are shortened."""
 ADDRESS_S_MAX: Final = 30
 """Seconds before a host name is resolved again."""
 
@@ -260,7 +261,7 @@ class NotNow(NamedTuple):
 
 
 class Unreached(NamedTuple):
-    """There is no connection to the target, which has got nothing."""
+    """Connecting to the target failed, so the job was not sent."""
 
     error: str
 

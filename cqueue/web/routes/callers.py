@@ -1,4 +1,4 @@
-"""Routes for callers: what they may do, and tickets, which stand for their token in a URL."""
+"""Routes that show a caller's permissions, and issue tickets: short-lived stand-ins for a token in a URL."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ ISSUE: Final = RouteSpec(
 
 
 def add_routes(app: Application, tickets: Tickets, router: Router | None) -> None:
-    """Add the routes to `app`. router: to other clusters, if there are any."""
+    """Add the routes to `app`. `router` reaches the other clusters, and is None if there are none."""
 
     @route(app, "GET /whoami", WHO)
     def get_whoami(environ: Environ) -> Answer:

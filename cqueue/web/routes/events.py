@@ -41,7 +41,10 @@ _HELLO: Final = f"retry: {RETRY_MS}\n\n".encode()
 
 
 class EventAnswer(Struct, omit_defaults=True):
-    """One change, and the job right after it. attempt, lease_token and consumer are those of its last hand-out."""
+    """One change of a job, with the job's state after it.
+
+    `attempt`, `lease_token` and `consumer` are those of the last time that the job was handed out.
+    """
 
     event: fields.EventName
     id: fields.Id
@@ -93,7 +96,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
 
     @route(app, "GET /events", FOLLOW_EVENTS)
     def follow_events(environ: Environ) -> Response:
-        """Every change of every job, in the order of the log, as it happens."""
+        """Streams every change of every job as Server-Sent Events, in the order in which the changes happen."""
         wanted, caller = _wanted(environ), client_of(environ)
         try:
             followed, index = follow(wanted, 0, caller)
@@ -139,7 +142,7 @@ def _place(text: str, where: str) -> Place:
 
 
 def _text(followed: Followed) -> bytes:
-    """The changes as events, followed by the position reached.
+    """Encode job changes as Server-Sent Events, followed by the log position up to which changes were read.
 
     A client that reconnects sends that position, even if its filter matched none of the latest changes.
     """

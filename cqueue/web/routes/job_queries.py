@@ -94,7 +94,7 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "POST /jobs/left", COUNT_LEFT)
     def count_left(environ: Environ) -> Answer:
-        """Counts the unfinished jobs in the queues of a dequeue, in all clusters."""
+        """Counts the unfinished jobs, in all clusters, in the queues that a dequeue with this body would take from."""
         data = replica.read_body(environ)
         wanted = dequeue.read(environ, data).operation
         left, index = replica.query(environ, job.decode_left, CountLeft(wanted), QueryParameters())
@@ -203,7 +203,7 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
 def _find(
     replica: ReplicaClient, environ: Environ, query: ListJobs, given: QueryParameters
 ) -> tuple[list[Job], int | None, int]:
-    """The jobs of one page, the position of the next page (None: there is none), and the log index."""
+    """Collect one page of jobs. Return them, the id after which to continue (None at the end), and the log index."""
     jobs: list[Job] = []
     room = Room()
     after, index = None, 0

@@ -45,7 +45,7 @@ QUEUES_AT_A_TIME: Final = 100
 TEXT_CHARS_AT_A_TIME: Final = 65_536
 """Characters written before other greenlets run."""
 TURN_S: Final = 0.001
-"""A pause of 0 would run only greenlets that are ready already, without checking sockets for new data."""
+"""The pause between parts of the text. With 0, gevent would run only ready greenlets, and not poll the sockets."""
 
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
@@ -62,7 +62,7 @@ TOTALS: Final[dict[str, tuple[str, ...]]] = {
 
 
 def add_routes(app: Application, replica: ReplicaClient, *, labels_max: int, data_dir: str) -> None:
-    """Add the route to `app`. labels_max: how many queues get a label of their own. data_dir: "": there is none."""
+    """Add the route to `app`. `labels_max` queues get a label of their own. `data_dir` is "" if the node has none."""
     response = ResponseSpec("the metrics", (), (), (PROMETHEUS, OPEN_METRICS))
 
     @route(app, "GET /metrics", node_spec(response, *REPLICA, roles=VIEWERS))
@@ -94,7 +94,7 @@ def _in_turns(parts: Iterable[str]) -> str:
 
 
 def _queues(replica: ReplicaClient, environ: Environ, labels_max: int) -> list[QueueState]:
-    """The caller's queues as this node knows them. After `labels_max`, the rest by name is one called `OTHER`."""
+    """Read the caller's queues from this node's state. All after the first `labels_max` are merged into `OTHER`."""
     shown: list[QueueState] = []
     rest: QueueState | None = None
     for page, _ in replica.queue_pages(environ, STALE, count=QUEUES_AT_A_TIME):
@@ -201,7 +201,7 @@ def _of(name: str, found: dict[Series, T]) -> dict[Values, T]:
 
 
 def _parts(simple: Iterable[Simple], histograms: Iterable[Histograms], *, is_open: bool) -> Iterator[str]:
-    """The text in small parts. is_open: whether it is OpenMetrics."""
+    """Yield the metrics text in small parts: as OpenMetrics if `is_open`, else in the format of Prometheus."""
     for name, samples in simple:
         yield _head(name, is_open=is_open)
         for given, value in samples:

@@ -60,7 +60,7 @@ DROP_LIMIT: Final = change_spec(DELETED, "limit_not_found", "not_found", bodies=
 
 
 def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> None:
-    """Add the routes of queues to `app`. hosts: the hosts that push targets may be on."""
+    """Add the routes of queues to `app`. `hosts` limits where a queue's `push_url` may point."""
     _add_copy_route(app, replica)
     change = partial(_change, replica)
 
@@ -110,7 +110,7 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
 
     @route(app, "POST /queues/<name>/redrive", REDRIVE_QUEUE)
     def redrive_queue(environ: Environ, name: str) -> Answer:
-        """Retries all dead jobs of a queue, and its dead letters."""
+        """Retries all dead jobs of a queue, including those that were moved to its dead-letter queue."""
         replica.decode_body(environ, NothingBody)
         return settle_matching(replica, environ, filters.redrive_of(_checked(name)))
 
@@ -118,7 +118,7 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
 def _change(replica: ReplicaClient, environ: Environ, operation: SetQueue) -> Answer:
     state, index = replica.operate(environ, queues.decode_queue, operation)
     if replica.router is not None and operation.dead_letter_queue:
-        # The dead letters of this cluster stay here, wherever their queue has its home.
+        # Dead letters stay in this cluster even if another cluster owns the dead-letter queue, so copy its settings.
         copy_what_works(replica.router, environ, [operation.dead_letter_queue])
     return Answer(200, queues.queue_json(state), index)
 
@@ -126,7 +126,7 @@ def _change(replica: ReplicaClient, environ: Environ, operation: SetQueue) -> An
 def _add_copy_route(app: Application, replica: ReplicaClient) -> None:
     @route(app, "GET /clusters/queues/<name>", GET_COPY)
     def get_queue_copy(environ: Environ, name: str) -> Answer:
-        """For nodes of other clusters: shows the settings that they copy."""
+        """Shows the settings of a queue that nodes of other clusters copy; only those nodes need this call."""
         state, index = replica.query(environ, queues.decode_queue, GetQueue(_checked(name)))
         return Answer(200, msgspec.json.encode(CopyAnswer.of(state.settings)), index)
 

@@ -51,13 +51,13 @@ EVERY: Final = (
     "headers_too_large",
     "unsupported_transfer_coding",
 )
-"""Possible on every route.
+"""Error codes that every route can return.
 
-`method_not_allowed`: a path can match another route with other methods. The last four: the request cannot be assigned
-to a route at all.
+`method_not_allowed` occurs when a path matches a route with other methods. The last four occur when the request cannot
+be assigned to a route at all.
 """
 AUTH: Final = ("unauthenticated", "invalid_token", "insufficient_scope", "too_many_failures", "too_many_requests")
-"""Possible on every route that requires authentication, see `RouteSpec.roles`."""
+"""Error codes of every route that requires authentication; see `RouteSpec.roles`."""
 BODY: Final = (
     "invalid_json",
     "body_too_large",
@@ -66,7 +66,7 @@ BODY: Final = (
     "origin_not_allowed",
     "too_slow",
 )
-"""Possible on routes that change something: errors in the body, and requests from pages of other origins."""
+"""Error codes of routes that change something: for an invalid body, or a request from a page of another origin."""
 REPLICA: Final = ("not_ready",)
 READ: Final = (*REPLICA, "overloaded", "no_leader", "index_not_reached", "invalid_field")
 CHANGE: Final = (*BODY, *REPLICA, "overloaded", "no_leader", "not_upgraded", "several_clusters", "outcome_unknown")
@@ -74,15 +74,17 @@ KEY: Final = ("key_reused", "keys_full")
 JOB: Final = ("not_found", "gone")
 
 Links = Mapping[str, Mapping[str, str]]
-"""{name of a call that may follow: {its parameter: where the response has the value}}."""
+"""OpenAPI links: {id of a call that may follow: {its parameter: where the response has the value}}."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResponseSpec:
-    """One successful response, and what it means to the client.
+    """One successful response of a route, and what it means to the client.
 
-    types: possible types of the body; none: there is no body. headers: those beyond the usual ones. media: possible
-    content types; `types` describe JSON, or the data of the events of a stream. links: calls that may follow.
+    types: the possible types of the JSON body, or of the events of a stream; empty if there is no body.
+    headers: the response headers beyond those of every response.
+    media: the possible content types.
+    links: the calls that may follow, as OpenAPI links.
     """
 
     meaning: str
@@ -96,13 +98,13 @@ DELETED: Final = {204: ResponseSpec("it was deleted")}
 
 
 def links_by_name(*calls: str) -> Links:
-    """Links to calls that take the name in the response."""
+    """Make OpenAPI links that pass the field `name` of a response to each of `calls`."""
     return {call: {"name": "$response.body#/name"} for call in calls}
 
 
 @dataclass(frozen=True, slots=True)
 class RouteSpec:
-    """One route with one method.
+    """The specification of one route and method: who may call it, what it accepts, and how it responds.
 
     Args:
         responses: {status: response}, without errors.
@@ -131,7 +133,7 @@ class RouteSpec:
 
     @property
     def is_audited(self) -> bool:
-        """Whether calls are written to the audit log: all that only operators or admins may make."""
+        """Whether calls are written to the audit log: true if only operators or admins may call the route."""
         return self.roles is not None and self.roles <= OPERATORS
 
 
@@ -156,7 +158,8 @@ def change_spec(
 ) -> RouteSpec:
     """The specification of a route that changes jobs, queues or schedules, by default for operators.
 
-    responses: by status, or the one with the status 200. headers: None: the route takes no `Idempotency-Key`.
+    responses: the responses by status, or a single response, which has the status 200.
+    headers: None if the route takes no `Idempotency-Key`.
     """
     responses = {200: responses} if isinstance(responses, ResponseSpec) else responses
     codes = (*CHANGE, *(KEY if headers else ()), *codes)
@@ -172,15 +175,17 @@ def node_spec(response: ResponseSpec, *codes: str, roles: Roles | None, **more: 
 
 
 NOWHERE: Final = RouteSpec({}, roles=frozenset())
-"""Of requests that match no route, and of routes without a specification: no caller may use these."""
+"""The specification for requests that match no route, and for routes that have none. It allows no caller."""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A route as requests find it, and its view in Flask.
+    """A route with its specification and handler. Flask calls this object as the route's view.
 
-    name: such as `PUT /jobs/{id}`; "": no route matches. handler: takes the WSGI environment and the variables of the
-    path. steps: the handler, if it consists of steps. is_audited: see `RouteSpec`.
+    name: such as `PUT /jobs/{id}`; "" if the request matches no route.
+    handler: takes the WSGI environment and the variables of the path.
+    steps: the handler again if it is a generator, which yields whenever it must wait; else None.
+    is_audited: whether calls are written to the audit log.
     """
 
     name: str
@@ -215,7 +220,7 @@ def placeholders(rule: str) -> str:
 
 
 def specs_of(app: Application) -> dict[str, RouteSpec]:
-    """The specification of each route of `app`, by the same names."""
+    """Return the specification of each route by its name. Raises `LookupError` if a route has no specification."""
     unknown = [rule.rule for rule in app.url_map.iter_rules() if type(app.view_functions[rule.endpoint]) is not Route]
     if unknown:
         raise LookupError(f"{unknown[0]} has no specification: add it with cqueue.web.routes.route_spec.route")
@@ -246,7 +251,7 @@ class _AccountConverter(BaseConverter):
 
 
 class _Rule(Rule):
-    """A route, without the functions that build its URL: to compile them for all routes takes 30 ms at each start."""
+    """A werkzeug rule that cannot build URLs. Compiling the URL builders of all routes would add 30 ms to a start."""
 
     def _compile_builder(self, append_unknown: bool = True) -> Callable[..., NoReturn]:  # noqa: ARG002, FBT001, FBT002
         return _build_no_url
@@ -257,7 +262,7 @@ def _build_no_url(*_args: Any) -> NoReturn:
 
 
 class Application(Flask):
-    """The Flask application. routes: by their names, which are written as in docs/protocol.md."""
+    """The Flask application. `routes` has each `Route` by its name in docs/protocol.md, such as `GET /jobs/{id}`."""
 
     url_rule_class = _Rule
 
@@ -269,7 +274,7 @@ class Application(Flask):
         self.url_map.merge_slashes = False
 
     def make_default_options_response(self) -> Response:
-        """The response to OPTIONS. Flask gives the methods in another order after each start."""
+        """Answer OPTIONS with the methods sorted, because Flask's own order changes with each start."""
         response = super().make_default_options_response()
         response.headers["Allow"] = ", ".join(sorted(response.allow))
         return response

@@ -88,12 +88,12 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "POST /schedules/<name>/resume", PAUSE)
     def resume_schedule(environ: Environ, name: str) -> Answer:
-        """Resumes a schedule, from its next slot on."""
+        """Resumes a paused schedule, starting with its next scheduled time."""
         return _pause(replica, environ, name, "resume")
 
     @route(app, "POST /schedules/<name>/run", RUN)
     def run_schedule(environ: Environ, name: str) -> Answer:
-        """Enqueues the job of a schedule now, beside its slots."""
+        """Enqueues the job of a schedule now, in addition to its scheduled runs."""
         replica.decode_body(environ, NothingBody)
         started, index = replica.operate(environ, enqueue.decode, ChangeSchedule(_checked(name), "run"))
         status, body = enqueue.answer(started, many=False)

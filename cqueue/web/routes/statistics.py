@@ -36,16 +36,16 @@ from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if
 from cqueue.web.schemas.parameters import FailuresParameters, HistoryParameters, QueryParameters
 
 READ_S_MAX: Final = 0.5
-"""How long one request reads jobs, the newest first."""
+"""The time limit for reading failed jobs in one request, in seconds. The newest jobs are read first."""
 OTHERS_S_MAX: Final = 3.0
 """How long other clusters may take for their status."""
 KEPT_RATIO: Final = 20
-"""The result is kept for so many times as long as it took to read it."""
+"""The list of failed jobs is cached for this many times as long as it took to read."""
 KEPT_S_MIN: Final = 1.0
 CALLERS_MAX: Final = 100
-"""Results that are kept, one for each set of queues that callers may access."""
+"""How many lists of failed jobs are cached. There is one for each set of queues that callers may access."""
 QUEUES_COMPARED_MAX: Final = 10
-"""Queues of which some concluded jobs are read, too, to find out what is special about those that failed."""
+"""For at most this many queues, concluded jobs are read too, to find what sets the failed jobs apart."""
 COMPARED_JOBS: Final = 100
 
 
@@ -141,7 +141,7 @@ def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters)
 
 
 def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:
-    """The limits that are reached or near, the fullest first. capacity: see `NodeStatus`."""
+    """Return the limits that are reached or near, the fullest first. `capacity` is {limit: (used, allowed)}."""
     every = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items()]
     near = [each for each in every if each.used >= statistics.NEAR * each.allowed]
     return tuple(sorted(near, key=lambda each: each.allowed / (each.used or 1)))
@@ -152,7 +152,7 @@ def _type(name: str | UnsetType) -> str | None:
 
 
 def _failing(replica: ReplicaClient, environ: Environ, names: set[str], at_ms: int) -> list[statistics.Failing]:
-    """Those of these queues that fail, the most failures first."""
+    """Return the queues among `names` that are failing now, those with the most failed attempts first."""
     if not names:
         return []
     query = GetFigures("hour", by_series=True)
@@ -192,7 +192,10 @@ def _failing_answer(each: statistics.Failing, found: statistics.FailedJobs) -> s
 def _attention(
     states: list[QueueState], found: statistics.FailedJobs, failing: set[str], at_ms: int
 ) -> list[statistics.AttentionAnswer]:
-    """The other queues that need attention: by the reason, then those with the most dead and waiting jobs."""
+    """List the queues that need attention, sorted by reason, then by the most dead and waiting jobs.
+
+    Dead jobs are no reason for the queues in `failing`, which are reported separately.
+    """
     died = statistics.died_lately(found.jobs, at_ms)
     letters = {state.settings.dead_letter_queue for state in states}
     answers = []
@@ -221,14 +224,13 @@ def _attention(
 
 
 class FailedJobsReader:
-    """Reads the jobs whose last attempt failed, as they are now.
+    """Reads and caches the jobs whose last attempt failed.
 
-    The log keeps counts of past failures. This class reads the jobs themselves, so redriven and deleted ones are not in
-    it. Reading thousands of them takes a while, so the result is kept for a multiple of that, for requests that ask for
-    no newer state.
+    The replicated state only counts past failures. This class reads the jobs themselves, so redriven and deleted jobs
+    are left out. Reading thousands of jobs is slow, so a result is cached for a multiple of the time it took, and
+    serves requests that accept stale data.
 
-    errors: the group and the line of each error of the last result, by a hash of its text. To find them takes longer
-    than everything else.
+    `_errors` caches the failure id and the error line by a hash of the error, as computing them is the slowest part.
     """
 
     def __init__(self, replica: ReplicaClient) -> None:
@@ -289,7 +291,7 @@ class FailedJobsReader:
         return statistics.FailedJob(failure, source or job.queue, is_dead, bool(source), line, change.at_ms, traits)
 
     def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
-        """What most of the jobs have that were concluded lately."""
+        """Return the tags and consumers that most of the queue's newest concluded jobs have."""
         query = ListJobs(queue=queue, count=COMPARED_JOBS, newest_first=True, statuses=(CONCLUDED,), show="summary")
         # The failed jobs are in this cluster, even if the queue belongs to another one, so the query has to stay here.
         page, _ = next(self._replica.pages(environ | {FORWARDED: "1"}, query, STALE, READ_S_MAX))

@@ -1,4 +1,4 @@
-"""Describes answers for the OpenAPI document. Only `cqueue.web.openapi` imports this, when the document is made.
+"""Describes answers for the OpenAPI document. Only `cqueue.web.server.openapi` imports this module.
 
 The structs of answers are those of the client. There, a time is a `datetime` and a payload a value; on the wire they
 are text and any JSON. `_TYPES` has the types on the wire by the name of the field, with their ranges and examples.
@@ -137,7 +137,7 @@ _TYPES["ScheduleAnswer.job"] = defstruct(
     namespace={"__doc__": "The job that is enqueued for each slot. Omitted fields follow the settings of its queue."},
 )
 _REQUIRED: Final = frozenset(("StatsAnswer.totals",))
-"""Nodes of older versions do not send these, so that they have a default in the client."""
+"""Fields that answers always have, although the client has a default for them because older nodes omit them."""
 _NULLABLE: Final = frozenset(
     (
         *("ChangeAnswer.consumer", "ChangeAnswer.error", "ErrorAnswer.consumer", "ErrorAnswer.error"),
@@ -145,11 +145,11 @@ _NULLABLE: Final = frozenset(
         *("ResultAnswer.code", "ResultAnswer.status"),
     )
 )
-"""Clients have to accept null here, too, although nodes omit these fields now."""
+"""Fields that the OpenAPI document allows to be null, although today's nodes omit them instead."""
 
 
 def on_wire(kind: Any, name: str = "", struct: str = "") -> Any:
-    """What an answer of this type is in JSON. name, struct: of the field that has the type."""
+    """Return the type that describes `kind` in JSON. `name` and `struct` identify the field that has this type."""
     origin, parts = get_origin(kind), get_args(kind)
     if origin is Annotated or kind in {None, NoneType, UnsetType}:
         return kind
@@ -168,7 +168,7 @@ def on_wire(kind: Any, name: str = "", struct: str = "") -> Any:
 
 @cache
 def _struct(answer: type[Struct]) -> Any:
-    """The struct that describes an answer. Structs that are no answers of this package describe themselves."""
+    """Make a copy of an answer struct whose fields have their JSON types. Other structs are returned unchanged."""
     if not (answer.__module__.startswith("cqueue.web.schemas.") and answer.__name__.endswith("Answer")):
         return answer
     hints = get_type_hints(answer, include_extras=True)

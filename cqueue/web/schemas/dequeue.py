@@ -23,7 +23,7 @@ from cqueue.web.schemas import fields, parameters
 
 TYPES_MAX: Final = 10_000
 LOOKUPS_MAX: Final = limits.DEQUEUE_NAMES_MAX * limits.DEQUEUE_JOBS_MAX
-"""The replica may look up every type for every job, so a dequeue with more types gets fewer jobs at a time."""
+"""The limit of types times jobs in a dequeue: the replica may look up every type for every job it hands out."""
 
 TypeNames = Annotated[list[fields.TypeName], Meta(min_length=1, max_length=TYPES_MAX)]
 QueueNames = Annotated[list[fields.QueueName], Meta(min_length=1, max_length=limits.DEQUEUE_NAMES_MAX)]
@@ -54,7 +54,10 @@ class WishBody(Struct, forbid_unknown_fields=True):
 
 
 class DequeueBody(WishBody):
-    """Which jobs to hand out. Without `count` the response is a single job. wait: seconds, may be fractional."""
+    """Which jobs to hand out. Without `count` the response is a single job.
+
+    wait: how many seconds to wait if no job is ready; may be fractional.
+    """
 
     types: TypeNames | UnsetType = UNSET
     count: Count | UnsetType = UNSET
@@ -78,7 +81,7 @@ decode = msgspec.msgpack.Decoder(Refusal | Dequeued).decode
 
 
 def wish(body: WishBody, count: int, consumer: str | None, at: str = "") -> Dequeue:
-    """The operation that hands out up to `count` matching jobs. at: JSON pointer to the body."""
+    """Make the operation that hands out up to `count` matching jobs. `at` is the JSON pointer to `body`."""
     types = fields.types_of(body.type, body.types, at)
     return Dequeue(
         min(count, LOOKUPS_MAX // max(len(types), 1)),
@@ -108,14 +111,16 @@ def _weights(queues: dict[str, int], at: str) -> tuple[int, ...]:
 
 
 _KNOWN_BYTES_MAX: Final = 256
-"""Requests with more than that are not cached."""
+"""A request is not cached if its body and its `Prefer` header together have more bytes than this."""
 
 
 class Wanted(NamedTuple):
-    """A dequeue.
+    """A decoded dequeue request.
 
-    encoded: the operation, for callers who may use all queues. many: the response has a list. wait_ms: None: as long as
-    its queue says. headers: confirm the wait.
+    encoded: the encoded operation, usable only for callers who may use all queues.
+    many: whether the response has a list of jobs.
+    wait_ms: how long to wait for a job; None leaves that to the queue's setting.
+    headers: the response headers that confirm a `Prefer: wait=`.
     """
 
     operation: Dequeue
@@ -126,7 +131,7 @@ class Wanted(NamedTuple):
 
 
 def read(environ: dict[str, Any], data: bytes, *, is_next: bool = False) -> Wanted:
-    """Read a request. data: its body; or its field `next`, and then errors point into that field."""
+    """Decode a dequeue request. `data` is the body, or with `is_next` the field `next` of another request."""
     consumer, preferred = environ.get("HTTP_CONSUMER_ID"), environ.get("HTTP_PREFER")
     is_small = len(data) + len(preferred or "") <= _KNOWN_BYTES_MAX
     wanted = (known if is_small else _read)(

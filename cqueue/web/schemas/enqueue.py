@@ -81,13 +81,13 @@ TYPES: Final[dict[str, Any]] = {
     "unique_replace": fields.Flag,
     "unique_max_wait_seconds": fields.SecondsAboveZero,
 }
-"""The types of fields that are more than a text or a choice."""
+"""The request types of those job fields that are neither plain text nor a choice of words."""
 _HINTS: Final = get_type_hints(JobOptions, include_extras=True)
 _TEXT: Final = Meta(min_length=1, extra_json_schema={"pattern": fields.PRINTABLE})
 
 
 def kind_of(option: str) -> Any:
-    """The type of an option of the client in requests."""
+    """Return the type, with its limits, that a request must use for the job option named `option`."""
     hint = _HINTS[option]
     if get_origin(hint) is Literal:
         return Annotated[str, fields.one_of(get_args(hint))]
@@ -95,7 +95,7 @@ def kind_of(option: str) -> Any:
 
 
 def _body(name: str, base: type[Struct], options: Iterable[str], doc: str) -> Any:
-    """Make the struct that decodes these options of the client, and the fields of `base`."""
+    """Make a request struct that has the fields of `base` and one optional field for each of the job `options`."""
     return defstruct(
         name,
         [(option, kind_of(option) | UnsetType, UNSET) for option in options if option not in base.__struct_fields__],
@@ -153,12 +153,12 @@ _decode_one = msgspec.json.Decoder(EnqueueBody).decode
 
 _NO_OPTIONS: Final = Options()
 _AT_ONCE_MS: Final = 1
-"""As `run_at_ms`: the job has no delay, whatever its queue says. It is in the past."""
+"""A `run_at_ms` in the past, which makes a job ready at once even if its queue has a default delay."""
 _BEFORE_JSON: Final = b" \t\r\n" + BOM_UTF8
 
 
 def operation_of(data: bytes) -> tuple[Enqueue, bool]:
-    """Decode the body to an operation, and whether it was an array."""
+    """Decode the body of an enqueue. Return the operation, and whether the body was an array of jobs."""
     if data.lstrip(_BEFORE_JSON)[:1] == b"[":
         return Enqueue(request_body.decode(_read_many, data, _UNKNOWN)), True
     return Enqueue(request_body.decode(_read_one, data, _UNKNOWN)), False
@@ -203,7 +203,7 @@ _in_array: Final = partial(fields.place, array="")
 def _new_jobs(
     news: Sequence[PlainBody], options_of_each: Iterable[Options | None], place: Callable[[int], str]
 ) -> list[NewJob]:
-    """Convert `news` to jobs. place: makes the JSON pointer for a position."""
+    """Check decoded job bodies and convert them to `NewJob`s. `place` makes the JSON pointer for a position."""
     jobs: list[NewJob] = []
     for position, new, options in zip(count(), news, options_of_each):
         type_name, raw, queue = new.type, new.payload, new.queue
@@ -358,9 +358,10 @@ EnqueuedAnswer = answer_of(models.Enqueued)
 
 
 class EnqueuedManyAnswer(Struct, omit_defaults=True):
-    """The ids, in the order of the request. duplicates: positions, from 0, of jobs that already existed.
+    """The ids of the jobs, in the order of the request.
 
-    replaced: those of them whose job got the new payload and delay.
+    duplicates: the positions, from 0, of the jobs that already existed.
+    replaced: the positions of the duplicates whose existing job got the new payload and delay.
     """
 
     ids: list[fields.Id]
@@ -381,7 +382,7 @@ def answer(enqueued: Enqueued, *, many: bool) -> tuple[int, bytes]:
 
 
 def template_fields(job: NewJob) -> dict[str, Any]:
-    """The job of a schedule in a response, as `template_of` took it. None: omitted, as its queue decides."""
+    """Return the fields of a schedule's job for a response. A field that the job does not set is None."""
     options = job.options or _NO_OPTIONS
     unique, keys = options.unique or Unique(""), options.group_keys or GroupKeys()
     return {

@@ -41,26 +41,26 @@ Word = TypeVar("Word", bound=str)
 Model = TypeVar("Model", bound=Struct)
 
 _CONTROLS: Final = r"\x00-\x1f\x7f-\x9f"
-"""Characters that are never printable. Python's `isprintable` checks the rest; no portable pattern can express it."""
+"""The control characters, which patterns exclude. No portable pattern covers the rest of `str.isprintable`."""
 PRINTABLE: Final = rf"^[^{_CONTROLS}]*$"
 _TIME: Final = "2026-01-02T03:04:05.678Z"
 
 
 def about(text: str | None, example: Any, schema: dict[str, Any] | None = None, **limits: Any) -> Meta:
-    """Limits of a type, which requests are checked by, and what the OpenAPI document says about it.
+    """Annotate a field type with its OpenAPI description and example, and the limits that requests must keep.
 
-    schema: more of its JSON schema. limits: see `msgspec.Meta`.
+    `schema` is added to the type's JSON schema. `limits` are arguments of `msgspec.Meta`.
     """
     return Meta(description=text, examples=[example], extra_json_schema=schema, **limits)
 
 
 def printable(chars_max: int, text: str, example: str) -> Meta:
-    """The same for a text. `check_printable` checks it completely."""
+    """Annotate a text of 1 to `chars_max` printable characters. Callers must still call `check_printable`."""
     return about(text, example, {"pattern": PRINTABLE}, min_length=1, max_length=chars_max)
 
 
 def one_of(words: Iterable[str]) -> Meta:
-    """The words that a text may be. `check_one_of` checks them, with a clearer error message than msgspec's."""
+    """Document the allowed values of a text. `check_one_of` enforces them, with a clearer error than msgspec's."""
     return Meta(extra_json_schema={"enum": [*words]})
 
 
@@ -149,7 +149,7 @@ def not_both(*pairs: tuple[str, str], needs: dict[str, list[str]] | None = None)
 
 
 def answer_of(model: type[Model], name: str = "") -> type[Model]:
-    """The struct of an answer: that of the client, without the fields that have their default."""
+    """Derive a response struct from a model of the Python client. It omits fields that have their default."""
     answer: type[Model] = defstruct(  # type: ignore[assignment]
         name or f"{model.__name__}Answer",
         (),
@@ -168,7 +168,7 @@ def ms(seconds: float | UnsetType) -> int:
 
 
 def thousandths(value: float, pointer: str) -> int:
-    """Convert seconds to milliseconds, or another number to thousandths. Only 0 becomes 0."""
+    """Multiply by 1,000 and round, as for seconds to milliseconds. Refuse a nonzero value that would become 0."""
     count = round(value * 1_000)
     if value and not count:
         raise request_body.invalid_field(pointer, "expected 0, or at least 0.001")
@@ -195,17 +195,17 @@ def time_text(ms: int) -> str:
 
 
 shown_time: Final[Callable[[int], Any]] = time_text
-"""The same for the fields of answers: on the wire they are text, and in the client a `datetime`."""
+"""`time_text`, typed for response structs: their time fields are declared as `datetime`, but are sent as text."""
 
 
 def time_if(ms: int) -> Any:
-    """A time for an answer, which is omitted if it is 0."""
+    """Convert milliseconds since the Unix epoch to RFC 3339. For 0, return None, so that the field is omitted."""
     return time_text(ms) if ms else None
 
 
 @lru_cache(maxsize=4096)
 def _second_text(seconds: int) -> str:
-    """Cached, because most times in responses lie within the same few seconds. The last one is `_LAST_S`."""
+    """Format a Unix time, capped at the year 9999. Cached, as most times in responses lie within a few seconds."""
     return f"{datetime.fromtimestamp(min(seconds, _LAST_S), UTC):%Y-%m-%dT%H:%M:%S}"
 
 
@@ -216,7 +216,7 @@ def place(position: int, array: str | None) -> str:
 
 @lru_cache(maxsize=1024)
 def why_no_queue(name: str) -> str | None:
-    """Why a name is not allowed for a queue; None: it is allowed."""
+    """Return the reason why `name` is not allowed for a queue, or None if the name is valid."""
     if not 1 <= len(name) <= limits.QUEUE_CHARS_MAX:
         return f"expected 1 to {limits.QUEUE_CHARS_MAX} characters"
     if not name.isprintable():
@@ -235,7 +235,7 @@ def check_queue(name: str, pointer: str) -> str:
 
 
 def check_printable(text: str, pointer: str) -> str:
-    """Check a type or a key, whose length is known to be valid."""
+    """Return `text` if all its characters are printable, else refuse it. The length is not checked here."""
     if not text.isprintable():
         raise request_body.invalid_field(pointer, "expected printable characters")
     return text
@@ -252,9 +252,9 @@ def check_one_of(value: str, allowed: Collection[Word], pointer: str) -> Word:
 def one_or_many(
     one: str | UnsetType, many: list[str] | UnsetType, name: str, plural: str, pointer: str
 ) -> list[tuple[str, str]]:
-    """Read names that are given one by one or as an array, such as `type` and `types`.
+    """Read a pair of alternative fields, such as `type` (one name) and `types` (an array); refuse both together.
 
-    Returns pairs of (value, pointer); none if neither field is given.
+    Returns (name, JSON pointer) for each name. The list is empty if neither field is given.
     """
     if one is UNSET:
         return [] if many is UNSET else [(each, f"{pointer}/{plural}/{at}") for at, each in enumerate(many)]
@@ -270,7 +270,7 @@ def types_of(one: str | UnsetType, many: list[str] | UnsetType, pointer: str) ->
 
 
 def tags_of(tags: dict[str, str] | UnsetType, pointer: str) -> dict[str, str] | None:
-    """Check the field `tags` at `pointer`; None: there are none."""
+    """Check the field `tags` at `pointer`. Return the tags, or None if there are none."""
     if tags is UNSET or not tags:
         return None
     for name, value in tags.items():
@@ -281,7 +281,7 @@ def tags_of(tags: dict[str, str] | UnsetType, pointer: str) -> dict[str, str] | 
 
 
 def why_no_tag(name: str, value: str) -> str | None:
-    """Why a tag is not allowed; None: it is allowed."""
+    """Return the reason why a tag is not allowed, or None if the tag is valid."""
     if not 1 <= len(name) <= limits.TAG_CHARS_MAX or not name.isprintable() or ":" in name:
         return f"a tag's name has 1 to {limits.TAG_CHARS_MAX} printable characters, and no `:`"
     if len(value) > limits.TAG_CHARS_MAX or not value.isprintable():
@@ -336,14 +336,14 @@ def shown_seconds(ms: int) -> float:
 
 
 CHARS_MAX: Final = 256
-"""Applies to the name and to the data type of an attribute."""
+"""The maximum length of the name of a job's attribute, and of its data type."""
 
 _DATA_TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 
 
 class Attribute(Struct, forbid_unknown_fields=True, gc=False):
-    """A value with its type."""
+    """An attribute of a job: a value with its data type."""
 
     data_type: Annotated[
         str,
@@ -369,7 +369,7 @@ Attributes = Annotated[
 
 
 def attributes_of(given: dict[str, Attribute] | UnsetType, pointer: str) -> dict[str, jobs.Attribute] | None:
-    """Check the field `attributes` at `pointer`; None: there are none."""
+    """Check and convert the field `attributes` at `pointer`. Return None if the job has no attributes."""
     if given is UNSET or not given:
         return None
     for name, attribute in given.items():
@@ -405,5 +405,5 @@ def shown_attributes(attributes: dict[str, jobs.Attribute] | None) -> dict[str, 
 
 
 def size_of(attributes: dict[str, jobs.Attribute]) -> int:
-    """Their size in the log, in bytes."""
+    """Return how many bytes the attributes of a job take in the Raft log."""
     return len(msgspec.msgpack.encode(attributes))

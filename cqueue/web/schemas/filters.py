@@ -43,7 +43,8 @@ STATUSES_OF: Final[dict[Filterable, tuple[Status, ...]]] = {
 }
 """The statuses that each action applies to. A filter may name only these, and without statuses means all of them.
 
-A redrive without statuses is for what failed: `ListJobs.has_died`. What was cancelled or has expired may not be wanted.
+Redrive is the exception: without statuses it takes only dead jobs and dead letters (`ListJobs.has_died`), because
+cancelled and expired jobs may no longer be wanted.
 """
 
 OneStatus = Annotated[str, fields.one_of(STATUSES)]
@@ -51,7 +52,7 @@ Statuses = Annotated[list[OneStatus], Meta(min_length=1, max_length=len(STATUSES
 
 
 class FilterBody(Struct, forbid_unknown_fields=True):
-    """At least one condition. A job must match all that are given."""
+    """A filter that selects jobs. It needs at least one condition, and a job must match all that are given."""
 
     queue: fields.QueueName | UnsetType = UNSET
     status: OneStatus | UnsetType = UNSET
@@ -81,10 +82,11 @@ SomeFilter = Annotated[
 
 
 class Filter(Struct, frozen=True):
-    """An action and the jobs to apply it to.
+    """An action, such as cancel, and the query that finds the jobs to apply it to.
 
-    operation: makes the operation for some ids. jobs: the query for the first page. resumes: whether a repeated request
-    can continue where this one stopped.
+    operation: makes the operation for a list of job ids.
+    jobs: the query for the first page of matching jobs.
+    resumes: whether a repeated request can continue where this request stopped.
     """
 
     operation: Callable[[list[int]], PerJob]
@@ -133,20 +135,23 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
 
 
 def statuses_of(verb: Filterable, named: Collection[tuple[str, str]], *, force: bool = False) -> tuple[Status, ...]:
-    """Check pairs of (status, pointer) and return the statuses; without any, all that the action applies to."""
+    """Check that the action applies to each (status, JSON pointer) in `named`, and return the statuses.
+
+    If `named` is empty, return all statuses that the action applies to. `force` allows every status.
+    """
     allowed = STATUSES if force else STATUSES_OF[verb]
     return tuple(fields.check_one_of(status, allowed, place) for status, place in named) or allowed
 
 
 class PurgeQueueBody(Struct, forbid_unknown_fields=True):
-    """Which jobs of the queue to delete; by default the waiting ones. force: also those that consumers hold."""
+    """Which jobs of the queue to delete; by default the waiting jobs. `force` also deletes jobs in progress."""
 
     statuses: Statuses | UnsetType = UNSET
     force: fields.Flag = False
 
 
 def purge_of(queue: str, body: PurgeQueueBody) -> Filter:
-    """Purge the jobs of a queue in the given statuses."""
+    """Make the filter that deletes a queue's jobs in the statuses of `body`, by default the waiting jobs."""
     statuses = fields.one_or_many(UNSET, body.statuses, "status", "statuses", "")
     chosen = statuses_of(Purge, statuses, force=body.force)
     if not statuses:
@@ -155,18 +160,18 @@ def purge_of(queue: str, body: PurgeQueueBody) -> Filter:
 
 
 def redrive_of(queue: str) -> Filter:
-    """Redrive the dead jobs of a queue, and its dead letters."""
+    """Make the filter that restarts a queue's dead jobs, including those moved to its dead-letter queue."""
     return Filter(Redrive, jobs_of(Redrive, FilterBody(queue=queue), ""), resumes=False)
 
 
 class FilteredAnswer(Struct, omit_defaults=True):
-    """How many jobs were changed. done: whether these were all; if false, repeat the request to continue.
+    """The result of an action on all jobs that match a filter.
 
-    refused: how many jobs match but were not changed, by the error code.
-
-    after: to send with the repeated request, if it takes that.
-
-    cancelled_dependents: how many other jobs are cancelled because they depend on these.
+    matched: how many jobs were changed.
+    done: false if matching jobs may remain; repeat the request to continue.
+    after: if present, send this id as `after` in the repeated request.
+    refused: how many jobs match but were not changed, by error code.
+    cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
     """
 
     matched: fields.Count
@@ -177,11 +182,13 @@ class FilteredAnswer(Struct, omit_defaults=True):
 
 
 class ChangesBody(Struct, forbid_unknown_fields=True):
-    """At least one field. Others keep their value. expires_in_seconds: 0: never. queue: the job moves there.
+    """Changes to a waiting job. Send at least one field; omitted fields keep their value.
 
-    from_step: the job forgets this step, the later ones that are no answers, and its waits.
+    A field that is null removes the job's own value, so that the setting of its queue applies.
 
-    null: the job has no value of its own any more, so that its queue decides.
+    expires_in_seconds: 0 means that the job never expires.
+    queue: the queue to move the job to.
+    from_step: the job forgets this stored step, all later steps except answers sent to the job, and its waits.
     """
 
     priority: fields.Priority | UnsetType = UNSET
@@ -205,7 +212,7 @@ OneBody = Annotated[
 
 
 class UpdateManyBody(Struct, forbid_unknown_fields=True):
-    """Ids or a filter, and the changes. after: only jobs with a higher id match the filter."""
+    """Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids."""
 
     changes: OneBody
     ids: Annotated[list[fields.Id], Meta(min_length=1, max_length=limits.SETTLE_JOBS_MAX)] | UnsetType = UNSET
@@ -231,18 +238,18 @@ _OF_QUEUE: Final[dict[str, OfQueue]] = {
     "expires_in_seconds": "expires_in_ms",
     "backoff": "backoff",
 }
-"""The fields that may be null, with their names in the core."""
+"""The fields that an update may reset to the queue's setting with null, and their names in `cqueue.core`."""
 _decode_one = msgspec.json.Decoder(ChangesBody).decode
 _decode_many = msgspec.json.Decoder(UpdateManyBody).decode
 
 
 def of_one(data: bytes, job_id: int) -> Update:
-    """The operation for the job in the path."""
+    """Decode the body of a request that updates the single job `job_id`."""
     return Update([job_id], _changes(request_body.decode(_decode_one, data), ""))
 
 
 def of_many(data: bytes) -> Update | Filter:
-    """The operation for the ids in the body, or the filter."""
+    """Decode a request that updates many jobs: to an `Update` if it lists ids, or to a `Filter` if it has one."""
     body = request_body.decode(_decode_many, data)
     changes = _changes(body.changes, "/changes")
     if body.filter is UNSET:

@@ -1,4 +1,4 @@
-"""Jobs in answers: alone, in lists, with their history, log, graph and counts."""
+"""Encodes the JSON responses about jobs: single jobs, lists, counts, and a job's history, log and graph."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from cqueue.web.schemas.queues import totals_of
 
 
 class JobAnswer(job_fields.Job, frozen=False, gc=False, omit_defaults=True):  # type: ignore[misc] # is filled step by step
-    """A job. Fields that do not apply to it are omitted. last_error: instead of `errors`, in lists without payloads."""
+    """A job. Fields that do not apply are omitted. In lists without payloads, `last_error` replaces `errors`."""
 
     tags: Any = UNSET  # the default of the client would be a new dictionary for each job
     attributes: Any = UNSET
@@ -64,7 +64,7 @@ class JobsAnswer(Struct):
 
 
 class CountAnswer(Struct):
-    """How many jobs match. next: the cursor to count the others with; null: these were all."""
+    """How many jobs match. If `next` is not null, the count is partial: send `next` as `cursor` to count the rest."""
 
     matched: int
     next: str | None
@@ -81,9 +81,9 @@ decode_stats = msgspec.msgpack.Decoder(Refusal | Stats).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 UNATTENDED_MS: Final = 60_000
-"""A queue has no consumer if none had one of its jobs for this time."""
+"""A queue counts as having no consumer if no consumer has held one of its jobs for this long."""
 _READY: Final = (("next",), ("behind",))
-"""The reasons of a job that only lacks a consumer."""
+"""The `reasons` in the explanation of a job that is ready and only waits for a consumer to take it."""
 
 
 def answers_of(jobs: list[Job]) -> list[JobAnswer]:
@@ -126,7 +126,7 @@ def answers_of(jobs: list[Job]) -> list[JobAnswer]:
 
 
 def _show_others(answer: Any, job: Job) -> None:
-    """Set the fields that most jobs in progress do not have."""
+    """Fill in the response fields that a typical job in progress lacks, such as `result`, `run_at` and `tags`."""
     if job.status in FINISHED:
         answer.finished_at = time_text(job.finished_ms)
         if job.result is not None:
@@ -174,7 +174,10 @@ def _show_details(answer: Any, details: Details) -> None:
 
 
 def _show_steps(answer: Any, details: Details) -> None:
-    """Errors are no entries of `steps`, because consumers of version 0.5 take each of those for a success."""
+    """Fill in the job's stored steps, step errors and waits.
+
+    Errors are kept out of `steps`, because consumers of version 0.5 take every entry there for a success.
+    """
     steps, errors = [], []
     for name, step in (details.steps or {}).items():
         stored = name, Raw(step.value), shown_time(step.at_ms), step.attempt
@@ -196,7 +199,7 @@ def show_group_keys(answer: Any, keys: GroupKeys) -> None:
 
 
 def job_json(job: Job, cancelled_dependents: int = 0, enqueued: tuple[int, ...] = ()) -> bytes:
-    """A single job. cancelled_dependents, enqueued: see `results.Done`."""
+    """Encode one job, with the number of dependents that the request cancelled and the ids of jobs that it added."""
     answer: Any = answers_of([job])[0]
     answer.cancelled_dependents, answer.enqueued = cancelled_dependents, enqueued
     return _encode(answer)
@@ -210,7 +213,11 @@ def jobs_json(jobs: list[Job]) -> bytes:
 def page_json(
     jobs: list[Job], cursor: str | None, *, has_payloads: bool = True, gone: Sequence[int] = (), unfinished: int = 0
 ) -> bytes:
-    """One page of jobs. has_payloads: False: see `queries.ListJobs.show`. gone, unfinished: see `results.Page`."""
+    """Encode one page of jobs. Without `has_payloads`, each job shows `last_error` instead of `errors`.
+
+    gone: in a list of parents or children, the ids of those that are no longer stored.
+    unfinished: in a list of children, how many of all the children have not ended yet.
+    """
     answers: list[Any] = [*answers_of(jobs)]
     for answer in answers:
         if answer.errors and not has_payloads:
@@ -219,13 +226,13 @@ def page_json(
 
 
 def left_json(own: Left, others: Sequence[bytes]) -> bytes:
-    """The jobs that a consumer leaves. others: the responses of other clusters, which are added."""
+    """Encode the counts of unfinished jobs for `POST /jobs/left`, adding the responses of other clusters to `own`."""
     parts = [astuple(own), *(astuple(msgspec.json.decode(body, type=models.Left)) for body in others)]
     return _encode(LeftAnswer(*map(sum, zip(*parts, strict=True))))
 
 
 def count_json(matched: int, cursor: str | None) -> bytes:
-    """The number of jobs."""
+    """Encode the response of `GET /jobs/count`. `cursor` is None if all matching jobs were counted."""
     return _encode(CountAnswer(matched, cursor))
 
 
@@ -273,7 +280,7 @@ def _tally(tally: Tally | None) -> Any:
 
 
 def graph_json(job_id: int, graph: Graph) -> bytes:
-    """The jobs that a job is connected with."""
+    """Encode the graph of the jobs that are connected to a job as dependencies or children."""
     jobs = [
         NodeAnswer(
             node.id, node.type, node.status, node.queue, node.depends_on, node.parent_id or None, _tally(node.children)
@@ -284,6 +291,6 @@ def graph_json(job_id: int, graph: Graph) -> bytes:
 
 
 def stats_json(stats: Stats) -> bytes:
-    """The numbers of jobs."""
+    """Encode the response of `GET /jobs/stats`: the numbers of jobs by status and by queue."""
     totals, oldest, ready = totals_of(stats.totals), time_if(stats.oldest_ms), time_if(stats.ready_ms)
     return _encode(StatsAnswer(stats.counts, sum(stats.counts.values()), stats.queues, totals, oldest, ready))

@@ -1,4 +1,7 @@
-"""Responses of actions on jobs by id: the outcome for each job, and the next jobs. `settle` has the requests."""
+"""Responses to actions on jobs by id, such as conclude or fail. `settle` has the requests.
+
+A response has the outcome for each job. If the request had the field `next`, it also has newly dequeued jobs.
+"""
 
 from __future__ import annotations
 
@@ -43,32 +46,32 @@ def result_answer(job_id: int, outcome: Outcome) -> ResultAnswer:
 
 
 NextAnswer = JobAnswer | list[JobAnswer] | None
-"""The next job, or null; with `count` a list."""
+"""The jobs dequeued for a request's field `next`: one job or null, or a list if `next` had a `count`."""
 
 
 class JobAndNextAnswer(Struct):
-    """The settled job, and the next one; with `count` a list."""
+    """The concluded, failed or released job, and the next job to work on (a list if `next` had a `count`)."""
 
     job: JobAnswer
     next: NextAnswer
 
 
 class ResultAndNextAnswer(Struct):
-    """The same for a settled job that is no longer kept."""
+    """The outcome for a job that is no longer stored, and the next job to work on (a list if `next` had a `count`)."""
 
     job: ResultAnswer
     next: NextAnswer
 
 
 class ResultsAndNextAnswer(Struct):
-    """The outcome for each job, in the order of the request, and the next job; with `count` a list."""
+    """The outcome for each job, in request order, and the next job to work on (a list if `next` had a `count`)."""
 
     results: list[ResultAnswer]
     next: NextAnswer
 
 
 def one_json(ids: list[int], settled: Settled, jobs: list[Job], *, many: bool) -> bytes:
-    """The response for one settled job. many: `next` is a list."""
+    """Encode the result of an action on one job, with the dequeued `jobs` as `next`: a list if `many` is true."""
     if settled.job is None:
         result = result_answer(ids[0], settled.outcomes[0])
         return _encode(ResultAndNextAnswer(result, _next(answers_of(jobs), many=many)))
@@ -77,7 +80,7 @@ def one_json(ids: list[int], settled: Settled, jobs: list[Job], *, many: bool) -
 
 
 def many_json(ids: list[int], settled: Settled, jobs: list[Job], *, many: bool) -> bytes:
-    """The response for many settled jobs; see `one_json`."""
+    """Encode the outcomes of an action on many jobs, with the dequeued `jobs` as `next`: a list if `many` is true."""
     results = list(map(result_answer, ids, settled.outcomes))
     return _encode(ResultsAndNextAnswer(results, _next(answers_of(jobs), many=many)))
 

@@ -1,4 +1,4 @@
-"""What requests say outside of their bodies: the query string, and the headers with a meaning to the queue.
+"""Decodes and checks the query strings of requests, and headers such as `Idempotency-Key` and `Consumer-Id`.
 
 Query strings are decoded into structs, as bodies are, and unknown parameters are refused. They have no JSON pointer, so
 the error message names the parameter.
@@ -50,7 +50,7 @@ Until = Annotated[Literal["finished"], about("what `wait` waits for; only with i
 
 
 class QueryParameters(Struct, forbid_unknown_fields=True):
-    """Consistency of a query."""
+    """Parameters of every read, which say how up to date the response must be."""
 
     consistency: Annotated[
         Literal["linearizable", "stale"], Meta(description="stale: answer at once from this node's own state")
@@ -92,7 +92,7 @@ class PageParameters(QueryParameters):
 
 
 class ChildrenParameters(PageParameters):
-    """Parameters of `GET /jobs/{id}/children`. name: only the children under this step."""
+    """Parameters of `GET /jobs/{id}/children`. `name` selects the children that the step of this name added."""
 
     name: fields.StepName | UnsetType = UNSET
 
@@ -140,7 +140,7 @@ class FailuresParameters(PageParameters):
 
 
 class TicketParameters(Struct, forbid_unknown_fields=True):
-    """The caller's ticket, for browser APIs that cannot send headers. `Admission` has checked it already."""
+    """A ticket: a short-lived credential for browser APIs that cannot send headers. `Admission` has checked it."""
 
     ticket: Ticket | UnsetType = UNSET
 
@@ -207,12 +207,12 @@ def _wrong(message: str, shape: type[Struct]) -> Refused:
 
 
 def queue(name: str | UnsetType, parameter: str = "queue") -> str | None:
-    """Check a queue's name; None: the parameter is not given."""
+    """Check and return the queue name in a query parameter. Return None if the parameter is not given."""
     return None if name is UNSET else queue_name(name, f"the parameter {parameter}")
 
 
 def printable(text: str | UnsetType, name: str) -> str | None:
-    """Check a text; None: the parameter `name` is not given."""
+    """Check that the value of the parameter `name` is printable, and return it, or None if it is not given."""
     if text is UNSET:
         return None
     if not text.isprintable():
@@ -221,12 +221,12 @@ def printable(text: str | UnsetType, name: str) -> str | None:
 
 
 def statuses(given: list[Status]) -> tuple[Status, ...]:
-    """Without duplicates, in the order of `STATUSES`."""
+    """Return the given statuses without duplicates, in the order of `STATUSES`."""
     return tuple(status for status in STATUSES if status in given)
 
 
 def types(given: list[str]) -> tuple[str, ...]:
-    """Without duplicates."""
+    """Check that the given job types are printable, and return them without duplicates."""
     for name in given:
         if not name.isprintable():
             raise Refused("the parameter type takes printable characters")
@@ -280,7 +280,7 @@ def cursor_id(text: str | UnsetType) -> int:
 
 
 def cursor_failure(text: str | UnsetType) -> tuple[int, str] | None:
-    """Decode a cursor that holds a place in the list of failures; None: start at the beginning."""
+    """Decode a cursor of `GET /failures` to (sort value, failure id). Return None if no cursor is given."""
     place = cursor(text)
     if place is None:
         return None
@@ -299,7 +299,7 @@ def cursor_of(place: int | str | None) -> str | None:
 
 
 def queue_name(name: str, where: str) -> str:
-    """Check a queue's or schedule's name from the URL. where: names the place in the error message."""
+    """Check the name of a queue, limit or schedule in a URL. `where` tells the client which part is invalid."""
     if not 1 <= len(name) <= limits.QUEUE_CHARS_MAX:
         raise Refused(f"{where} takes 1 to {limits.QUEUE_CHARS_MAX} characters")
     if (why := fields.why_no_queue(name)) is not None:
@@ -317,7 +317,7 @@ def _no_cursor() -> Refused:
 _UNESCAPED: Final = r"[ !#-\[\]-~]"
 _ESCAPED: Final = re.compile(r'\\["\\]')
 _QUOTED: Final = re.compile(rf'"((?:{_UNESCAPED}++|{_ESCAPED.pattern})++)"')
-"""A string of RFC 8941, 3.3.3, of any length: to count the characters in the pattern takes several times as long."""
+"""A quoted string (RFC 8941, 3.3.3). Its length is checked separately, which is several times as fast."""
 _BARE: Final = re.compile(rf"[!#-+\--~]{{1,{limits.KEY_CHARS_MAX}}}")
 """Printable ASCII without spaces, quotes and commas."""
 _DEQUEUE_KEY: Final = re.compile(r"([A-Za-z0-9_-]{1,64})\.([0-9]{1,15})\.([0-9]{1,15})")
@@ -389,7 +389,7 @@ class DequeueHeaders(KeyHeaders):
 
 
 class SettleHeaders(KeyHeaders):
-    """Headers of calls that take the field `next`. Without it, only the key counts."""
+    """Headers of calls that may also dequeue with the field `next`. Without `next`, only `Idempotency-*` apply."""
 
     dequeue_key: Annotated[str, about(_WITH_NEXT, "b7.2.1045", pattern=_ANY)] | UnsetType = field(
         default=UNSET, name="Dequeue-Key"
@@ -433,9 +433,9 @@ def consumer_name(name: str | None) -> str | None:
 
 
 def preferred_wait(preferred: str) -> tuple[int | None, tuple[tuple[str, str], ...]]:
-    """The wait from `Prefer: wait=` (RFC 7240, 4.3) in milliseconds, at most 60 s, and the headers that confirm it.
+    """Parse `Prefer: wait=` (RFC 7240, 4.3) to milliseconds, at most 60 s, and the response headers that confirm it.
 
-    None: there is no such preference.
+    The wait is None if the header has no such preference.
     """
     wait = _WAIT.search(preferred)
     if wait is None:
@@ -445,7 +445,7 @@ def preferred_wait(preferred: str) -> tuple[int | None, tuple[tuple[str, str], .
 
 
 def dequeue_key(environ: dict[str, Any]) -> DequeueKey | None:
-    """The key from the header `Dequeue-Key`. Its name belongs to the caller."""
+    """Parse the header `Dequeue-Key`, if present. Its name gets the caller's identity in front, to separate callers."""
     value = environ.get("HTTP_DEQUEUE_KEY")
     if value is None:
         return None
@@ -456,22 +456,23 @@ def dequeue_key(environ: dict[str, Any]) -> DequeueKey | None:
 
 
 def keeps_jobs(environ: dict[str, Any]) -> bool:
-    """Whether jobs whose answer is lost stay leased, because the same request gets them again."""
+    """Whether dequeued jobs stay leased if the response is lost: a retry with the `Idempotency-Key` gets them again."""
     return KEY in environ and "HTTP_DEQUEUE_KEY" not in environ
 
 
 NEXT: Final = "\n\nnext"
-"""Makes the key of a request's second operation from the one that the client sent.
+"""The suffix that turns a request's idempotency key into a separate key for the dequeue in its field `next`.
 
-No client can send a line break. Two of them keep it apart from stored keys, which begin with their caller and one line
-break (`cqueue.core.idempotency`).
+No client can send a line break. Two line breaks keep the result apart from stored keys, which begin with their caller
+and one line break (`cqueue.core.idempotency`).
 """
 
 
 def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, caller: str, suffix: str = "") -> Operation:
-    """Wrap the operation with the request's `Idempotency-Key`, if it has one, and no key of its own.
+    """Make the operation idempotent under the request's `Idempotency-Key`.
 
-    caller: see `once`. suffix: appended to the key; `NEXT` for the second operation of a request.
+    The operation is returned unchanged if there is no such header, or if it is a dequeue with a `Dequeue-Key`. `caller`
+    is the identity that owns the key. `suffix` is appended to the key, for a request's second operation.
     """
     value = environ.get(KEY)
     if value is None:
@@ -498,6 +499,7 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
 def once(key: str, operation: CallerOperation | Scoped, caller: str, awaited: int = 0) -> Idempotent:
     """Wrap the operation so that it is applied at most once per `key`.
 
-    caller: identity of the principal that owns the key. awaited: see `Idempotent`.
+    caller: the identity of the principal that owns the key.
+    awaited: for numbered keys, the lowest number whose response the client still awaits; 0 if it has not said.
     """
     return Idempotent(key, fingerprint(operation), operation, caller, awaited)

@@ -1,4 +1,4 @@
-"""Queues and the limits that they share: settings, state, and push targets.
+"""Requests and responses about queues, their push targets (webhooks), and limits that several queues share.
 
 The settings of a queue follow from the table in `cqueue.core.settings.QueueSettings`. Only those that are neither a
 number nor a flag are described here.
@@ -32,7 +32,7 @@ from cqueue.web.schemas.fields import about, answer_of, shown_seconds, time_if
 URL_CHARS_MAX: Final = 2_048
 SECRET_BYTES_MIN: Final = 24
 SECRET_BYTES_MAX: Final = 64
-"""Source: Standard Webhooks 1.0.0, "Signature scheme"."""
+"""The size range of a secret that signs pushed jobs. Source: Standard Webhooks 1.0.0, "Signature scheme"."""
 
 _URL: Final = r"https?://(?:[A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?(?:[/?][!-~]*)?"
 _SECRET: Final = r"whsec_[A-Za-z0-9+/]{32,86}={0,2}"  # noqa: S105 - a pattern, not a secret
@@ -98,14 +98,16 @@ def _check_secret(secret: str) -> None:
 
 
 SQS_LABEL: Final = "aws:"
-"""How labels begin that hold attributes of SQS; see `cqueue.web.sqs.queue_attributes`."""
+"""The prefix of the queue labels that store SQS attributes; see `cqueue.web.sqs.queue_attributes`."""
 
 
 class Setting(NamedTuple):
-    """A setting over HTTP.
+    """How one queue setting appears in the HTTP API.
 
-    in_core: its name there. taken, shown: its types in requests and responses; None: it is never shown.
-    to_core: converts a value, with its JSON pointer. from_core: the reverse.
+    in_core: the setting's name in `QueueSettings`.
+    taken, shown: its types in requests and in responses; `shown` is None if responses never have it.
+    to_core: converts a value of a request, and takes its JSON pointer for errors.
+    from_core: converts a stored value for a response.
     """
 
     in_core: str
@@ -122,7 +124,7 @@ def _same(value: Any, _pointer: str = "") -> Any:
 def _numbers_by(
     what: str, chars_max: int, allowed: range, count_max: int, example: dict[str, int]
 ) -> tuple[Any, Any, Callable[[dict[str, int], str], dict[str, int]], Callable[[Any], Any]]:
-    """The types and conversions of a map from names to whole numbers. what: a name of the map in error messages."""
+    """Make the types and converters of a `Setting` that maps names to integers. Errors call such a name `what`."""
     schema = {
         "propertyNames": {"minLength": 1, "maxLength": chars_max},
         "additionalProperties": {"type": "integer", "minimum": allowed[0], "maximum": allowed[-1]},
@@ -196,7 +198,7 @@ _OTHERS: Final = {
 
 
 def _setting(each: msgspec.structs.FieldInfo) -> tuple[str, Setting]:
-    """The name of a setting over HTTP, and the rest."""
+    """Return the HTTP name and the `Setting` for one field of `QueueSettings`."""
     given = each.type.__metadata__[-1]
     text, low, high = Meta(description=given.description), given.extra["low"], given.extra["high"]
     if each.name in _OTHERS:
@@ -241,7 +243,7 @@ _decode_body = msgspec.json.Decoder(QueueBody).decode
 
 
 def set_queue_of(data: bytes, queue: str, hosts: PushHosts) -> SetQueue:
-    """Convert the settings of the queue in the path. hosts: the hosts that push targets may be on."""
+    """Decode a request body to the operation that changes `queue`. `hosts` limits where `push_url` may point."""
     body: Any = request_body.decode(_decode_body, data)
     url, secret = target_of(body.push_url, body.push_secret, hosts)
     if body.dead_letter_queue == queue:
@@ -323,7 +325,10 @@ def _count(by_event: dict[str, int], name: str) -> int:
 
 
 class LimitBody(Struct, forbid_unknown_fields=True):
-    """All settings of a shared limit, in units; they replace the previous ones. 0: no limit."""
+    """All settings of a limit that several queues share; they replace the previous settings.
+
+    The numbers count units, of which each job uses its `limit_weight`. 0 means no limit.
+    """
 
     max_in_progress: Annotated[int, about(None, 0, ge=0, le=COUNT_MAX)] = 0
     rate_per_second: Annotated[float, about(None, 0, ge=0, le=RATE_MAX)] = 0
@@ -334,7 +339,7 @@ _decode_limit_body = msgspec.json.Decoder(LimitBody).decode
 
 
 def set_limit_of(data: bytes, limit: str) -> SetLimit:
-    """Convert the settings of the limit in the path."""
+    """Decode a request body to the operation that creates or replaces the shared limit named `limit`."""
     body = request_body.decode(_decode_limit_body, data)
     rate_milli = fields.thousandths(body.rate_per_second, "/rate_per_second")
     return SetLimit(limit, LimitSettings(body.max_in_progress, rate_milli, body.rate_burst))
@@ -343,7 +348,7 @@ def set_limit_of(data: bytes, limit: str) -> SetLimit:
 def shared_limit_of(
     limit: str | UnsetType, weight: int | UnsetType, limit_key: str | UnsetType, pointer: str
 ) -> tuple[str, int]:
-    """Check the fields `shared_limit` and `limit_weight` of a job at `pointer`; ("", 1): it has no shared limit."""
+    """Check and return a job's `shared_limit` and `limit_weight`. Return ("", 1) if the job has no shared limit."""
     if limit is UNSET:
         if weight is not UNSET:
             raise request_body.invalid_field(f"{pointer}/limit_weight", "it requires `shared_limit`")

@@ -1,4 +1,4 @@
-"""Settings and state of a schedule."""
+"""Requests and responses about schedules, which enqueue a job at recurring times ("slots")."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ _decode_body = msgspec.json.Decoder(ScheduleBody).decode
 
 
 def operation_of(data: bytes, name: str, now_ms: int) -> SetSchedule:
-    """Convert the settings of the schedule in the path. now_ms: this node's clock."""
+    """Decode a request body to the operation that creates or replaces a schedule. `now_ms` is this node's clock."""
     body = request_body.decode(_decode_body, data)
     rule = _rule(body, now_ms)
     missed = fields.check_one_of(body.missed, _MISSED, "/missed")
@@ -169,7 +169,7 @@ def _skipped(schedule: Schedule) -> models.SkippedSlot | None:
 
 
 def _next_slots(schedule: Schedule, next_max: int) -> list[int]:
-    """The next slots: first those already planned in the log, then computed ones."""
+    """Return the next times at which the schedule is due: first those planned in the Raft log, then computed ones."""
     if schedule.paused:
         return []
     slots = list(schedule.slots[:next_max])

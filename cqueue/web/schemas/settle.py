@@ -1,4 +1,4 @@
-"""Requests of actions on jobs by id: one job in the path, or many in the body. `outcomes` has the responses.
+"""Decodes requests for actions on jobs, such as conclude, fail or cancel. `outcomes` has the responses.
 
 `VERBS` has one entry per action: the schema of its request, and how that becomes an operation. The HTTP routes, the
 WebSocket and the OpenAPI document all use that table.
@@ -47,7 +47,7 @@ from cqueue.web.schemas.filters import ByIds, Filter, SomeFilter, jobs_of
 
 
 class HeldBody(Struct, forbid_unknown_fields=True, gc=False):
-    """Fields of all requests about a leased job. In arrays, `settle` adds the job's id."""
+    """The fields of every request about a leased job. Entries of an array `jobs` also have the job's `id`."""
 
     lease_token: fields.LeaseToken | UnsetType = UNSET
 
@@ -59,9 +59,11 @@ class ConcludeBody(HeldBody):
 
 
 class FailBody(HeldBody):
-    """The attempt failed. retryable: false makes the job `DEAD` at once. retry_in_seconds: replaces the backoff.
+    """The attempt failed.
 
-    error: of long texts the end is kept.
+    error: what went wrong; of a long text, only the end is kept.
+    retryable: false makes the job `DEAD` at once.
+    retry_in_seconds: the delay before the next attempt, instead of the backoff.
     """
 
     error: fields.ErrorText | UnsetType = UNSET
@@ -70,10 +72,10 @@ class FailBody(HeldBody):
 
 
 class WaitBody(Struct, forbid_unknown_fields=True, gc=False):
-    """A wait for the first answer under one of `names`, for `seconds` at most, by default 366 days.
+    """Lets a job sleep until it is sent an answer under one of `names`, for at most `seconds` (default 366 days).
 
-    answers_seen: how many answers under these names the consumer has used already. number: a wait with a higher one
-    replaces the wait for the same names that has begun.
+    answers_seen: how many answers under these names the consumer has used; if the job has more, it is ready at once.
+    number: if the job already has a wait for the same names, a wait with a higher number replaces it.
     """
 
     names: Annotated[list[fields.StepName], Meta(min_length=1, max_length=limits.STEPS_MAX)]
@@ -85,11 +87,11 @@ class WaitBody(Struct, forbid_unknown_fields=True, gc=False):
 class ReleaseBody(HeldBody):
     """The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
 
-    wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
-    waits: instead of those two fields: the job sleeps until the first of these waits ends.
-
-    begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
-    and the expiry of its queue goes on.
+    wait_for: the name of a step; the delay ends as soon as the job has a value under this name. With `wait_for` the
+        default delay is 366 days, otherwise 0.
+    waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
+    begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
+        what the job used, and the job can still expire as its queue specifies.
     """
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
@@ -105,20 +107,23 @@ class ExtendBody(HeldBody):
 
 
 class EndLeaseBody(HeldBody):
-    """The lease ends in so many seconds, by default now, as if it had expired: the attempt counts."""
+    """The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts."""
 
     in_seconds: Annotated[float, Meta(ge=0, le=limits.LEASE_MS_MAX // 1000, examples=[5])] = 0
 
 
 class StepBody(Struct, forbid_unknown_fields=True, gc=False):
-    """A value that the job keeps under a name. The first value of a name stays."""
+    """A step: a value that the job stores under a name. The first value stored under a name is never replaced."""
 
     name: fields.StepName
     value: fields.StepValue
 
 
 class StepErrorBody(Struct, forbid_unknown_fields=True, gc=False):
-    """The error of a step; null removes it. will_retry: the step runs again after a wait for its name."""
+    """The error of a failed step of a job. An `error` of null removes the stored error.
+
+    will_retry: true if the step runs again after the job has waited under the step's name.
+    """
 
     name: fields.StepName
     error: fields.StepValue
@@ -128,7 +133,7 @@ class StepErrorBody(Struct, forbid_unknown_fields=True, gc=False):
 class ProgressBody(HeldBody):
     """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
 
-    step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+    A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
     """
 
     percent: fields.Percent | UnsetType = UNSET
@@ -145,7 +150,7 @@ def _token(body: HeldBody) -> int | None:
 
 
 def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int) -> Conclusion:
-    """The item for a job that is done."""
+    """Convert the request for one job to its entry in a `Conclude` operation."""
     token, raw = body.lease_token, body.result
     result = None if raw is UNSET else bytes(raw)
     if result is not None and len(result) > SHALLOW_BYTES:
@@ -154,7 +159,7 @@ def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int
 
 
 def failed(job_id: int, body: FailBody, array: str | None, position: int) -> FailedAttempt:
-    """The item for a failed attempt."""
+    """Convert the request for one job to its entry in a `Fail` operation."""
     retry_in_ms = None if body.retry_in_seconds is UNSET else fields.ms(body.retry_in_seconds)
     if retry_in_ms is not None and not body.retryable:
         raise request_body.invalid_field(f"{place(position, array)}/retry_in_seconds", "`retryable` is false")
@@ -163,7 +168,7 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
-    """The item for a job that is released."""
+    """Convert the request for one job to its entry in a `Release` operation."""
     if not body.begun:
         if (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET):
             why = "a job that was not begun is ready again at once: send it without a delay or waits"
@@ -189,17 +194,17 @@ def _wait(body: WaitBody, pointer: str) -> NewWait:
 
 
 def extension(job_id: int, body: ExtendBody, _array: str | None, _position: int) -> Extension:
-    """The item for a lease to extend."""
+    """Convert the request for one job to its entry in an `Extend` operation."""
     return Extension(job_id, _token(body), fields.ms(body.lease_seconds))
 
 
 def early_end(job_id: int, body: EndLeaseBody, _array: str | None, _position: int) -> EarlyEnd:
-    """The item for a lease to end early."""
+    """Convert the request for one job to its entry in an `EndLease` operation."""
     return EarlyEnd(job_id, _token(body), fields.ms(body.in_seconds))
 
 
 def report(job_id: int, body: ProgressBody, array: str | None, position: int) -> Report:
-    """The item for the progress of a job."""
+    """Convert the request for one job to its entry in a `Progress` operation."""
     percent, note = None if body.percent is UNSET else body.percent, None if body.note is UNSET else body.note
     log = () if body.log is UNSET else tuple([line[: limits.LOG_LINE_CHARS_MAX] for line in body.log])
     if body.steps is UNSET and body.step_errors is UNSET:
@@ -208,7 +213,7 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
 
 
 def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], ...], tuple[StepError, ...] | None]:
-    """The results and the errors of steps in a report. No name may be there twice."""
+    """Return the step results and the step errors in a progress report. Refuse a step name that occurs twice."""
     names: set[str] = set()
 
     def checked(name: str, value: Raw, at: str, field: str) -> tuple[str, bytes]:
@@ -227,7 +232,7 @@ def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], .
 
 
 def _step(name: str, raw: Raw, pointer: str = "", field: str = "value") -> tuple[str, bytes]:
-    """Check the name and the value of the object at `pointer`. field: the one that has the value."""
+    """Check and return the name and JSON value of the step at `pointer`. `field` names the value in errors."""
     value = bytes(raw)
     if len(value) > SHALLOW_BYTES:
         request_body.check_nesting(value, pointer, field)
@@ -251,39 +256,39 @@ _MANY: Final = Meta(min_length=1, max_length=limits.SETTLE_JOBS_MAX)
 
 
 class NothingBody(Struct, forbid_unknown_fields=True, gc=False):
-    """No fields beyond those that name the job, queue or schedule."""
+    """A request without options: it only names the job, queue or schedule."""
 
 
 class PurgeBody(NothingBody):
-    """force: also if a consumer holds the job; its reports on it then get `gone`."""
+    """`force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`."""
 
     force: fields.Flag = False
 
 
 class RedriveBody(NothingBody):
-    """from_step: the job forgets this step, and the later ones that are no answers."""
+    """With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job."""
 
     from_step: fields.StepName | UnsetType = UNSET
 
 
 class ManyBody(Struct, forbid_unknown_fields=True):
-    """Either ids, or jobs with fields of their own."""
+    """The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields."""
 
     ids: Annotated[list[fields.Id], _MANY] | UnsetType = UNSET
     jobs: Annotated[list[Any], _MANY] | UnsetType = UNSET
 
 
 class ManyOrFilterBody(ManyBody):
-    """Ids, jobs, or a filter. after: only jobs with a higher id match the filter."""
+    """The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids."""
 
     filter: SomeFilter | UnsetType = UNSET
     after: fields.Id | UnsetType = UNSET
 
 
 class AnswerManyBody(Struct, forbid_unknown_fields=True):
-    """An answer for the jobs with these ids, for the job of a queue with a unique key, or for all that match a filter.
+    """An answer to send to jobs: a `value` that each job stores as its step `name`, and may be waiting for.
 
-    after: only jobs with a higher id match.
+    Choose the jobs by `ids`, by `queue` and `unique_key`, or by `filter`. With `after`, only higher ids match.
     """
 
     name: fields.StepName
@@ -309,7 +314,7 @@ _IDS_KEY_OR_FILTER: Final = Meta(
 
 
 class Settling(NamedTuple):
-    """A decoded request about jobs by id. next: its field `next`, as JSON; None: it has none."""
+    """A decoded action on jobs by id. `next` is the JSON of a dequeue to run afterwards, or None if there is none."""
 
     ids: list[int]
     operation: PerJob
@@ -322,12 +327,12 @@ class ConsumerVerb(Generic[S]):
     Args:
         meaning: a sentence for the documentation.
         operation: makes the operation from a list of items.
-        item: makes an operation's item from a plain id.
+        item: makes the operation's entry for a job of which the request gives only the id.
         body: the schema of the request for one job.
         make: (id, request, array, position) → item. array: pointer to the array that holds the request, if any.
         codes: possible refusals, beyond those of all actions of consumers.
         takes_next: whether the request may have the field `next`, as the consumer holds the job no longer.
-        brings: the fields with which the request for one job may bring new jobs; see `spawn`.
+        brings: the fields with which the request for one job may also enqueue new jobs; see `spawn`.
     """
 
     def __init__(
@@ -355,14 +360,14 @@ class ConsumerVerb(Generic[S]):
         self._many: msgspec.json.Decoder[ManyBody] = msgspec.json.Decoder(many)
 
     def of_one(self, data: bytes, job_id: int) -> Settling:
-        """The request for the job `job_id`."""
+        """Decode the body of a request for this action on the single job `job_id`."""
         body = request_body.decode(self._one.decode, data)
         item = self._make(job_id, body, None, 0)
         spawning = spawn.operation_of(body, item) if self._brings else None
         return Settling([job_id], spawning or self._operation([item]), self._next(body))
 
     def of_many(self, data: bytes) -> Settling:
-        """The request for the jobs in the body."""
+        """Decode a request for this action on the jobs that its body lists."""
         body = request_body.decode(self._many.decode, data)
         ids, jobs = _ids_or_jobs(body, "`ids` and `jobs`")
         if jobs is None:
@@ -395,12 +400,12 @@ class OperatorVerb:
         self._one, self._many = msgspec.json.Decoder(one), msgspec.json.Decoder(many)
 
     def of_one(self, data: bytes, job_id: int) -> Settling:
-        """The request for the job `job_id`."""
+        """Decode the body of a request for this action on the single job `job_id`."""
         options = self._options_of(request_body.decode(self._one.decode, data))
         return Settling([job_id], self._operation([job_id], **options))
 
     def of_many(self, data: bytes) -> Settling | Filter:
-        """The request for the jobs in the body, or the filter."""
+        """Decode a request for this action on many jobs. Return a `Filter` if it has a filter instead of ids."""
         body = request_body.decode(self._many.decode, data)
         options = self._options_of(body)
         operation: Callable[[list[int]], PerJob] = partial(self._operation, **options)
@@ -416,7 +421,7 @@ class OperatorVerb:
         return Settling(ids, operation(ids))
 
     def _options_of(self, body: Any) -> dict[str, Any]:
-        """The arguments of the operation beside the ids."""
+        """Return the options that the request sets, such as `force`, as keyword arguments of the operation."""
         options = {name: value for name in self._options if (value := getattr(body, name))}
         if "from_step" in options:
             fields.check_printable(options["from_step"], "/from_step")
@@ -424,24 +429,24 @@ class OperatorVerb:
 
 
 class UpdateVerb(OperatorVerb):
-    """The action `update`. Unlike those of other operators' actions, its requests have values; see `update`."""
+    """The action `update`, which changes waiting jobs. `filters` decodes its requests, which hold the new values."""
 
     def __init__(self, meaning: str, *codes: str) -> None:
         self.meaning, self.codes = meaning, codes
         self.body_of_one, self.body_of_many = filters.OneBody, filters.ManyBody
 
     def of_one(self, data: bytes, job_id: int) -> Settling:
-        """The request for the job `job_id`."""
+        """Decode the body of a request for this action on the single job `job_id`."""
         return Settling([job_id], filters.of_one(data, job_id))
 
     def of_many(self, data: bytes) -> Settling | Filter:
-        """The request for the jobs in the body, or the filter."""
+        """Decode a request for this action on many jobs. Return a `Filter` if it has a filter instead of ids."""
         request = filters.of_many(data)
         return request if isinstance(request, Filter) else Settling(request.ids, request)
 
 
 class AnswerVerb:
-    """The action `answer`, of producers and operators: it stores a step of jobs that another consumer may hold."""
+    """The action `answer`: a producer or operator stores a named value in jobs, even if a consumer holds them."""
 
     body_of_one: Final = StepBody
     body_of_many: Final[Any] = Annotated[AnswerManyBody, _IDS_KEY_OR_FILTER]
@@ -452,12 +457,12 @@ class AnswerVerb:
         self.meaning, self.codes = meaning, codes
 
     def of_one(self, data: bytes, job_id: int) -> Settling:
-        """The request for the job `job_id`."""
+        """Decode the body of a request for this action on the single job `job_id`."""
         body = request_body.decode(self._decode_one, data)
         return Settling([job_id], Answer([job_id], *_step(body.name, body.value)))
 
     def of_many(self, data: bytes) -> Settling | Filter:
-        """The request for the jobs in the body, or the filter, for which a queue and a unique key are short."""
+        """Decode an answer for many jobs. Return a `Filter` if it selects them by filter or by unique key."""
         body = request_body.decode(self._decode_many, data)
         name, value = _step(body.name, body.value)
         if [body.ids, body.unique_key, body.filter].count(UNSET) != 2:  # noqa: PLR2004
@@ -506,12 +511,12 @@ def _many(base: type[B], body: type[Struct]) -> type[B]:
 
 
 def _with_next(body: type[T], kind: Any) -> type[T]:
-    """Derive the schema with the field `next` of this type."""
+    """Derive a struct from `body` that also has the optional field `next`, of type `kind`."""
     return _extended(body, ("next", kind | UnsetType, UNSET))
 
 
 def _extended(body: type[T], *added: spawn.Field) -> type[T]:
-    """Derive the schema with more fields, under the same name."""
+    """Derive a struct from `body` that has the same name and docstring, and the `added` fields."""
     extended: type[T] = msgspec.defstruct(  # type: ignore[assignment]
         body.__name__,
         added,

@@ -1,4 +1,4 @@
-"""The fields with which a report on one job brings new jobs. `settle` has the other fields of those reports."""
+"""The fields with which a conclude, release or progress request also enqueues new jobs, in one atomic step."""
 
 from __future__ import annotations
 
@@ -33,13 +33,16 @@ CHILDREN: Final[tuple[Field, ...]] = (
     ("children", _STEP | UnsetType, UNSET),
     ("offset", _OFFSET | UnsetType, UNSET),
 )
-"""The fields of a report that may bring jobs, and of one whose jobs may be children."""
+"""The extra fields of a request that may enqueue jobs (`ENQUEUE`), or also child jobs (`CHILDREN`)."""
 CODES: Final = ("parent_not_found", "unique_key_taken", "too_many_queues", "queue_full", "disk_full")
-"""How the jobs may be refused."""
+"""The error codes with which the new jobs may be refused."""
 
 
 def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
-    """The operation for a report that brings jobs; None: it brings none. item: what the report says otherwise."""
+    """Make one operation that enqueues the jobs in `body` and applies `item`, the consumer's report on its own job.
+
+    Return None if the request enqueues no jobs.
+    """
     step, offset = getattr(body, "children", UNSET), getattr(body, "offset", UNSET)
     if offset is not UNSET and step is UNSET:
         raise invalid_field("/offset", "it requires `children`")

@@ -1,4 +1,4 @@
-"""What happened in the last hour and day: figures over time, failures and consumers; and which queues fail now.
+"""Builds the responses about job statistics, failures and consumers, and decides which queues are in trouble.
 
 The page at /ui and `cqueue status` show what this module decides, so that both say the same.
 """
@@ -32,19 +32,21 @@ from cqueue.web.schemas.job import UNATTENDED_MS
 
 
 SHARED_RATIO: Final = 0.8
-"""Jobs share what at least this part of them has, if less than this part of the concluded jobs has it."""
+"""A tag or consumer sets failed jobs apart if at least this share of them has it, but less of the concluded jobs."""
 SHARED_MAX: Final = 5
 MINUTE_MS: Final = 60_000
 
 Trait = tuple[str, str]
-"""("tag", "name:value") or ("consumer", name)."""
+"""A property that failed jobs may have in common: ("tag", "name:value") or ("consumer", name)."""
 
 
 class FailedJob(NamedTuple):
     """A job whose last attempt failed.
 
-    failure: the id of its group. queue: the one in which it failed. is_dead: no attempt follows. is_dead_letter: it
-    was moved to a dead-letter queue. error: the line that names it. at_ms: when it failed last.
+    failure: the id of the group of similar errors that its error belongs to.
+    queue, at_ms: where and when the job failed last.
+    is_dead, is_dead_letter: whether no attempt follows, and whether the job was moved to a dead-letter queue.
+    error: the line of the error text that names the error.
     """
 
     failure: str
@@ -57,9 +59,11 @@ class FailedJob(NamedTuple):
 
 
 class FailedJobs(NamedTuple):
-    """What was read. usual: what most of the concluded jobs of a queue have. is_all: False if there are more.
+    """The jobs whose last attempt failed, as read from the replica.
 
-    stuck: how many BLOCKED jobs of each queue wait for a job that has failed.
+    usual: by queue, the tags and consumers that most concluded jobs have.
+    is_all: False if the read stopped before it had found all failed jobs.
+    stuck: by queue, how many BLOCKED jobs wait for a job that has failed.
     """
 
     jobs: Sequence[FailedJob]
@@ -69,14 +73,14 @@ class FailedJobs(NamedTuple):
     stuck: Counter[str]
 
     def shared(self, jobs: Sequence[FailedJob]) -> dict[Trait, int]:
-        """What sets these jobs apart, with the number of those that have it."""
+        """Return the tags and consumers that most of `jobs` have but most concluded jobs lack, with job counts."""
         usual = frozenset[Trait]().union(*[self.usual.get(queue, ()) for queue in {job.queue for job in jobs}])
         found = frequent([job.traits for job in jobs]) if len(jobs) > 1 else {}
         return dict([(trait, count) for trait, count in found.items() if trait not in usual][:SHARED_MAX])
 
 
 def by_failure(jobs: Iterable[FailedJob]) -> dict[str, list[FailedJob]]:
-    """The jobs of each group of failures."""
+    """Group failed jobs by their failure id, which jobs of one type with similar errors share."""
     groups: dict[str, list[FailedJob]] = {}
     for job in jobs:
         groups.setdefault(job.failure, []).append(job)
@@ -84,7 +88,7 @@ def by_failure(jobs: Iterable[FailedJob]) -> dict[str, list[FailedJob]]:
 
 
 def most_frequent_error(jobs: Sequence[FailedJob]) -> tuple[str, str]:
-    """The id of the largest group among these jobs, and the line that names its newest error."""
+    """Return the most common failure id among `jobs`, and the error line of the newest job with that id."""
     [(failure, _)] = Counter([job.failure for job in jobs]).most_common(1)
     newest = max([job for job in jobs if job.failure == failure], key=lambda job: job.at_ms)
     return failure, newest.error
@@ -101,7 +105,10 @@ def by_minute(jobs: Iterable[FailedJob], now_ms: int, minutes: int = 60) -> list
 
 
 def frequent(each: Sequence[tuple[Trait, ...]]) -> dict[Trait, int]:
-    """What most of them have, the most frequent first."""
+    """Count the tags and consumers that at least `SHARED_RATIO` of the jobs have, the most frequent first.
+
+    `each` has one tuple of tags and consumers for each job.
+    """
     counts = Counter([trait for traits in each for trait in traits])
     return {trait: count for trait, count in counts.most_common() if count >= SHARED_RATIO * len(each)}
 
@@ -110,14 +117,20 @@ def frequent(each: Sequence[tuple[Trait, ...]]) -> dict[Trait, int]:
 
 
 class SeriesAnswer(models.Series, frozen=True, kw_only=True, omit_defaults=True):
-    """The figures of a queue or type over the whole range; null: of all that are too rare to be kept apart."""
+    """The statistics of one queue or job type over the whole range.
+
+    The entry whose `queue` or `type` is null sums up all that are too rare to be counted separately.
+    """
 
     queue: Any = UNSET
     type: Any = UNSET
 
 
 class HistoryAnswer(models.QueueHistory, frozen=True, omit_defaults=True):
-    """The last hour or day, oldest period first. The last one is not over. series: the worst first."""
+    """Job statistics of the last hour or day, oldest period first. The last period is not over yet.
+
+    series: the totals of each queue or type, those with the most dead jobs and failed attempts first.
+    """
 
     series: tuple[SeriesAnswer, ...] | UnsetType = UNSET  # type: ignore[assignment] # omitted unless it is requested
 
@@ -138,7 +151,7 @@ encode: Final = msgspec.json.Encoder().encode
 
 
 def history_json(report: Report, series: dict[str | None, Figures] | None, by: By | None) -> bytes:
-    """A history. series: the figures of each queue or type, if requested."""
+    """Encode the response of `GET /history`. `series` has the totals of each queue or type, if requested."""
     buckets = [BucketAnswer(at=shown_time(at_ms), **_shown(figures)) for at_ms, figures in report.periods()]
     worst: tuple[SeriesAnswer, ...] | UnsetType = UNSET
     if series is not None and by is not None:
@@ -148,12 +161,12 @@ def history_json(report: Report, series: dict[str | None, Figures] | None, by: B
 
 
 def _goodness(figures: Figures) -> tuple[int, ...]:
-    """The order of series: most dead jobs first, then most failed attempts, then the deepest."""
+    """The sort key of a queue or type: most dead jobs first, then most failed attempts, then most waiting jobs."""
     return -figures.dead, -figures.failed, -figures.depth, -figures.enqueued
 
 
 def _shown(figures: Figures) -> dict[str, Any]:
-    """The fields of `FiguresAnswer`."""
+    """Return the counts and the wait and run times in `figures`, as fields of a response."""
     counts = {name: getattr(figures, name) for name in ("enqueued", "concluded", "failed", "dead", "depth")}
     return {**counts, "wait_seconds": _times(figures.waits), "run_seconds": _times(figures.runs)}
 
@@ -196,7 +209,7 @@ def _failed_now(found: FailedJobs, jobs: list[FailedJob], now_ms: int) -> models
 
 
 def shared(found: FailedJobs, jobs: list[FailedJob]) -> dict[str, dict[str, int]]:
-    """The fields of `models.Shared`."""
+    """Return the response fields `tags` and `consumers`: those that set these failed jobs apart, with job counts."""
     traits = found.shared(jobs)
     return {f"{kind}s": {name: count for (one, name), count in traits.items() if one == kind} for kind in KINDS}
 
@@ -205,7 +218,10 @@ KINDS: Final = ("tag", "consumer")
 
 
 def consumers_json(consumers: list[ConsumerState], waits: Iterable[tuple[str | None, str]], at_ms: int) -> bytes:
-    """All consumers: those with jobs, then those that wait for one, then the others. waits: see `ipc.Waits`."""
+    """Encode all consumers: first those that hold jobs, then those that wait for a job, then the idle consumers.
+
+    `waits` has a pair (consumer, queue) for each queue in which a consumer waits.
+    """
     waits_in: dict[str | None, list[str]] = {}
     for name, queue in waits:
         waits_in.setdefault(name, []).append(queue)
@@ -232,13 +248,13 @@ def _consumer(state: ConsumerState, waits_in: Sequence[str], at_ms: int) -> mode
 
 
 FAILING_RATIO: Final = 0.05
-"""A queue fails if at least this part of the attempts that ended lately failed."""
+"""A queue counts as failing if at least this share of its recently ended attempts failed."""
 NOW_MINUTES: Final = 2
-"""What happened lately: in the current minute and the one before."""
+"""How many minutes count as recent for deciding whether a queue fails: the current minute and the one before."""
 QUIET_MINUTES: Final = 10
-"""If nothing ended in that time, the last minute before in which something did counts, unless it is older than this."""
+"""If no attempt ended recently, a queue is judged by its last active minute, up to this many minutes ago."""
 OVER_MS_MIN: Final = 10_000
-"""Rates of a shorter time would say little."""
+"""A failure rate is computed over at least this time, because a shorter time would give an unreliable rate."""
 LATE_MS: Final = 300_000
 """A queue is late if a job has been ready for this long."""
 LATELY_MS: Final = 3_600_000
@@ -247,16 +263,16 @@ LATELY_MS: Final = 3_600_000
 Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "no_consumer"]
 REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
 NEAR: Final = 0.8
-"""From this share of a limit on, the status names it."""
+"""`GET /status` reports a limit once this share of it is used."""
 
 Ended = Mapping[int, tuple[int, int]]
 """{number of a period: (failed attempts, all attempts that ended)}; periods without any are left out."""
 
 
 class Failing(NamedTuple):
-    """A queue that fails.
+    """A queue in which too many attempts are failing.
 
-    since_ms: the start of the first period of the failures. failed, ended: attempts in the last `over_ms`.
+    `since_ms` is when the failures began. In the last `over_ms`, `ended` attempts ended, of which `failed` failed.
     """
 
     queue: str
@@ -280,7 +296,7 @@ def ended_by_queue(found: FiguresFound) -> dict[str, dict[int, tuple[int, int]]]
 
 
 def failing(queue: str, minutes: Ended, now_ms: int) -> Failing | None:
-    """Whether the queue fails now, from its figures of the last hour."""
+    """Return since when and how often the queue fails, judged by its last hour, or None if it is not failing now."""
     now = now_ms // MINUTE_MS
     first = now - NOW_MINUTES + 1
     last = max([minute for minute in minutes if minute <= now], default=0)
@@ -302,14 +318,17 @@ def is_from_before(found: Failing, now_ms: int) -> bool:
 
 
 def since_yesterday(found: Failing, half_hours: Ended) -> Failing:
-    """The same with an earlier start, if the failures are older than an hour."""
+    """Return `found` with its start moved back to where the failures begin in the last day's half-hour counts."""
     length_ms = MINUTES["day"] * MINUTE_MS
     start_ms = _start(half_hours, found.since_ms // length_ms, 1) * length_ms
     return found._replace(since_ms=min(found.since_ms, start_ms))
 
 
 def _start(periods: Ended, at: int, gap: int) -> int:
-    """The first period of the failures that go on in `at`. In up to `gap` periods in between, no attempt ended."""
+    """Return the first period of the run of failures that includes period `at`.
+
+    The run ends at a period with few failures, or where two periods with attempts are more than `gap` apart.
+    """
     start = at
     for number in sorted([number for number in periods if number < at], reverse=True):
         failed, ended = periods[number]
@@ -320,7 +339,10 @@ def _start(periods: Ended, at: int, gap: int) -> int:
 
 
 def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: bool, now_ms: int) -> list[Reason]:
-    """Why a queue needs attention. died: its jobs that died lately and are still dead. stuck: see `FailedJobs`."""
+    """Return the reasons why a queue needs attention.
+
+    `died` counts its jobs that died recently and are still dead, `stuck` its jobs that are blocked by a failed job.
+    """
     waiting, settings = depth_of(state), state.settings
     # Dead letters wait until a person looks at them.
     needs_consumer = state.counts[QUEUED] > 0 and not settings.paused and not takes_dead_letters
@@ -363,7 +385,7 @@ def died_lately(jobs: Iterable[FailedJob], now_ms: int) -> dict[str, list[Failed
 
 
 def candidates(states: Sequence[QueueState], jobs: Iterable[FailedJob], now_ms: int) -> set[str]:
-    """The queues that may fail now: only for them is the history read."""
+    """Return the queues with a recent failed attempt. Only these are checked against the last hour's statistics."""
     lately_ms = now_ms - (QUIET_MINUTES + 1) * MINUTE_MS
     return {state.queue for state in states if any(event in state.recent for event in _FAILED)} | {
         job.queue for job in jobs if job.at_ms > lately_ms
@@ -376,18 +398,22 @@ _FAILED: Final = ("retry", "retry_now", "give_up", "lose_lease", "lose_last_leas
 class FailingAnswer(models.Failing, frozen=True, omit_defaults=True):
     """A queue in which attempts fail now.
 
-    since: when that began. per_second: failed attempts over the last one to two minutes; ratio: their part of all that
-    ended. jobs: those whose last attempt failed since then, with what they share; dead: those without attempts left.
-    failure, error: the most frequent group of their errors, and the line that names its newest one.
+    since: when the failures began.
+    per_second: the rate of failed attempts over the last one to two minutes.
+    ratio: the share of failed attempts among all attempts that ended in that time.
+    jobs: how many jobs failed their last attempt since `since`; `tags` and `consumers` show what they have in common.
+    dead: how many of these jobs have no attempts left.
+    failure, error: the id of their most frequent group of errors, and the line that names its newest error.
     """
 
 
 class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
-    """Another queue that needs attention.
+    """A queue that needs attention for reasons other than attempts that fail now.
 
-    dead: its jobs that died within the last hour and are still dead; since: when the first of them did. ready,
-    expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
-    parent_failed: its BLOCKED jobs that wait for a job which has failed.
+    dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
+    ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
+    expired_at: when a job last expired.
+    parent_failed: how many of its BLOCKED jobs wait for a job that has failed.
     """
 
 
@@ -397,7 +423,10 @@ StatusAnswer = answer_of(models.StatusReport, "StatusAnswer")
 
 
 def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> bytes:
-    """One status from those of several clusters, the own one first. A text says why a cluster has given none."""
+    """Merge the status reports of several clusters into one response.
+
+    This node's cluster comes first in `reports`. A string in place of a report says why that cluster sent none.
+    """
     known = {name: report for name, report in reports.items() if not isinstance(report, str)}
 
     def joined(part: str, kind: Any) -> list[Any]:

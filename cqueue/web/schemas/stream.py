@@ -26,9 +26,9 @@ MessageId = int | Annotated[str, Meta(max_length=MESSAGE_ID_CHARS_MAX)]
 
 
 class Message(Struct, forbid_unknown_fields=True):
-    """A request. do: "subscribe", or an action. id: repeated in the reply as `re`.
+    """A client's request on the WebSocket. `do` is "subscribe" or an action, and the reply repeats `id` as `re`.
 
-    key, awaited: as the headers `Idempotency-Key` and `Idempotency-Awaited`.
+    `key` and `awaited` mean the same as the headers `Idempotency-Key` and `Idempotency-Awaited`.
     """
 
     do: str
@@ -57,7 +57,7 @@ class SubscribedAnswer(Struct):
 
 
 class Reply(Struct, omit_defaults=True):
-    """The response to the message `re`. retry_after: seconds."""
+    """The response to the client's message whose id is `re`. `retry_after` is in seconds."""
 
     re: MessageId
     status: int
@@ -76,7 +76,7 @@ class Pushed(Struct, tag_field="event", tag="jobs"):
 class Draining(Struct, tag_field="event", tag="drain"):
     """The node is shutting down and pushes no more jobs.
 
-    The connection closes when all jobs it holds are settled, at the latest after `seconds`.
+    The connection closes when the client holds no more jobs, at the latest after `seconds`.
     """
 
     seconds: int
@@ -94,7 +94,7 @@ _decode_any = msgspec.json.Decoder().decode
 _decode_parts = msgspec.json.Decoder(dict[str, Raw] | list[Raw]).decode
 _NO_ROOM: Final = (msgspec.ValidationError, OverflowError)
 _LEVELS_ABOVE_PAYLOAD: Final = 3
-"""A message, its array of jobs, and each job."""
+"""How many levels of nesting enclose a payload: the message, its array of jobs, and the job."""
 encode = msgspec.json.Encoder().encode
 
 
@@ -156,7 +156,7 @@ def _to_msgpack(data: bytes) -> bytes:
 def _in_parts(data: bytes, levels: int) -> Any:
     """Convert JSON to values that msgpack can encode.
 
-    What cannot be converted becomes binary with its JSON: the smallest part of `data` within `levels` levels.
+    The smallest part with a number beyond 64 bits, at most `levels` levels deep, stays JSON and is sent as binary.
     """
     try:
         return Raw(_to_msgpack(data))
@@ -170,7 +170,7 @@ def _in_parts(data: bytes, levels: int) -> Any:
 
 
 CODECS: Final = {"cqueue.v1": Json(), "cqueue.v1.msgpack": Msgpack()}
-"""By WebSocket subprotocol."""
+"""The encoder and decoder of frames for each WebSocket subprotocol."""
 
 
 def subscribe_of(data: Raw | UnsetType, consumer: str | None) -> tuple[SubscribeBody, Dequeue]:

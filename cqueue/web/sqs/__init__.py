@@ -1,7 +1,7 @@
 """The API of Amazon SQS, for its clients. It translates to operations of cqueue, and keeps no messages of its own.
 
-Here are its two routes. They load the rest with the first request, as most nodes have no SQS clients. What refuses a
-request raises `SqsError`, or `Problem` and `CqueueError` as elsewhere, and `endpoint` answers it.
+This module has the two routes. They import the rest at the first request, as most nodes have no SQS clients. To refuse
+a request, code raises `SqsError`, `Problem` or `CqueueError`, and `endpoint` turns that into the response.
 """
 
 from __future__ import annotations

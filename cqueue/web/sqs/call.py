@@ -1,4 +1,4 @@
-"""One call of an action, and what actions share: the caller, the replica, settings of queues, and batches."""
+"""What all SQS actions share: the context of a request, a cache of queue settings, and the handling of batches."""
 
 from __future__ import annotations
 
@@ -30,18 +30,21 @@ from cqueue.web.sqs.queue_attributes import FIFO, QueueUrls, name_in_url
 T = TypeVar("T")
 
 KEYS_REST_S: Final = 1.0
-"""How long operations are sent without keys, once the cluster can remember no more."""
+"""How long operations are sent without idempotency keys after the cluster has run out of room for keys."""
 
 _KEY: Final = re.compile(r"[!-~]{1,200}").fullmatch
 _LINEARIZABLE: Final = QueryParameters()
 KNOWN_S: Final = 1.0
-"""How long settings are cached."""
+"""How long the settings of a queue are cached, in seconds."""
 KNOWN_MAX: Final = 10_000
 """Queues in the cache. When it is full, it is cleared."""
 
 
 class Service:
-    """What the calls of this process share. keys_rest_until_s: on the monotonic clock; see `KEYS_REST_S`."""
+    """The state that all SQS requests of this process share.
+
+    Until `keys_rest_until_s`, on the monotonic clock, operations are sent without idempotency keys.
+    """
 
     def __init__(self, replica: ReplicaClient, access: Access, proxies: tuple[str, ...]) -> None:
         self.replica = replica
@@ -52,10 +55,10 @@ class Service:
 
 
 class Call:
-    """One call.
+    """The context of one SQS request, with methods that find its queue and reach the replica.
 
-    answer: makes the response from a result. queue_name: the queue that the call is about, for the audit log; "": none,
-    or it is not known yet.
+    answer: makes the HTTP response from the action's result.
+    queue_name: the queue of the request, for the audit log; "" if it has none, or the queue is not known yet.
     """
 
     __slots__ = ("answer", "environ", "queue_name", "service")
@@ -67,11 +70,11 @@ class Call:
         self.queue_name = ""
 
     def queue(self, url: str) -> KnownQueue:
-        """The queue of a request, which exists, and which the caller may use; see `named`."""
+        """Return the cached settings of the queue at `url`. Raises if it is missing or the caller may not use it."""
         return self.service.queues.find(self.name(url))
 
     def name(self, url: str) -> str:
-        """The name of the queue of a request, whether it exists or not; see `queue`."""
+        """Return the name of the queue at `url`, which need not exist, after checking that the caller may use it."""
         name = self.queue_name = self.named(url)
         principal_of(self.environ).check_queue(name)
         if self.service.replica.router is not None:
@@ -79,7 +82,7 @@ class Call:
         return name
 
     def named(self, url: str) -> str:
-        """The name in a request, without a check. url: the parameter `QueueUrl`; "": the path of the request has it."""
+        """Return the queue name in `url`, or in the request's path if `url` is empty. Permissions are not checked."""
         # Without the parameter it is that of the path. WSGI passes the decoded path as Latin-1.
         path = self.environ["PATH_INFO"].rpartition("/")[2].encode("latin-1")
         name = name_in_url(url) if url else path.decode("utf-8", "replace")
@@ -97,7 +100,7 @@ class Call:
         return result_of(decode, self.service.replica.link.ask(OPERATE, wanted))[0]
 
     def operate_once(self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation) -> T:
-        """Run an operation that SDKs may send several times, under the id that they give to all tries of one call."""
+        """Run an operation with the AWS SDK's invocation id as its idempotency key, so that retries apply it once."""
         key = self.environ.get("HTTP_AMZ_SDK_INVOCATION_ID") or self.environ.get("HTTP_AWS_SDK_INVOCATION_ID", "")
         if _KEY(key) and time.monotonic() >= self.service.keys_rest_until_s:
             try:
@@ -125,11 +128,12 @@ class Call:
 
 
 class KnownQueue(Struct, frozen=True):
-    """A queue that exists.
+    """The cached settings of an existing queue.
 
-    until_s: when to ask again, on the monotonic clock. message_bytes_max: of a body and its attributes.
-    hashes_bodies: a message without a deduplication id gets the hash of its body. deduplicates_by_group: the ids of
-    different message groups are independent.
+    until_s: when this cache entry expires, on the monotonic clock.
+    message_bytes_max: the size limit of a body together with its attributes.
+    hashes_bodies: whether a message without a deduplication id gets the hash of its body as that id.
+    deduplicates_by_group: whether deduplication ids apply only within a message group.
     """
 
     name: str
@@ -157,7 +161,7 @@ class KnownQueues:
         self._known: dict[str, KnownQueue] = {}
 
     def find(self, name: str) -> KnownQueue:
-        """The queue with this name."""
+        """Return the settings of a queue, from the cache or the replica. Raises `Problem` if it does not exist."""
         known = self._known.get(name)
         if known is not None and time.monotonic() < known.until_s:
             return known
@@ -187,7 +191,7 @@ class KnownQueues:
         return known
 
     def forget(self, name: str) -> None:
-        """Ask again for a queue that was changed or deleted."""
+        """Remove a changed or deleted queue from the cache."""
         self._known.pop(name, None)
 
     def _ask(self, kind: int, name: str) -> QueueSettings:
@@ -218,7 +222,7 @@ _ID: Final = re.compile(r"[A-Za-z0-9_-]{1,80}").fullmatch
 
 
 class Entry(Parameters):
-    """Base class of the entries of requests."""
+    """Base class of the entries of batch requests."""
 
     id: str = _ABSENT
 
@@ -235,14 +239,14 @@ class _Failure(Result):
 
 
 class BatchResult(Result):
-    """The outcomes of all entries."""
+    """The result of a batch request: the entries that succeeded, and those that failed."""
 
     successful: list[Any] = field(default_factory=list)
     failed: list[_Failure] = field(default_factory=list)
 
     @classmethod
     def of(cls, outcomes: Iterable[tuple[Entry, SqsError | None]]) -> Self:
-        """The outcomes of entries that have no result but an error, or None."""
+        """Build the result from pairs of (entry, error), in which an error of None means that the entry succeeded."""
         result = cls()
         for entry, error in outcomes:
             if error is None:
@@ -257,7 +261,7 @@ class BatchResult(Result):
 
 
 def check_entries(action: str, entries: Sequence[Entry]) -> None:
-    """Check the number and the ids of the entries. action: its name."""
+    """Check the number and the ids of a batch's entries. `action` is the name of the SQS action, for errors."""
     if not entries:
         what = f"There should be at least one {action}RequestEntry in the request."
         raise SqsError("EmptyBatchRequest", what)

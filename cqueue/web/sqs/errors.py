@@ -14,7 +14,11 @@ from cqueue.web.http.problems import KINDS, Problem
 
 
 class _Kind(NamedTuple):
-    """code: in the header `x-amzn-query-error`, and in XML; "" if it is the type. is_sender: the client is to blame."""
+    """How one type of SQS error is sent.
+
+    code: the name in the header `x-amzn-query-error` and in XML; "" if it equals the name of the type.
+    is_sender: whether the client is to blame.
+    """
 
     code: str = ""
     status: int = 400
@@ -22,7 +26,7 @@ class _Kind(NamedTuple):
 
 
 _SHOWN_CHARS_MAX: Final = 200
-"""Of a refused value."""
+"""How many characters of a refused value an error message quotes."""
 _SQS: Final = "AWS.SimpleQueueService."
 _KINDS: Final[dict[str, _Kind]] = {
     "AccessDenied": _Kind(status=403),
@@ -67,17 +71,19 @@ _OF_PROBLEMS: Final = {
     "outcome_unknown": "ServiceUnavailable",
     "internal": "InternalFailure",
 }
-"""The types for errors of cqueue. Others that a retry resolves are `ServiceUnavailable`, and the rest are invalid
-parameters."""
+"""The SQS error type for each error code of cqueue.
+
+Other codes become `ServiceUnavailable` if a retry can help, else `InvalidParameterValueException`.
+"""
 _MESSAGES: Final = {
     "unauthenticated": "This node takes a token as the access key id, in the header Authorization.",
     "queue_not_found": "The specified queue does not exist.",
 }
-"""Messages that differ from those of cqueue."""
+"""The messages that SQS clients get instead of cqueue's own, by cqueue's error code."""
 
 
 class SqsError(Exception):
-    """An answer that is an error. retry_after_s: None: a retry does not help, or the client knows best."""
+    """An SQS error response. `retry_after_s` is None if a retry does not help, or the client chooses the delay."""
 
     def __init__(self, type: str, message: str, retry_after_s: int | None = None) -> None:  # noqa: A002 - as in SQS
         super().__init__(message)
@@ -91,7 +97,7 @@ class SqsError(Exception):
 
 
 def of(error: SqsError | Problem | CqueueError) -> SqsError:
-    """Convert an error of cqueue."""
+    """Convert an error of cqueue to the matching SQS error. An `SqsError` is returned unchanged."""
     if isinstance(error, SqsError):
         return error
     problem = Problem.of(error) if isinstance(error, CqueueError) else error
@@ -117,7 +123,7 @@ def invalid(parameter: str, value: object, reason: str) -> SqsError:
 
 
 def out_of_range(parameter: str, value: int | None, least: int, most: int) -> SqsError | None:
-    """The refusal of a number that is out of range; None: it is not, or was not given."""
+    """Return the error for a number outside `least` to `most`, or None if the number is in range or not given."""
     if value is None or least <= value <= most:
         return None
     return invalid(parameter, value, f"Must be between {least} and {most}, if provided.")

@@ -1,4 +1,4 @@
-"""Sending messages: a message is a job of type `message`, with its body as a JSON string."""
+"""Sending SQS messages: a message is a job of type `message`, with its body as a JSON string."""
 
 from __future__ import annotations
 
@@ -31,17 +31,20 @@ DEDUPLICATION_ID: Final = "MessageDeduplicationId"
 GROUP_ID: Final = "MessageGroupId"
 
 _OTHER_KIND: Final = "The request include parameter that is not valid for this queue type."
-"""As SQS says it. A group id is valid for both, and an attempt id of ReceiveMessage is ignored by standard queues."""
+"""SQS's own error text for a parameter that only suits the other kind of queue, FIFO or standard.
+
+A group id is valid for both kinds, and standard queues ignore the attempt id of ReceiveMessage.
+"""
 _AT_ONCE_MS: Final = 1
-"""As `run_at_ms`: the message has no delay, whatever its queue says. It is in the past."""
+"""A `run_at_ms` in the past, which makes a message visible at once even if its queue has a default delay."""
 _ID: Final = re.compile(r"[!-~]{1,128}").fullmatch
 """Matches group and deduplication ids."""
 _to_json: Final = msgspec.json.Encoder().encode
 
 ATTRIBUTES_MAX: Final = 10
-"""Attributes that a producer may give to a message."""
+"""How many attributes a producer may give to a message."""
 SYSTEM_PREFIX: Final = "AWS."
-"""How the names of attributes begin that SQS itself defines, such as `AWS.AWSTraceHeader`, in a job."""
+"""The prefix under which a job stores the system attributes of SQS, as in `AWS.AWSTraceHeader`."""
 ALL_ATTRIBUTES: Final = frozenset(("All", "*", ".*"))
 """What a consumer sends to get all attributes."""
 
@@ -53,7 +56,7 @@ _BINARY_MARK: Final = b"\x02"
 
 
 class AttributeValue(Struct, rename="pascal", omit_defaults=True, gc=False):
-    """One value, in the field for its type. binary_value: Base64."""
+    """The value of a message attribute: in `binary_value`, as Base64, for a binary type, else in `string_value`."""
 
     data_type: str = ""
     string_value: str | UnsetType = UNSET
@@ -61,7 +64,7 @@ class AttributeValue(Struct, rename="pascal", omit_defaults=True, gc=False):
 
 
 class NewMessage(Entry):
-    """A message to send. Only batches have ids."""
+    """A message to send. Its `id` is set only if it is an entry of a batch."""
 
     message_body: str = ""
     delay_seconds: int | None = None
@@ -112,7 +115,7 @@ def send_message(call: Call, given: _SendMessage) -> SentMessage:
 
 
 def send_messages(call: Call, given: _SendMessageBatch) -> BatchResult:
-    """Add the valid ones of several messages."""
+    """Enqueue the valid messages of a batch, and report each invalid message as a failed entry."""
     queue = call.queue(given.queue_url)
     batches.check_entries("SendMessageBatch", given.entries)
     if queue.is_fifo:
@@ -170,7 +173,7 @@ def _trace_of(call: Call) -> dict[str, Attribute]:
 
 
 def _prepare(queue: KnownQueue, new: NewMessage, trace: dict[str, Attribute]) -> _Prepared:
-    """Check a message and convert it to a job. trace: the attribute that it has if it has none of its own."""
+    """Check a message and convert it to a job. `trace` is the X-Ray attribute to use unless the message has one."""
     body = new.message_body
     if not body:
         raise errors.missing("MessageBody")
@@ -204,7 +207,7 @@ def _system_attributes(given: dict[str, AttributeValue]) -> dict[str, Attribute]
 
 
 def _options(queue: KnownQueue, new: NewMessage, attributes: dict[str, Attribute]) -> Options | None:
-    """The options of a message of a standard queue; most have none."""
+    """Make the job options for a message to a standard queue. Return None if it needs none, as most messages do."""
     delay_s, group = new.delay_seconds, new.message_group_id
     if new.message_deduplication_id is not None:
         raise errors.invalid(DEDUPLICATION_ID, new.message_deduplication_id, _OTHER_KIND)
@@ -237,7 +240,7 @@ def _fifo_options(queue: KnownQueue, new: NewMessage, body: bytes, attributes: d
 
 
 def _why_not_fifo(queue: KnownQueue, new: NewMessage) -> SqsError | None:
-    """The refusal of a message without what a FIFO queue needs; None: it has it."""
+    """Return the error if a message lacks the group id or deduplication id that a FIFO queue needs, else None."""
     if new.message_group_id is None:
         return errors.missing(GROUP_ID)
     if new.message_deduplication_id is None and not queue.hashes_bodies:
@@ -341,7 +344,7 @@ def attributes_md5(attributes: Mapping[str, Attribute]) -> str:
 
 
 def _raw(attribute: Attribute) -> tuple[bytes, bytes]:
-    """The mark of its type in the checksum, and its value."""
+    """Return the byte that marks an attribute as text or binary in the MD5 checksum, and its value as bytes."""
     if attribute.data_type.startswith("Binary"):
         return _BINARY_MARK, _bytes_in(attribute.value) or b""
     return _TEXT_MARK, attribute.value.encode()

@@ -16,13 +16,13 @@ from xml.sax.saxutils import escape
 from cqueue.web.sqs.errors import SqsError
 
 NOT_IN_XML: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""A character that XML does not have."""
+"""Matches a character that XML does not allow."""
 NAMESPACE: Final = "http://queue.amazonaws.com/doc/2012-11-05/"
 FIELDS_MAX: Final = 10_000
-"""Of a form. The largest that makes sense has ten messages of fifty attributes, which have four fields each."""
+"""The most fields that a form may have. The largest useful form has 10 messages with 50 attributes of 4 fields."""
 
 _DOTS_MAX: Final = 5
-"""Of a field's name: `SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.StringValue`."""
+"""The most dots in a field's name, as in `SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.StringValue`."""
 _TEXTS: Final = frozenset({
     "BinaryValue",
     "DataType",
@@ -64,7 +64,7 @@ _MAPS: Final = {
     "MessageSystemAttribute": ("MessageSystemAttributes", "Name"),
     "Tag": ("Tags", "Key"),
 }
-"""Maps, by their name in forms and XML: the name in JSON, and what a key is called beside its `Value`."""
+"""Parameters that are maps: {name in forms and XML: (name in JSON, name of the field with an entry's key)}."""
 _MAPS_IN_JSON: Final = {json: (name, key) for name, (json, key) in _MAPS.items()}
 _ELEMENTS: Final = {
     "Failed": "BatchResultErrorEntry",
@@ -91,7 +91,7 @@ _NUMBER: Final = re.compile(r"[1-9][0-9]{0,8}")
 
 @dataclass(slots=True)
 class _Field:
-    """A field, or the beginning of others' names. parts: what follows in them after a dot."""
+    """A node in the tree of a form's dotted field names. `parts` has its children, by the next part of the name."""
 
     name: str
     value: str | None = None
@@ -103,7 +103,10 @@ class _Field:
         return self.parts[name]
 
     def elements(self) -> list[_Field]:
-        """Its parts in the order of their numbers, which may have gaps. Old clients do not number a single one."""
+        """Return the list elements below this field, sorted by number. Old clients do not number a single element.
+
+        The numbers may have gaps.
+        """
         if self.parts and all(map(_NUMBER.fullmatch, self.parts)):
             return [self.parts[number] for number in sorted(self.parts, key=int)]
         return [self] if self.value or self.parts else []
@@ -138,7 +141,7 @@ def encode_error(error: SqsError, request_id: str) -> bytes:
 
 
 def _parse(form: bytes) -> _Field:
-    """The fields of a form; each may be there once."""
+    """Parse a form into a tree of its dotted field names. Refuse a field that occurs twice."""
     if form.count(b"&") >= FIELDS_MAX:
         raise SqsError("MalformedQueryString", f"The request has more than {FIELDS_MAX} fields.")
     if _BAD_ESCAPE.search(form):
@@ -161,7 +164,7 @@ def _parse(form: bytes) -> _Field:
 
 
 def _parameters(action: str, fields: _Field) -> dict[str, Any]:
-    """A structure: the parameters of a request, an entry of a batch, or the value of a message attribute."""
+    """Convert form fields to their JSON form: the parameters of a request, a batch entry, or an attribute value."""
     found: dict[str, Any] = {}
     for name, each in fields.parts.items():
         if name in _TEXTS and each.value is not None:
@@ -204,7 +207,7 @@ def _integer(element: _Field) -> int:
 
 
 def _quoted(text: str) -> str:
-    """The beginning of text that a client sent, for a message."""
+    """Shorten a client's text to 100 characters, to quote it in an error message."""
     return text if len(text) <= 100 else f"{text[:100]}…"  # noqa: PLR2004
 
 
@@ -217,7 +220,7 @@ def _content(action: str, value: Any) -> str:
 
 
 def _member(action: str, name: str, value: Any) -> str:
-    """A member of a structure. Lists and maps have no element of their own, but one for each of their elements."""
+    """Encode one field of a result as XML. A list or map becomes one element per entry, without an enclosing one."""
     if name in _MAPS_IN_JSON:
         element, key = _MAPS_IN_JSON[name]
         pairs = ((_element(key, _text(each)), _element("Value", _content(action, value[each]))) for each in value)
@@ -233,7 +236,7 @@ def _element(name: str, content: str) -> str:
 
 
 def _text(text: str) -> str:
-    """Escaped text. Parsers would take a bare carriage return for a newline."""
+    """Escape text for XML, including carriage returns, which parsers would otherwise turn into newlines."""
     return escape(NOT_IN_XML.sub("\ufffd", text), {"\r": "&#13;"})
 
 

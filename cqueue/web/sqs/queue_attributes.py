@@ -27,7 +27,7 @@ from cqueue.web.sqs.errors import SqsError, invalid
 
 ACCOUNT: Final = "0" * 12
 FIFO: Final = ".fifo"
-"""How names of FIFO queues end."""
+"""The suffix of the names of FIFO queues."""
 
 _HOST: Final = re.compile(r"[0-9A-Za-z._~:\[\]-]{1,255}").fullmatch
 _ARN: Final = re.compile(r"arn:[a-z-]+:sqs:[a-z0-9-]*:[0-9]*:([^:/]+)").fullmatch
@@ -36,7 +36,7 @@ _ARN: Final = re.compile(r"arn:[a-z-]+:sqs:[a-z0-9-]*:[0-9]*:([^:/]+)").fullmatc
 class QueueUrls:
     """Makes queue URLs. proxies: addresses and networks of trusted proxies, whose headers name the host.
 
-    They have the host by which the client reached this node, because some clients send the next request there. Any
+    URLs have the host by which the client reached this node, because some clients send the next request there. Any
     host, account and region are accepted: a queue is identified by its name alone.
     """
 
@@ -104,12 +104,12 @@ _WORDS: Final = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-"""The values of attributes, the default first."""
+"""The allowed values of the attributes that are a choice of words, the default first."""
 _KEPT: Final = (*_NUMBERS, *_WORDS, "KmsMasterKeyId", "Policy", "RedriveAllowPolicy")
-"""Attributes that are labels."""
+"""The SQS attributes that match no queue setting, and so are stored as labels of the queue."""
 _OF_FIFO: Final = frozenset(("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit"))
 _DEFAULTS: Final = {"MaximumMessageSize": str(MESSAGE_BYTES_MAX)} | {name: words[0] for name, words in _WORDS.items()}
-"""Values of attributes that have no label."""
+"""The default values of attributes that are stored as labels, for queues without the label."""
 _COUNTS: Final[dict[str, tuple[Status, ...]]] = {
     "ApproximateNumberOfMessages": ("QUEUED",),
     "ApproximateNumberOfMessagesNotVisible": ("IN_PROGRESS",),
@@ -132,7 +132,7 @@ class _RedrivePolicy(msgspec.Struct, rename="camel"):
 
 
 class AttributeChanges(NamedTuple):
-    """Changes of a queue. settings: by their names in the core. labels: None as a value removes one."""
+    """Changes to a queue. `settings` uses the names in `QueueSettings`. In `labels`, None removes a label."""
 
     settings: dict[str, Any]
     labels: dict[str, str | None]
@@ -145,7 +145,7 @@ class AttributeChanges(NamedTuple):
 
 
 def new_queue(name: str) -> dict[str, Any]:
-    """The settings of a new queue, as far as its attributes do not say otherwise."""
+    """Return the default settings of a queue created through SQS. Attributes in the request override them."""
     return {
         "lease_ms": 30_000,
         "expires_in_ms": 345_600_000,
@@ -156,7 +156,7 @@ def new_queue(name: str) -> dict[str, Any]:
 
 
 def changes_of(queue: str, attributes: Mapping[str, str]) -> AttributeChanges:
-    """Convert attributes that a client sets."""
+    """Convert the SQS attributes that a client sets to changes of the queue's settings and labels."""
     changes = AttributeChanges({}, {})
     for name, given in attributes.items():
         text = word(given)
@@ -180,12 +180,12 @@ def changes_of(queue: str, attributes: Mapping[str, str]) -> AttributeChanges:
 
 
 def word(text: str) -> str:
-    """The value of an attribute: like AWS, it takes what Python's `str(True)` makes."""
+    """Lower the case of "True" and "False", which AWS also accepts as attribute values. Other text is unchanged."""
     return text.lower() if text in {"True", "False"} else text
 
 
 def _label(name: str, text: str) -> str | None:
-    """The label for an attribute without a setting; None: it is removed."""
+    """Check the value of an attribute that is stored as a label. Return the label's text, or None to remove it."""
     if name in _NUMBERS:
         return str(_number(name, text, *_NUMBERS[name]))
     if (name in _WORDS and text not in _WORDS[name]) or len(text) > limits.LABEL_CHARS_MAX:
@@ -200,9 +200,10 @@ def _number(name: str, text: str, least: int, most: int) -> int:
 
 
 def _redrive(queue: str, text: str) -> tuple[dict[str, Any], str | None]:
-    """Convert a redrive policy. An empty one removes it.
+    """Convert a `RedrivePolicy` to queue settings and the text of a label. An empty policy removes the current one.
 
-    Messages whose dead-letter queue is their own are received on and on, as without a policy. Its count is a label.
+    If a queue is its own dead-letter queue, its messages are redelivered as without a policy. Only then is there a
+    label, which stores `maxReceiveCount`.
     """
     without: dict[str, Any] = {"dead_letter_queue": "", "max_attempts": limits.ATTEMPTS_MAX_MAX}
     if not text:
@@ -224,7 +225,7 @@ def _redrive(queue: str, text: str) -> tuple[dict[str, Any], str | None]:
 
 
 def redrive_of(queue: str, settings: QueueSettings) -> tuple[str, int]:
-    """The dead-letter queue of a queue, "" for none, and the most receives before it."""
+    """Return a queue's dead-letter queue ("" if it has none), and after how many receives a message moves there."""
     own = settings.labels.get(SQS_LABEL + REDRIVE)
     if settings.dead_letter_queue or own is None:
         return settings.dead_letter_queue, settings.max_attempts

@@ -1,4 +1,4 @@
-"""Actions on queues: create, find, list and delete them, and their attributes and tags."""
+"""SQS actions on queues: create, find, list and delete them, and their attributes and tags."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ PURGE_S_MAX: Final = 45
 """Time limit of one request that deletes messages, in seconds. SDKs wait for a minute, and then send it again."""
 
 _PREFIXED: Final = 20
-"""Queues to read at a time if their names have a prefix. Clients look up single queues in this way."""
+"""How many queues to read at a time for a name prefix. It is small, as clients use a prefix to find one queue."""
 _UNFINISHED: Final[tuple[Status, ...]] = tuple(status for status in STATUSES if status not in FINISHED)
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo").fullmatch
 _BEFORE_ALL: Final = ""
 _LAST: Final = "\U0010ffff"
-"""The last character."""
+"""The highest Unicode character, which sorts after all others."""
 
 
 class _CreateQueue(Parameters):
@@ -84,7 +84,7 @@ class _QueueUrl(Result):
 
 
 class QueueUrlsPage(Result):
-    """Some URLs of queues. next_token: of the next page."""
+    """One page of queue URLs. `next_token` requests the next page."""
 
     queue_urls: list[str] | UnsetType = UNSET
     next_token: str | UnsetType = UNSET
@@ -166,20 +166,20 @@ def list_queues(call: Call, given: _ListQueuesPage) -> QueueUrlsPage:
 
 
 def start_of(given: Page, prefix: str = "") -> str:
-    """The name after which a page begins. prefix: how all names begin."""
+    """Return the queue name after which a page starts: that in `NextToken`, or else one just before `prefix`."""
     errors.check_range("MaxResults", given.max_results, 1, URLS_MAX)
     if given.next_token:
         try:
             return parameters.cursor(given.next_token) or _BEFORE_ALL
         except Refused:
             raise errors.invalid("NextToken", given.next_token, "It is the NextToken of the page before.") from None
-    # Just before the prefix. From the previous character on, if that is a letter or the like: all are valid in names.
+    # Start just before the prefix. Use the character before its last one only if alphanumeric, so valid in a name.
     before = chr(max(ord(prefix[-1]) - 1, 0)) if prefix else ""
     return prefix[:-1] + (before + _LAST if before.isalnum() else "")
 
 
 def every_queue(call: Call, after: str, prefix: str = "") -> Iterator[QueueState]:
-    """The caller's queues by name, from after `after` on, as far as their names begin with `prefix`."""
+    """Yield the caller's queues whose names begin with `prefix` and sort after `after`, in the order of the names."""
     count = _PREFIXED if prefix else limits.PAGE_JOBS_MAX
     for page, _ in call.service.replica.queue_pages(call.environ, QueryParameters(), after, count):
         for state in page:
@@ -190,7 +190,7 @@ def every_queue(call: Call, after: str, prefix: str = "") -> Iterator[QueueState
 
 
 def page_of(given: Page, names: Iterator[str]) -> tuple[list[str], str | UnsetType]:
-    """The names of one page, and the token of the next one, which only clients get that ask for pages."""
+    """Return one page of `names`, and the next page's token if there is more and the client has sent `MaxResults`."""
     count = given.max_results or URLS_MAX
     page = [name for _, name in zip(range(count), names, strict=False)]
     has_more = given.max_results is not None and next(names, None) is not None
@@ -214,7 +214,7 @@ def delete_queue(call: Call, given: OfQueue) -> None:
 
 
 def _is_dropped(call: Call, name: str) -> bool:
-    """Delete an empty queue. False: it has jobs."""
+    """Try to delete a queue. Return False if it still has jobs, and True if it is gone."""
     try:
         call.operate(queues.decode_dropped, DropQueue(name))
     except Problem as error:

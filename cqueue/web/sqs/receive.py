@@ -1,4 +1,4 @@
-"""Receiving messages, deleting them, and changing their visibility timeout.
+"""Receiving SQS messages, deleting them, and changing their visibility timeout.
 
 To receive is to dequeue, which may wait. Jobs that other clients enqueued are received as well.
 
@@ -57,14 +57,14 @@ VISIBILITY_S_MAX: Final = limits.LEASE_MS_MAX // 1000
 
 _SHORTEST_MS: Final = 1
 _DROPPING_S_MAX: Final = 1.0
-"""A receive that finds only messages past their retention period for so long returns none."""
+"""How long a receive keeps dropping messages that are past their retention period before it returns no messages."""
 _PREFIX_MARK: Final = ".*"
 _HANDLE: Final = re.compile(r"([1-9][0-9]{0,18})\.([1-9][0-9]{0,18})").fullmatch
 _from_json: Final = msgspec.json.Decoder(str).decode
 _NO_DETAILS: Final = Details()
 
 MessageErrors = list[tuple[Entry, SqsError | None]]
-"""The error of each message; None: it has none."""
+"""Pairs of a batch entry and its error, which is None if the entry succeeded."""
 R = TypeVar("R", bound=Entry)
 
 
@@ -156,13 +156,13 @@ def _converter(environ: Environ, given: ReceiveMessage) -> Callable[[Job], _Mess
 
 
 def _body_of(payload: bytes) -> str:
-    """A string as it is, and any other payload as its JSON text."""
+    """Convert a job's payload to a message body: a JSON string gives its content, any other value its JSON text."""
     return _from_json(payload) if payload.startswith(b'"') else payload.decode()
 
 
 @lru_cache(maxsize=256)
 def _matcher(names: tuple[str, ...]) -> Callable[[str], bool]:
-    """Whether a consumer wants the attribute with a name. names: exact ones, beginnings such as `order.*`, or all."""
+    """Make a test for the attribute names that a consumer wants: exact names, prefixes such as `order.*`, or all."""
     if not messages.ALL_ATTRIBUTES.isdisjoint(names):
         return lambda _: True
     exact = frozenset(names)
@@ -190,12 +190,12 @@ def _system_attributes(environ: Environ, job: Job, names: Container[str]) -> dic
 
 
 def _first_received_ms(job: Job, details: Details) -> int:
-    """When it was first handed out, as far as its history goes back."""
+    """Return when the job was first handed out, as far as its stored history goes back."""
     return next((change.at_ms for change in details.changes if change.event == "hand_out"), job.started_ms)
 
 
 class Receipt(Entry):
-    """A received message. Only batches have ids."""
+    """The receipt handle of a received message. Its `id` is set only if it is an entry of a batch."""
 
     receipt_handle: str = ""
 
@@ -209,7 +209,7 @@ class _DeleteMessageBatch(OfQueue):
 
 
 class _Visibility(Receipt):
-    """visibility_timeout: the new one, in seconds from now."""
+    """A receipt handle and the new visibility timeout of its message, in seconds from now."""
 
     visibility_timeout: int | None = None
 
@@ -223,7 +223,7 @@ class _ChangeMessageVisibilityBatch(OfQueue):
 
 
 def lease_of(receipt: Receipt) -> Held | SqsError:
-    """The lease that a receipt handle names, or why it names none."""
+    """Parse a receipt handle to a job id and lease token. Return the error if it is missing or malformed."""
     if not receipt.receipt_handle:
         return errors.missing("ReceiptHandle")
     numbers = _HANDLE(receipt.receipt_handle)
@@ -265,7 +265,7 @@ def _raise(outcomes: MessageErrors) -> None:
 
 
 def _delete(call: Call, queue: KnownQueue, receipts: Sequence[Receipt]) -> MessageErrors:
-    """Conclude the jobs of messages. Only FIFO queues have an error for a handle that deletes nothing."""
+    """Delete messages by concluding their jobs. An expired receipt handle is an error only in a FIFO queue."""
     leases, found = _checked(receipts, lease_of)
     conclusions = [Conclusion(lease.id, lease.lease_token) for _, lease in leases]
     outcomes = _settle(call, Conclude(conclusions)) if conclusions else []
@@ -277,7 +277,7 @@ def _delete(call: Call, queue: KnownQueue, receipts: Sequence[Receipt]) -> Messa
 
 
 def _change(call: Call, receipts: Sequence[_Visibility]) -> MessageErrors:
-    """Let each lease end after its timeout; 0: now, which counts as an attempt."""
+    """Make each message's lease end after its new visibility timeout. 0 ends it now, which counts as an attempt."""
     leases, found = _checked(receipts, _lease_to_change)
     pairs = [(lease, receipt.visibility_timeout or 0) for receipt, lease in leases]
     extended = [Extension(lease.id, lease.lease_token, timeout_s * 1000) for lease, timeout_s in pairs if timeout_s]
@@ -296,7 +296,7 @@ def _change(call: Call, receipts: Sequence[_Visibility]) -> MessageErrors:
 def _checked(
     receipts: Sequence[R], lease_of: Callable[[R], Held | SqsError]
 ) -> tuple[list[tuple[R, Held]], MessageErrors]:
-    """The receipts with a lease, and the errors of the others."""
+    """Split receipts into the valid ones, each with its lease, and the invalid ones, each with its error."""
     leases = [(receipt, lease_of(receipt)) for receipt in receipts]
     valid = [(receipt, lease) for receipt, lease in leases if isinstance(lease, Held)]
     return valid, [(receipt, lease) for receipt, lease in leases if isinstance(lease, SqsError)]
@@ -321,7 +321,7 @@ def _is_deleted(call: Call, job_id: int) -> bool:
 
 
 class _Outcomes(Struct, array_like=True, frozen=True, tag=Settled.__struct_config__.tag):
-    """`Settled` without the job, whose message may be large."""
+    """The outcomes in a `Settled` result. Its job is not decoded, because the message may be large."""
 
     outcomes: list[Outcome]
 

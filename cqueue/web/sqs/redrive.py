@@ -1,4 +1,4 @@
-"""Dead-letter queues: which queues use one, and tasks that move its messages back.
+"""SQS actions on dead-letter queues: list their source queues, and run tasks that move their messages back.
 
 The process that starts a task runs it. Its progress is a label of the dead-letter queue, so that every node can show
 it. If the process ends, the task stops, and is shown as failed after a minute without progress.
@@ -41,14 +41,14 @@ RATE_MAX: Final = 500
 SILENT_S_MAX: Final = 60
 """A task without progress for longer than this has failed."""
 TASKS_MAX: Final = 10
-"""Highest number of tasks that a client can ask for; it gets one."""
+"""The highest `MaxResults` of ListMessageMoveTasks. The result has only the latest task anyway."""
 RETRY_S: Final = 1.0
 """Pause after an error."""
 
 _UNAVAILABLE: Final = 503
 _TASK: Final = SQS_LABEL + "MoveTask"
 _CANCELLED: Final = SQS_LABEL + "MoveTaskCancelled"
-"""Label with the id of a task that is to stop. Only the task itself writes the other label."""
+"""The queue label with the id of a task to cancel. It is separate, as only the task writes its progress label."""
 _WAITING: Final = tuple(sorted(WAITING))
 
 
@@ -62,7 +62,7 @@ class _Sources(Result):
 
 
 class StartTask(Parameters):
-    """The parameters of StartMessageMoveTask. destination_arn: "": the queues from which the messages came."""
+    """The parameters of StartMessageMoveTask. Without `destination_arn`, each message returns to its original queue."""
 
     source_arn: str = ""
     destination_arn: str = ""
@@ -87,7 +87,7 @@ class _CancelledTask(Result):
 
 
 class ShownTask(Result):
-    """A task. task_handle: only while it runs. started_timestamp: in ms."""
+    """A move task in a response. `task_handle` is set only while it runs. `started_timestamp` is in milliseconds."""
 
     status: str
     source_arn: str
@@ -107,7 +107,10 @@ class Tasks(Result):
 
 
 class _Task(Struct, frozen=True):
-    """A task in the label. destination: "": the queues from which the messages came. rate: per second; 0: any."""
+    """The state of a move task, stored as JSON in a label of the dead-letter queue.
+
+    An empty `destination` returns each message to its original queue. `rate` is in messages per second; 0 is no limit.
+    """
 
     id: str
     destination: str
@@ -230,7 +233,7 @@ def _handle_of(queue: str, task: _Task) -> str:
 
 
 class _Mover:
-    """Runs a task. call: as its caller. source: the dead-letter queue."""
+    """Runs a task that moves messages out of the dead-letter queue `source`, with the permissions of `call`."""
 
     def __init__(self, call: Call, source: str, task: _Task) -> None:
         self._call = call
@@ -267,7 +270,7 @@ class _Mover:
                 gevent.sleep(max(0.0, begun_s + 1 - time.monotonic()))
 
     def _has_ended(self) -> bool:
-        """Whether the task was cancelled, or is no longer that of the queue, which may have been deleted."""
+        """Whether the task must stop: it was cancelled, another task has replaced it, or its queue was deleted."""
         try:
             source = self._call.state(self._source)
         except Problem as error:
@@ -281,7 +284,7 @@ class _Mover:
         return task is None or task.id != self._task.id
 
     def _by_target(self, jobs: list[Job]) -> Iterable[tuple[str, list[int]]]:
-        """The ids of jobs by the queue to which they go. Those that came from no queue stay."""
+        """Group job ids by the queue to move them to. Jobs without a destination or an original queue are left out."""
         ids: dict[str, list[int]] = {}
         for job in jobs:
             target = self._task.destination or (job.details.dead_letter_source if job.details is not None else "")

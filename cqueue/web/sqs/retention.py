@@ -1,7 +1,7 @@
-"""`MessageRetentionPeriod` for messages that were received before.
+"""Enforces the `MessageRetentionPeriod` of SQS for messages that have been received before.
 
-The period is the expiry of the queue, which ends for a job when its first consumer takes it. SQS also drops a message
-that has returned. So such a message is cancelled when it is next received, and the consumer does not get it.
+The period is stored as the queue's expiry, but a job no longer expires once a consumer has taken it. SQS also drops a
+message that has returned to its queue. So such a message is cancelled at its next receive, and is not delivered.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from cqueue.core.jobs import Job
 
 
 def is_past_retention(job: Job, retention_ms: int) -> bool:
-    """Whether a job that was just handed out again is too old for SQS. retention_ms: 0: none is."""
+    """Whether a redelivered job is older than the retention period. A `retention_ms` of 0 means no limit."""
     if not retention_ms or job.attempt <= 1 or job.details is None:
         return False
     changes = job.details.changes

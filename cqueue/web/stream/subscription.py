@@ -1,4 +1,4 @@
-"""Pushes jobs to one client of `GET /stream`, within its credit, and keeps what it has not read yet.
+"""Pushes jobs to one WebSocket client, up to the number it may hold (its credit), and buffers unsent messages.
 
 Only one request for jobs is in flight at a time. The jobs that the client holds are tracked here only for its credit,
 and to shorten their leases when the connection ends. The state machine decides whether a lease is still valid.
@@ -37,7 +37,7 @@ WAIT_MS: Final = 60_000
 PUSH_JOBS: Final = 250
 """Maximum number of jobs in one message."""
 SEEN_TOGETHER: Final = limits.UNSEEN_ANSWERS_MAX // 2
-"""Answers after which the replica hears which of them have arrived."""
+"""How many dequeue results accumulate before the replica is told which of them the client has received."""
 
 _ENDING: Final = (operations.Conclude, operations.Fail, operations.Release)
 """Operations after which the client no longer holds the job."""
@@ -55,13 +55,16 @@ Both times are in ms. Clients may hold thousands of jobs, and a tuple costs a fi
 
 
 class Subscription:
-    """Requests jobs for the client, from the first call of `change` on. It is the `Receiver` of its requests.
+    """Dequeues jobs for one client from the first call of `change` on, and tracks the jobs that the client holds.
 
-    ending: {message: those of the held jobs that it ends}, until it is answered. lease_timer: runs until the end of the
-    first lease, `first_end_ms`, while the client may hold no more jobs. retry_timer: runs while no jobs are available,
-    of which the client has been notified (`interrupted`). go_on: called when a request for jobs has ended without any.
-    shown: makes the JSON of a problem. key: by which the client can release jobs that did not arrive; `seen_index`
-    rises with what it reports. unseen: (first lease token, log index) of what it has been sent since.
+    ending: for each unanswered message, the held jobs that it concludes, fails or releases.
+    lease_timer: while the credit is used up, fires when the first lease ends, at `first_end_ms`.
+    retry_timer: runs after a failed dequeue; `interrupted` says that the client has been notified of the failure.
+    go_on: called when a dequeue has ended without jobs.
+    shown: encodes a problem as JSON.
+    key: the `Dequeue-Key`, by which the client can release jobs that never arrived. Its `seen_index` rises as the
+        client reports on jobs.
+    unseen: (first lease token, log index) of each batch of jobs sent after `seen_index`.
     """
 
     def __init__(
@@ -98,7 +101,7 @@ class Subscription:
         return not self._held and self._request_id is None
 
     def change(self, body: stream.SubscribeBody, operation: operations.Dequeue) -> None:
-        """Apply a new subscription, with the next `fill`. `operation` requests its jobs."""
+        """Replace the credit, the grace period and the dequeue `operation`. The next `fill` uses the new values."""
         self._credit, self._grace_ms = body.credit, body.grace_seconds * 1000
         self._dequeue, self._encoded = operation, encode(operation)
         if self._request_id is not None:
@@ -124,9 +127,10 @@ class Subscription:
                 self._replica.counts.wait("websocket", 1)
 
     def expect(self, message: object, operation: operations.Operation) -> None:
-        """Count jobs as ended that `message` ends, so that the next ones can be requested with the same log entry.
+        """Free the credit of the jobs that `message` concludes, fails or releases, before the replica has answered.
 
-        `note` or `keep` must follow.
+        The next jobs can then be dequeued in the same log entry. `note` (on a result) or `keep` (on an error) must
+        follow.
         """
         if isinstance(operation, _ENDING):
             held = self._held
@@ -139,10 +143,11 @@ class Subscription:
             }
 
     def _has_seen(self, token: int) -> None:
-        """The client has received all that was sent up to the job with this lease token.
+        """Record that the client has received all jobs up to the one with this lease token.
 
-        The replica hears of it now and then, so that it forgets old answers: a new key is encoded anew. After a lost
-        connection, the client itself says what it has seen.
+        The dequeue key passes this on, so that the replica can forget old results. The key changes only now and then,
+        as each change means encoding the dequeue again. After a lost connection, the client itself says what it has
+        seen.
         """
         if self._key is None or len(self._unseen) < SEEN_TOGETHER:
             return
@@ -153,7 +158,7 @@ class Subscription:
             self._key = replace(self._key, seen_index=seen_index)
 
     def keep(self, message: object) -> None:
-        """The operation of `message` was not applied, as far as is known."""
+        """Count the jobs that `message` was to end as held again, because its operation failed or may have failed."""
         for job_id, hold in self._ending.pop(message, {}).items():
             self._held.setdefault(job_id, hold)
             self._ends_at(hold[1])
@@ -217,7 +222,7 @@ class Subscription:
                 self._link.ask(OPERATE, encode(operations.Extend(cut)))
 
     def switch(self, reply: Reply) -> None:
-        """Take a reply: jobs, or the reason why there are none."""
+        """Handle the replica's reply to a dequeue: push the jobs to the client, or tell the client about the error."""
         self._answered()
         try:
             dequeued, index = result_of(dequeue.decode, reply)
@@ -231,7 +236,7 @@ class Subscription:
         self._go_on()
 
     def throw(self, error: CqueueError) -> None:
-        """Take an error. If the replica handed out jobs nevertheless, their leases expire."""
+        """Handle a dequeue that failed without a reply. If the replica did hand out jobs, their leases expire."""
         self._answered()
         self._interrupt(Problem.of(error))
         self._go_on()
@@ -253,7 +258,7 @@ class Subscription:
             self._buffer.put(stream.Pushed(index, job.answers_of(list(some))), some)
 
     def _interrupt(self, problem: Problem) -> None:
-        """No jobs are available at the moment: notify the client once, and retry later."""
+        """Handle a failed dequeue: notify the client, unless it knows already, and schedule a retry."""
         if self._ended:
             return
         if not self._interrupted:
@@ -300,10 +305,11 @@ def _in_parts(jobs: Sequence[Job]) -> Iterator[Sequence[Job]]:
 
 
 class SendBuffer:
-    """Sends messages to the client in order, and combines small ones into one frame. on_written: called after each.
+    """Sends messages to a WebSocket client in order, and combines small messages into one frame.
 
-    unsent: (message, the jobs in it). A message stays until the kernel has accepted all of it. sending: how many of
-    them are in a frame that it has accepted in part.
+    on_written: called after each frame is written.
+    unsent: pairs of a message and the jobs in it. A message stays here until the kernel has accepted all of it.
+    sending: how many of the unsent messages are in a frame that the kernel has accepted only in part.
     """
 
     def __init__(self, socket: WebSocket, codec: stream.Json, on_written: Callable[[], None]) -> None:
@@ -324,7 +330,7 @@ class SendBuffer:
         return self._bytes > UNSENT_BYTES_MAX
 
     def put(self, message: Any, jobs: Sequence[Job] = ()) -> None:
-        """Send `message`, a struct, with others of this iteration of the event loop. jobs: those that it hands out."""
+        """Queue the struct `message`, to be sent with others of this event loop iteration. It hands out `jobs`."""
         data = stream.encode(message)
         self._unsent.append((data, jobs))
         self._bytes += len(data)
@@ -333,7 +339,7 @@ class SendBuffer:
             gevent.get_hub().loop.run_callback(self._write)
 
     def go_on(self) -> None:
-        """Continue, since the kernel has accepted the whole frame."""
+        """Drop the messages of the frame that the kernel has now accepted in full, and write the next frames."""
         self._forget(self._sending)
         self._sending = 0
         self._write()

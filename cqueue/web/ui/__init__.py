@@ -1,6 +1,6 @@
-"""The pages that a node serves, without resources of other hosts: the web page at `/ui`, and the API's at `/docs`.
+"""Serves the dashboard at `/ui` and the API documentation at `/docs`. Neither loads anything from other hosts.
 
-The web page shows and operates the queue. It is an ordinary client: it uses the routes in docs/protocol.md with its
+The dashboard shows and operates the queue. It is an ordinary client: it uses the routes in docs/protocol.md with its
 user's permissions. This module only serves its files (`static/`), and inserts the URLs of the nodes into the page.
 
 The API's page is Swagger UI. The files come from the package flask-swagger-ui. Its own view is not used: it puts an
@@ -83,7 +83,7 @@ DOCS_ASSET: Final = _part_spec("/docs", "text/css", "text/javascript", "image/pn
 
 
 def add_routes(app: Application, node_urls: tuple[str, ...], cluster: str) -> None:
-    """Add the routes to `app`. node_urls: origins of the nodes, as browsers reach them. cluster: that of this node."""
+    """Add the routes to `app`. `node_urls` are the nodes' origins for browsers; `cluster` names this node's cluster."""
     sources = " ".join(("'self'", *node_urls))
     # The web page may load only its own scripts, styles and icons, and connect only to the nodes.
     ui_headers = _headers(
@@ -100,23 +100,23 @@ def add_routes(app: Application, node_urls: tuple[str, ...], cluster: str) -> No
 
     @route(app, "GET /ui", UI)
     def get_ui(_environ: Environ) -> Response:
-        """The page that shows and operates the queue."""
+        """Serves the web page that shows and operates the queues."""
         page = _page().replace(_NODES, escape(" ".join(node_urls))).replace(_CLUSTER, cluster)
         return Response(page, headers=ui_headers, mimetype="text/html")
 
     @route(app, "GET /ui/<any_file:file>", UI_FILE)
     def get_ui_file(environ: Environ, file: str) -> Response:
-        """A part of that page."""
+        """Serves a script, style sheet or other file of the page at `/ui`."""
         return _send(environ, str(_STATIC), file, FILES, ui_headers)
 
     @route(app, "GET /docs", DOCS)
     def get_docs(_environ: Environ) -> Response:
-        """The API as an interactive page."""
+        """Serves the interactive documentation of the API."""
         return Response(_DOCS_PAGE, headers=docs_headers, mimetype="text/html")
 
     @route(app, "GET /docs/<any_file:asset>", DOCS_ASSET)
     def get_docs_asset(environ: Environ, asset: str) -> Response:
-        """A part of that page."""
+        """Serves a script, style sheet or icon of the page at `/docs`."""
         if asset == "start.js":
             return Response(_START, headers=docs_headers, mimetype="text/javascript")
         return _send(environ, _swagger_ui(), asset, get_args(Asset), docs_headers)
