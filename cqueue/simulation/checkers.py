@@ -60,17 +60,18 @@ from cqueue.simulation.rule_checkers import OrderChecker, Policies, Slots, Unfin
 from cqueue.simulation.workload import Request, decode, encode, number_of
 
 Position = tuple[int, int]
-"""Of an operation in the log: (index, position in the entry)."""
+"""The position of an operation in the log: (index of the entry, position in the entry)."""
 BodyOf = Callable[[Operation | Query, Result], bytes]
 _DELETED: Final[dict[type[Result], str]] = {ScheduleFound: "schedule_not_found", LimitState: "limit_not_found"}
-"""A repeated response has the current settings of a schedule or limit; this refusal, if it has been deleted since."""
+"""By type of result, the error code that a retry gets if its schedule or limit has been deleted since."""
 
 
 class Replay:
-    """The replay of the log, as far as it was followed.
+    """Replays the log through a fresh state machine and the naive model, and collects the violations.
 
     body_of: computes the expected `Request.body` from a result.
-    index: of the last entry. places: {operation number: where it took effect, or else its latest attempt}.
+    index: the index of the last replayed entry.
+    places: {operation number: log position where it took effect, or else of its latest attempt}.
     answers: {(operation number, index): expected bodies}; a request retried under its key can be in one entry twice.
     done: {operation number: result of an operation that took effect}.
     """
@@ -137,7 +138,7 @@ class Replay:
             self.violations.append(f"operation {number} took effect twice: {self.places[number]} and {place}")
 
     def _note_lost(self, operation: Operation) -> None:
-        """A client that names its dequeues may have released the jobs of its last answers."""
+        """Stop tracking the leases that a dequeue with a key released because the client had lost earlier answers."""
         if isinstance(operation, Dequeue) and operation.key:
             for job_id in self._taken.pop(operation.key.name, ()):
                 job = self.machine.state.jobs.get(job_id)
@@ -190,7 +191,7 @@ class Replay:
 
 
 def _now_ms(result: Result, body: bytes) -> int:
-    """The time at which the queues of a response were shown. It goes on between two entries."""
+    """The current time that a response about queues reports, which advances between log entries; otherwise 0."""
     if not isinstance(result, QueueState | Queues):
         return 0
     shown = msgspec.msgpack.decode(body, type=QueueState | Queues)
@@ -203,7 +204,7 @@ def _has_effect(result: Result) -> bool:
 
 
 def _is_repeated(earlier: Result, again: Result) -> bool:
-    """Whether the second response under a key repeats the first one, or refuses a request that came too late."""
+    """Whether the response to a retry with an idempotency key repeats the first response, or is "key_reused"."""
     if isinstance(again, Refusal) and again.code == "key_reused":
         return True
     if isinstance(earlier, Dequeued):
@@ -226,8 +227,8 @@ def check(entries: dict[int, bytes], history: list[Request], replay: Replay | No
 
     Args:
         entries: {index: entry} of everything that was committed.
-        history: all requests since the end of what `replay` has followed.
-        replay: a replay to continue; None: a new one, for which `Request.body` is the encoded result.
+        history: all requests since the last entry that `replay` has replayed.
+        replay: a replay to continue. None starts a new replay, which expects the encoded result in `Request.body`.
     """
     times_sent = Counter(request.number for request in history)
     if isinstance(entries, ForkedLog):
@@ -280,7 +281,7 @@ def search(history: list[Request], bounds: tuple[int, int] | None = None) -> lis
 
     Args:
         history: all requests.
-        bounds: the cluster's limits for jobs and bytes; None: the defaults.
+        bounds: the cluster's limits for jobs and bytes. None means the defaults.
 
     Raises:
         Undecided: the search takes too long.
@@ -352,16 +353,16 @@ def _timeless(answer: Any) -> Any:
 State = TypeVar("State", bound=Hashable)
 
 STEPS_MAX: Final = 5_000
-"""How many calls the search tries before it gives up, after some seconds."""
+"""How many calls the linearizability search tries before it gives up, which takes a few seconds."""
 
 
 class Undecided(Exception):
-    """The search gave up after `STEPS_MAX` calls."""
+    """The linearizability search gave up after trying `STEPS_MAX` calls."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call. Times share one clock. ended: infinity for a call without a response."""
+    """A client's call for the linearizability search. Times share one clock; `ended` is infinity without a response."""
 
     what: Any
     began: float
@@ -429,9 +430,9 @@ def is_linearizable(calls: Iterable[Call], start: State, step: Callable[[State, 
 
 
 def _next(order: list[Call], done: int) -> Iterator[int]:
-    """The calls that may come next: those that started before any open call ended.
+    """The positions of the calls that may be linearized next: calls that began before any remaining call ended.
 
-    The one that ended first comes first, because it is the most likely.
+    `done` has a bit for each linearized call. The call that ended first comes first, because it is the most likely.
     """
     first = (~done & (done + 1)).bit_length() - 1
     still_open = [number for number in range(first, len(order)) if not done >> number & 1]

@@ -1,6 +1,6 @@
 """The simulated cluster: starts, runs, crashes and restarts real replicas, and compares what they do.
 
-`Cluster.log` has the one entry that was applied at each index, collected from every node in every life; a node that
+`Cluster.log` has the one entry that was applied at each index, collected from all nodes across restarts; a node that
 applies a different one is a violation. The cluster also checks the leader of each term, the content of all logs by
 index and term, and the checksum of the state at the same index.
 """
@@ -44,11 +44,11 @@ EVENTS_MAX: Final = 100
 LEVEL_SIMULATED: Final = LEVEL + 1
 """The feature level of a simulated newer version, which does not differ otherwise."""
 OPERATOR_S: Final = 0.5
-"""Time until an operator has installed another version."""
+"""The time until a simulated operator restarts a node that failed to start or needs a newer version."""
 STATES_EVERY: Final = 50
-"""States are compared at every multiple of this index."""
+"""The states of the nodes are compared at every log index that is a multiple of this number."""
 STAMP_LATE_S_MAX: Final = 4.0
-"""A new leader continues from the last message it read, which a slow link and a pause can delay by this much."""
+"""How far the log's time may fall behind at a leader change, since slow links and pauses delay the last timestamp."""
 
 
 class Setup(Struct, frozen=True):
@@ -71,12 +71,16 @@ class Setup(Struct, frozen=True):
 
 
 class Cluster:
-    """All nodes and their network.
+    """All simulated nodes and their network, with the records that check Raft's safety across nodes.
 
-    log: {index: entry}. applied_by: {index: node and life that applied it first}. leaders: {term: node}.
-    appended: {(index, term): command}. states: {index: checksum of the state after it}.
-    violations: as sentences. unexcused: those that count even if `lost_entries`: a power loss took entries that a node
-    had acknowledged, which is possible without `--fsync always`.
+    log: {index: entry}.
+    applied_by: {index: the node that applied the entry first, with the number of its start}.
+    leaders: {term: node}.
+    appended: {(index, term): command}.
+    states: {index: checksum of the state after it}.
+    violations: the failed checks, as sentences.
+    lost_entries: a power loss took entries that a node had acknowledged, which is possible without `--fsync always`.
+    unexcused: the violations that count even if `lost_entries` is set.
     """
 
     def __init__(self, world: World, setup: Setup) -> None:
@@ -166,10 +170,10 @@ class Cluster:
         return replica, consensus
 
     def _cannot_start(self, node: SimNode, error: Exception) -> None:
-        """Start a node again later if it crashed or its disk failed. It may refuse to start with damaged files."""
+        """Retry a start after a crash or disk error. Any other failure is a violation, unless files are damaged."""
         again = isinstance(error, Crashed) or node.disk.has_failed
         node.disk.crash()
-        # The name of the directory is another one in each run.
+        # The directory's name differs in each run, so it is left out of the trace.
         why = f"{node.id} cannot start: {str(error or 'it crashes').replace(str(node.disk.path), 'DIR')}"
         self.world.log(why)
         if again:
@@ -178,7 +182,7 @@ class Cluster:
             self._violate(why)
 
     def _note_lost(self, node: SimNode) -> None:
-        """A node must start with everything that it had stored, unless it lost power and does not always sync."""
+        """Report a violation if a restarted node lacks stored entries, unless a power cut took unsynced data."""
         if node.has_lost_entries:
             lost = f"{node.life} has lost entries that it had stored"
             self.world.log(lost)
@@ -186,12 +190,12 @@ class Cluster:
                 self.lost_entries = True
             elif not node.is_as_snapshot:
                 self._violate(lost)
-        if node.consensus is not None:  # what a commit before this start could not write no longer counts
+        if node.consensus is not None:  # forget entries that an interrupted commit did not write
             node.disk.stored = (node.consensus._journal[-1][1:],)
         node.disk.has_lost_power = node.disk.is_damaged = False
 
     def _install_newer(self, node: SimNode, why: UnreadableEntry) -> None:
-        """Install a newer version on a node that stopped because its own is too old, as an operator would."""
+        """Install a newer version on a node that stopped because it cannot read an entry, as an operator would."""
         self.world.log(f"{node.id} stops: {why}")
         if node.supports >= LEVEL_SIMULATED:
             self.violations.append(f"{node.id} stopped though its version is the newest: {why}")
@@ -209,7 +213,7 @@ class Cluster:
         self._end(node, wipe=wipe)
 
     def cut_power(self, node_id: str, written: float = 0.0) -> None:
-        """Cut the power of a node. About the share `written` of what it has not synced remains."""
+        """Cut the power of a node. About the fraction `written` of its unsynced data survives."""
         node = self.nodes[node_id]
         if node.replica is not None:
             self._end(node, wipe=False)
@@ -244,7 +248,7 @@ class Cluster:
         self.network.down(node.id)
 
     def truncate(self, index: int) -> None:
-        """Forget the later entries, with everything recorded about them."""
+        """Forget the recorded entries after `index`, with their checksums and the nodes that applied them."""
         for known in (self.log, self.applied_by, self.states, self.feeds):
             for lost in [each for each in known if each > index]:
                 known.pop(lost)
@@ -265,14 +269,14 @@ class Cluster:
         return min((len(consensus.members) for consensus in running), default=0)
 
     def may_lose_data(self, node_id: str) -> bool:
-        """Whether this node may lose its memory: the cluster survives if all other members are complete and running."""
+        """Whether the cluster survives if this node loses all its data: all members must be running and recovered."""
         members = [self.nodes[member] for member in self.members()]
         changes = [node.consensus.change for node in members if node.consensus is not None and node.consensus.change]
         joining = [self.nodes[change.node] for change in changes if change.verb == ADD and change.node is not None]
-        # A node that has returned with an earlier memory may not know that yet.
+        # A node that restarted with an outdated data directory may not know yet that its data is outdated.
         known = [node.consensus._configuration for node in members if node.consensus is not None]
         if self.nodes[node_id] not in members + joining:
-            return all(node.consensus is not None for node in members)  # only the log of one that is down may name it
+            return all(node.consensus is not None for node in members)  # a stopped member's log may list this node
         return (
             len(members) > 2  # noqa: PLR2004 - one of two is not a minority
             # A joining node counts for the majority before it can vote, if it fails right away.
@@ -407,15 +411,16 @@ class Cluster:
 
 
 class SimNode:
-    """One node: its disk and clock persist, its replica exists from a start to the next crash.
+    """A simulated node: its disk and clock persist, and its replica exists from a start to the next crash.
 
-    lives: number of starts. life: the current one, for messages. replica: None while the node is down.
-    paused_until_s: it does nothing before this time.
+    lives: the number of starts.
+    life: the node's id with the number of its current start, for messages.
+    replica: None while the node is down.
+    paused_until_s: the node does nothing before this time.
     fails_to_apply: applying the next entry fails.
-    stop_by_s: it was asked to stop, and does so after handing over leadership, at this time at the latest; None: not
-    asked.
+    stop_by_s: the deadline for handing over leadership and stopping; None if the node was not asked to stop.
     level_max: the feature level of the installed version, which runs from the next start on.
-    was_alone: in its last life it had no other members.
+    was_alone: the node was the only member when it last stopped.
     answers: responses to send when `answer` is called.
     """
 
@@ -445,7 +450,7 @@ class SimNode:
 
     @property
     def has_lost_entries(self) -> bool:
-        """Whether its log lacks the last entry that it had stored."""
+        """Whether the node's log lacks the last entry that the node had written to disk."""
         if self.consensus is None or not self.disk.stored:
             return False
         held = [self.consensus._journal.entry_at(index) for index, _ in self.disk.stored]
@@ -453,13 +458,13 @@ class SimNode:
 
     @property
     def last_committed(self) -> tuple[int, int] | None:
-        """The index and term of the last entry that it knows to be committed; None while it is down."""
+        """The index and term of the last entry that the node knows to be committed; None while the node is down."""
         entry = None if self.consensus is None else self.consensus._journal.entry_at(self.consensus.commit_index)
         return entry and entry[1:]
 
     @property
     def is_as_snapshot(self) -> bool:
-        """Whether its log ends with its snapshot, which may have replaced a longer one."""
+        """Whether the node's log ends at the index of its snapshot, which may have replaced a longer log."""
         latest = None if self.consensus is None else self.consensus._snapshots.latest
         return self.consensus is not None and latest is not None and latest.index == self.consensus.last_index
 
@@ -476,7 +481,7 @@ class SimNode:
 
 
 class SimJournal(Journal):
-    """A node's log. Its commits take time and can crash the node. on_add: called with every new entry."""
+    """A node's Raft log whose disk commits take simulated time and can crash the node. `on_add` gets each new entry."""
 
     def __init__(self, store: Store, disk: Disk, on_add: Callable[[Entry], None]) -> None:
         self._disk = disk
@@ -484,12 +489,12 @@ class SimJournal(Journal):
         super().__init__(store)
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """See `Journal`."""
+        """Report an entry to `on_add`, and append it to the log."""
         self._on_add(Entry(command, idx, term))
         super().add(command, idx, term)
 
     def commit(self) -> None:
-        """See `Journal`."""
+        """Write pending changes to the simulated disk, and crash before or after the write if a fault asks for that."""
         disk, last = self._disk, self[-1][1:] if len(self) else (0, 0)
         if not self._changed:
             return
@@ -527,7 +532,7 @@ class LogTime:
         self._knew: set[tuple[str, int]] = set()
 
     def fork(self, term: int) -> None:
-        """A forced bootstrap began this term: entries of the side left behind do not count from now on."""
+        """Record that a forced bootstrap began `term`, and from now on ignore entries of the abandoned nodes."""
         self._newest, self._history = (term, 0), history_of(term)
 
     def check(self, index: int, term: int, data: bytes) -> None:
@@ -555,8 +560,8 @@ class LogTime:
         self._knew = {
             (node.id, node.lives)
             for node in nodes.values()
-            # Who is in a later term already may know that of another leader, such as its own; who is in an earlier term
-            # than the last jump knows the time before it.
+            # A node in a later term may know another leader's time, or its own. A node in a term before the last jump
+            # knows only the time before that jump.
             if node.consensus is not None
             and node.consensus.log_ms is not None
             and self._jumped_term <= node.consensus.term <= term

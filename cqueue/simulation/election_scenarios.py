@@ -1,4 +1,4 @@
-"""Scenarios about votes and leaders, and about clients and nodes that would wait too long without a particular fix."""
+"""Scripted fault scenarios about elections and delays; each fails if one particular fix to Raft is switched off."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def duplicated_vote(stage: Stage, *ids: str) -> None:
 
 @scenario("leads-one-term", Setup(3))
 def late_vote(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """A vote arrives when its candidate asks for pre-votes again, and another node leads the next term by then."""
+    """A vote arrives late, when its candidate asks for pre-votes again and another node already leads the next term."""
     stage.isolate(n1)
     stage.expire_leader()
     stage.expire_leader()
@@ -47,7 +47,7 @@ def late_vote(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("memory-before-vote", Setup(3, durable=False, level_max=V0_3))
 def restart_without_memory(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """In memory: one of the two nodes that have a job restarts, and the third node stands for election."""
+    """Without disks, one of the two nodes that have a job restarts empty, and the third node stands for election."""
     stage.isolate(n3)
     stage.write_through(n1)
     stage.cluster.crash(n2, wipe=True)
@@ -58,7 +58,7 @@ def restart_without_memory(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("new-entry-before-vote", Setup(5, durable=False, level_max=V0_3))
 def vote_before_restart(stage: Stage, *ids: str) -> None:
-    """In memory: a node votes and restarts, and its vote is still counted after another node leads that term."""
+    """Without disks, a node votes and restarts, and its vote is still counted after another node leads that term."""
     n1, n2, n3, n4, n5 = ids
     stage.isolate(n1, n5)
     stage.expire_leader()

@@ -2,7 +2,7 @@
 
 Each kind of fault has a name, so that it can be excluded from a run.
 
-Only a minority of nodes loses its memory at a time, or has its files damaged, and only while all others are complete:
+Only a minority of nodes loses its data at a time, or has its files damaged, and only while all others have all data:
 replication cannot survive more than that. Crashes that keep the disk may hit all nodes at once.
 """
 
@@ -33,7 +33,7 @@ _OF_LINKS: Final[set[str]] = set()
 
 
 def fault(name: str, *, needs_links: bool = False) -> Callable[[Fault], Fault]:
-    """Register a kind of fault. needs_links: it needs at least two nodes."""
+    """Register a function as the fault `name`. With `needs_links`, the fault is skipped in a cluster of one node."""
 
     def add(happen: Fault) -> Fault:
         FAULTS[name] = happen
@@ -85,11 +85,14 @@ class Faults:
 ALL_SHARE: Final = 0.1
 """The share of crashes and power losses that hit all nodes."""
 CALLS_MAX: Final = 30
-"""A node crashes between two changes of its files, before it has made so many."""
+"""A crash between two file operations happens after a random number of such operations below this limit."""
 PAUSE_S_MAX: Final = 3.5
-"""After a longer one, a new leader may continue the log's time later than `cqueue.simulation.cluster` allows."""
+"""The longest pause of a node. After a longer pause, the log's time could lag more than `STAMP_LATE_S_MAX` allows."""
 FAR_MS: Final = (-30 * 86_400_000, -3_600_000, 3_600_000)
-"""An empty clock battery, and wrong time zones. A clock far ahead on all nodes would make idempotency keys expire."""
+"""Large wall clock errors, as from an empty battery or a wrong time zone.
+
+No error is far ahead, because that would make idempotency keys expire if it hit all nodes.
+"""
 
 
 @fault("pause")
@@ -184,9 +187,9 @@ def _far_off(faults: Faults) -> None:
 
 COMMIT_S: Final = (0.002, 0.03, 0.2)
 WRITTEN: Final = (0.0, 0.5, 0.95, 1.0)
-"""The share of what was not synced that a power cut may leave."""
+"""The fractions of unsynced data that may survive a power cut; each cut draws one."""
 LATE_S: Final = 0.4
-"""How long a member has lacked the newest entries when another one returns with its earlier directory."""
+"""How long one member is cut off, so that it lags, before another node gets its old data directory back."""
 
 
 @fault("slow-disk")
@@ -248,7 +251,7 @@ def _failed_sync(faults: Faults) -> None:
 
 @fault("damage", needs_links=True)
 def _damage(faults: Faults) -> None:
-    """A node loses a file or a byte while it is down. If it notices, its directory is emptied."""
+    """Delete a file or corrupt a byte of a stopped node. If the node then refuses to start, empty its directory."""
     cluster, random = faults.cluster, faults.world.random
     node = faults.any_node()
     if not cluster.setup.durable or not cluster.may_lose_data(node.id):
@@ -276,10 +279,10 @@ def _other_directory(faults: Faults) -> None:
 
 
 def _return(faults: Faults, node: SimNode, own: Disk, forked: int) -> None:
-    """Give a node its own directory back, when another member lacks what the node has acknowledged.
+    """Cut off a random member so that it falls behind, and schedule the return of `node` to its directory `own`.
 
-    forked: how often an operator had continued with one node. If that has happened since, the directory is of a cluster
-    that was given up.
+    `forked` is the number of forced bootstraps when the node left that directory. After a further bootstrap nothing
+    happens, because the directory belongs to an abandoned cluster.
     """
     cluster, random = faults.cluster, faults.world.random
     if faults.is_over or forks.number(cluster) != forked:
@@ -293,7 +296,7 @@ def _return(faults: Faults, node: SimNode, own: Disk, forked: int) -> None:
 
 
 def _return_now(faults: Faults, node: SimNode, own: Disk, forked: int, late: str) -> None:
-    """The node and the late member continue without one of those that know more."""
+    """Restart `node` on its old directory, link it to the lagging member `late`, and crash an up-to-date member."""
     cluster, random = faults.cluster, faults.world.random
     if faults.is_over or forks.number(cluster) != forked or not cluster.may_lose_data(node.id):
         cluster.network.heal_all()
@@ -371,26 +374,26 @@ def _slow(faults: Faults) -> None:
 # -- operators -------------------------------------------------------------------------------------
 
 ORDERS: Final = 3
-"""Commands in a row, each sent without waiting for the previous one."""
+"""How many membership commands one fault sends, each without waiting for the previous command."""
 MEMBERS_MIN: Final = 3
-"""With fewer members, no node may lose its memory."""
+"""Removals stop at this number of members, because in a smaller cluster no node may lose its data."""
 REMOVAL_S_MAX: Final = 10.0
-"""Time until a removal without a response has ended. A second one at the same time could leave too few members."""
+"""How long an unanswered removal of a member blocks the next removal; two at once could leave too few members."""
 ORDER_WAIT_MS: Final = 4_000
 """How long a new node may take to catch up."""
 FORCED_AFTER_S: Final = 6.0
-"""Shorter runs are checked without the log, which is needed to know what a forced cluster may lack."""
+"""The earliest time for a forced bootstrap. Shorter runs are also checked without the log, which allows no loss."""
 FORCE_S: Final = 1.5
-"""Time until the remaining node has given up its leader and an operator acts."""
+"""The time from the loss of a majority until the forced bootstrap; the survivor gives up its leader meanwhile."""
 EMPTIED_SHARE: Final = 0.4
-"""The share of the other nodes whose directories an operator deletes, as the manual requires."""
+"""The chance that the operator empties another node's directory after a forced bootstrap, as the manual requires."""
 
 
 @fault("force", needs_links=True)
 def _force(faults: Faults) -> None:
-    """A majority is gone, and an operator makes one of the other nodes the whole cluster.
+    """Crash a majority, and let an operator force one surviving node to become a cluster of its own.
 
-    The others restart with their data or without it, may elect a leader of their own, and are added again.
+    The other nodes restart with or without their data, may elect a leader of their own, and are added again.
     """
     cluster, rng = faults.cluster, faults.world.random
     members = cluster.members()
@@ -422,18 +425,18 @@ def _make_whole_cluster(faults: Faults, survivors: list[str]) -> None:
 
 @fault("members", needs_links=True)
 def _members(faults: Faults) -> None:
-    """An operator sends a few commands."""
+    """Send a few random operator commands that add or remove a member, or transfer leadership."""
     for _ in range(ORDERS):
         faults.world.after(faults.world.expo(0.7), _order, faults)
 
 
 def _order(faults: Faults, wanted: str | None = None) -> None:
-    """Add or remove a node, or transfer leadership, through any node. wanted: one of these; None: a random one."""
+    """Ask a random node to add or remove a member, or to transfer leadership. `wanted` is the verb; None draws one."""
     cluster, rng = faults.cluster, faults.world.random
     members = cluster.members()
     may_remove = cluster.members_min() > MEMBERS_MIN and faults.world.now_s > faults.removing_until_s
     through, verb = cluster.nodes[rng.choice(cluster.ids)], wanted or rng.choice((ADD, ADD, REMOVE, TRANSFER))
-    # A node that is stopping may lose its memory, and would be a member by then.
+    # A node that is stopping may lose its data, and would be a member by then.
     addable = [node.id for node in cluster.nodes.values() if node.id not in members and node.stop_by_s is None]
     candidates = {
         ADD: addable,
@@ -460,19 +463,19 @@ def _ordered(faults: Faults, order: Order, outcome: int, _index: int, body: byte
 # -- elections -------------------------------------------------------------------------------------
 
 NODES_MIN: Final = 5
-"""With fewer nodes, a candidate with one vote of another node has already won."""
+"""The fewest members for the late-vote fault; with fewer, one vote of another node already elects a candidate."""
 CHECK_S: Final = 0.01
 PATIENCE_S: Final = 2.0
-"""The time limit of each step."""
+"""How long each stage of the late-vote fault waits for its condition."""
 SILENCE_S: Final = 0.55
 """Time after which followers have given up a leader that they no longer hear, while it still believes it leads."""
 DURATION_S: Final = 2.9
-"""Total duration; a connection that is stalled for three seconds breaks."""
+"""The duration of the late-vote fault, just below the three seconds after which a stalled connection breaks."""
 
 
 @fault("late-vote", needs_links=True)
 def _late_vote(faults: Faults) -> None:
-    """A node votes and loses its memory, and another node leads, before a third one reads the same vote request."""
+    """Wipe a node after it voted, and elect another leader, before a third node reads the delayed vote request."""
     cluster = faults.cluster
     members = cluster.members()
     leaders = [member for member in members if _leads(faults, member)]
@@ -482,7 +485,10 @@ def _late_vote(faults: Faults) -> None:
 
 
 class _LateVote:
-    """One such fault. _near: two nodes that are isolated from the leader, together with _late, which reads late."""
+    """One run of the late-vote fault: a voter is wiped, and a vote request arrives after another node has won.
+
+    Three followers are cut off from the leader: the two in `_near`, and `_late`, which gets vote requests late.
+    """
 
     def __init__(self, faults: Faults, leader: str, followers: list[str]) -> None:
         self._faults = faults
@@ -502,14 +508,14 @@ class _LateVote:
         faults.world.after(DURATION_S, self._end)
 
     def _campaign(self) -> None:
-        """Let the election timeout of one of them end first, while the leader still believes it leads."""
+        """Make one of the cut-off followers start an election, while the leader still believes that it leads."""
         candidate = self._cluster.nodes[self._near[0]]
         if candidate.consensus is not None and not candidate.consensus.is_leader:
             candidate.consensus._election_at_s = 0.0
             self._cluster.wake(candidate.id)
 
     def _voted(self) -> tuple[str, str] | None:
-        """The candidate, and the only other node that voted for it."""
+        """The (candidate, voter) once a cut-off node has exactly the vote of the other one; until then None."""
         for candidate, voter in permutations(self._near):
             consensus = self._cluster.nodes[candidate].consensus
             if consensus is not None and consensus.role == "candidate" and consensus._voters == {voter}:
@@ -559,7 +565,7 @@ def _leads(faults: Faults, node_id: str) -> bool:
 
 
 def _when(faults: Faults, condition: Callable[[], bool], then: Callable[[], None]) -> None:
-    """Call `then` as soon as the condition holds, if it does so in time."""
+    """Call `then` as soon as `condition` is true, or give up after `PATIENCE_S` seconds."""
     until_s = faults.world.now_s + PATIENCE_S
 
     def check() -> None:

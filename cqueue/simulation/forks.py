@@ -1,6 +1,6 @@
-"""Simulates a forced bootstrap: the cluster forks, and clients may lose what only the other side has.
+"""Simulates a forced bootstrap: an operator makes one node the whole cluster, and the other nodes are left behind.
 
-An operator makes one node the whole cluster (`force`); others are added to it later. From then on `Cluster.log` and
+The forced node (`force`) and the nodes that are added to it later are the "forced side". From then on `Cluster.log` and
 `Cluster.members` are those of the forced side. A response to a client may be missing from its log only if
 
   - it was sent before the bootstrap, with an index that the forced node's log does not share, or
@@ -23,10 +23,10 @@ _NEVER: Final = float("inf")
 
 
 class ForkedLog(dict[int, bytes]):
-    """The log of the forced side, and what clients may miss in it.
+    """The log of the cluster that a forced bootstrap created, with records of which responses it may lack.
 
-    forks: (simulated seconds, first index that is not shared). behind: {node: periods [from, until] in which it was
-    left behind}.
+    forks: for each bootstrap, (simulated seconds, first index that the forced node does not share).
+    behind: {node: periods [from, until] in which the node was left behind}.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -40,7 +40,7 @@ class ForkedLog(dict[int, bytes]):
         self._history = 0
 
     def members(self) -> list[str]:
-        """All members according to the log of any running node of the forced side, sorted by id."""
+        """The sorted ids of all members that any running node of the forced cluster has in its log."""
         running = [node.consensus for node in self._cluster.nodes.values() if node.consensus is not None]
         # A node that was added belongs to this side before it applies an entry: it may lead the next moment.
         side = [each._journal.configuration for each in running if history_of(each.last_term) == self._history]
@@ -48,11 +48,11 @@ class ForkedLog(dict[int, bytes]):
         return self._members
 
     def may_lose_data(self, node_id: str) -> bool:
-        """Whether this node may lose its memory. While others are left behind, it could join those instead."""
+        """Whether this node may lose its data. A member may not while nodes are left behind: it could join them."""
         return (self._is_behind(node_id) or not any(map(self._is_behind, self.behind))) and self._may_lose_data(node_id)
 
     def on_apply(self, node: SimNode, index: int, data: bytes) -> None:
-        """Compare an entry that a node applies, if the node belongs to the forced side."""
+        """Apply an entry at a node, and compare it with the recorded log unless the node is left behind."""
         if self._is_behind(node.id) and node.id in self.members():
             self.behind[node.id][-1][1] = self._cluster.world.now_s
         if not self._is_behind(node.id):
@@ -65,7 +65,7 @@ class ForkedLog(dict[int, bytes]):
         return bool(spans) and spans[-1][1] == _NEVER
 
     def fork(self, node_id: str, first: int, term: int) -> None:
-        """Continue with this node alone, from this term on; it does not share the entries from index `first` on."""
+        """Record that `node_id` continues alone from `term` on, and that the entries from index `first` on are lost."""
         now_s = self._cluster.world.now_s
         self._history = history_of(term)
         self.forks.append((now_s, first))
@@ -78,7 +78,7 @@ class ForkedLog(dict[int, bytes]):
             self.behind[node_id][-1][1] = now_s
 
     def may_be_missed(self, request: Request) -> bool:
-        """Whether a response may be missing from the log."""
+        """Whether a forced bootstrap excuses that this answered request is missing from the log."""
         at_s = request.answered_s
         return at_s is not None and (
             any(at_s <= fork_s and request.index >= first for fork_s, first in self.forks)
@@ -87,7 +87,7 @@ class ForkedLog(dict[int, bytes]):
 
 
 def isolate(cluster: Cluster, *survivors: str) -> ForkedLog:
-    """Crash all other nodes. After a restart, nodes are compared with the side they belong to."""
+    """Crash all nodes but the `survivors`, and make the cluster record its log as a `ForkedLog`, which is returned."""
     if not isinstance(cluster.log, ForkedLog):
         forked = ForkedLog(cluster)
         cluster.log = forked
@@ -114,9 +114,9 @@ def furthest(cluster: Cluster, survivors: Sequence[str]) -> str:
 
 
 def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool:
-    """Make a node the whole cluster, as an operator would after `isolate`; False if it refuses, is down or paused.
+    """Make a node the whole cluster, as an operator would. Returns False if it refuses, is down or is paused.
 
-    It must have every committed entry that one of the survivors has.
+    Call `isolate` first. A violation is recorded if the node lacks a committed entry that one of the `survivors` has.
     """
     consensus, forked = cluster.nodes[node_id].consensus, cluster.log
     # A real operator is informed once the change is on disk; here the disk is assumed to work.

@@ -124,10 +124,9 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
 def _indexes_match(machine: StateMachine) -> Iterator[str]:
     """Every index and timer has exactly the entries that follow from the jobs, queues, keys and schedules.
 
-    QUEUED jobs are among the ready jobs, by type and by each tag. SCHEDULED and IN_PROGRESS jobs
-    are due once, so that each of the latter has one lease. Waiting jobs are in the expiries, if
-    they expire. Finished jobs are among those of their queue, unless an unfinished job depends on
-    them.
+    QUEUED jobs are in the ready index, by type and by each tag. SCHEDULED and IN_PROGRESS jobs have exactly one timer,
+    so a leased job has one lease. Waiting jobs with a deadline have an expiry timer. Finished jobs are in their queue's
+    list of finished jobs, unless an unfinished job depends on them.
     """
     found, expected = Counter(entries(machine.state)), Counter(expected_entries(machine.state))
     yield from (f"unexpected entry: {entry}" for entry in found - expected)
@@ -184,7 +183,7 @@ def _tokens_are_unique(machine: StateMachine) -> Iterator[str]:
 def _attempts_are_bounded(machine: StateMachine) -> Iterator[str]:
     """A job with `max_attempts` of its own is handed out at most so often, and does not wait after its last attempt.
 
-    That of its queue may have been higher when the job was handed out, or when it was to be retried.
+    A queue's `max_attempts` is not checked: it may have been higher when the job was handed out or retried.
     """
     for job in machine.state.jobs:
         last = job.max_attempts - (job.status in WAITING) if job.max_attempts else job.attempt
@@ -252,9 +251,9 @@ def _jobs_wait_for_their_parents(machine: StateMachine) -> Iterator[str]:
 
 
 def _order_keys_have_one_line(machine: StateMachine) -> Iterator[str]:
-    """Each unfinished job with an order key is once in the line of its key, and each line has a first job.
+    """Each unfinished job with an order key is exactly once in that key's waiting line, which has a first job.
 
-    If that one is BLOCKED, the others are newer: it may depend on older jobs.
+    If the first job is BLOCKED, all other jobs of the line are newer, because the first job may depend on older jobs.
     """
     keys = machine.state.order_keys
     found = Counter((name, job_id) for name, first, others in order_lines(machine.state) for job_id in (first, *others))
@@ -271,7 +270,7 @@ def _order_keys_have_one_line(machine: StateMachine) -> Iterator[str]:
 
 
 def _parents_will_notify(machine: StateMachine) -> Iterator[str]:
-    """Each parent that a BLOCKED job waits for is unfinished, or has a pending notification, or may be redriven."""
+    """No job stays BLOCKED by mistake: each awaited dependency is unfinished, about to notify it, or redrivable."""
     jobs, dependencies = machine.state.jobs, machine.state.dependencies
     pending = {(ended.job_id, job_id) for ended in dependencies.ended for job_id in dependencies.to_notify(ended)}
     for job in jobs:
@@ -338,7 +337,7 @@ def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
 
 
 def _searches_are_current(machine: StateMachine) -> Iterator[str]:
-    """What is remembered of a search is what it would find now."""
+    """Each cached search among a queue's ready jobs holds exactly the jobs that match the search now."""
     for queue in machine.state.queues.values():
         ready = [job for job in machine.state.jobs if job.status == QUEUED and job.queue == queue.name]
         for part in parts_of(queue):
@@ -367,7 +366,7 @@ def _rate_limits_hold(machine: StateMachine) -> Iterator[str]:
 
 
 def _shared_limits_hold(machine: StateMachine) -> Iterator[str]:
-    """A limiter of a shared limit lets its jobs through exactly if the limit has room for one of them now."""
+    """For each queue and job weight, a shared limit's gate is open exactly if the limit has room for such a job now."""
     for limit in machine.state.shared_limits:
         for weight, queue, limiter in limit.places:
             has_room = not any(limit.reasons(weight, machine.now_ms))
@@ -377,14 +376,14 @@ def _shared_limits_hold(machine: StateMachine) -> Iterator[str]:
 
 
 def _push_targets_are_current(machine: StateMachine) -> Iterator[str]:
-    """`pushed` contains the current settings of every queue with a push target."""
+    """The index `state.pushed` has the current settings of exactly the queues with a push URL."""
     settings = {name: queue.settings for name, queue in machine.state.queues.items() if queue.settings.push_url}
     if machine.state.pushed != settings:
         yield f"the push targets are of {sorted(settings)}, but {sorted(machine.state.pushed)} are recorded"
 
 
 def _unique_keys_have_holders(machine: StateMachine) -> Iterator[str]:
-    """Each unique key without a window is held by a job that names it and is within its scope.
+    """Each taken unique key without a time window belongs to a job that has the key and a status in the key's scope.
 
     A key with a window may outlive its job, and stay behind when the job moves to another queue.
     """
@@ -401,7 +400,7 @@ def _unique_keys_have_holders(machine: StateMachine) -> Iterator[str]:
 
 
 def _slots_ascend(machine: StateMachine) -> Iterator[str]:
-    """The slots of a schedule ascend up to `planned_ms`, and the first one is due; paused schedules have none."""
+    """A schedule's planned run times ascend up to `planned_ms`, and the first has a timer; a paused one has none."""
     for schedule in machine.state.schedules:
         name, slots = schedule.name, schedule.slots
         if list(slots) != sorted(set(slots)) or (slots and slots[-1] != schedule.planned_ms):
@@ -423,7 +422,7 @@ def _next_due_is_the_earliest(machine: StateMachine) -> Iterator[str]:
 
 
 def _labels_are_bounded(machine: StateMachine) -> Iterator[str]:
-    """Each queue has at most as many and as large labels as it may."""
+    """The labels of each queue are within the limits for their number and total length."""
     for queue in machine.state.queues.values():
         labels = queue.settings.labels
         chars = sum(len(name) + len(value) for name, value in labels.items())
@@ -459,7 +458,7 @@ def _sessions_are_consistent(machine: StateMachine) -> Iterator[str]:
 def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     """Idempotency-Keys are ordered by age, those of a session by number, and their total weight equals a recount.
 
-    Only the session and the receipt of the last key can exceed the limit: their size was not known before.
+    The limit may be exceeded only by the last key's session and stored response, whose size was not known in advance.
     Keys stay when the limit is lowered, so from level 6 on this checks its upper bound, and the model checks the rest.
     """
     remembered, sessions = machine.keys.dump(), machine.keys.dump_sessions()
@@ -485,7 +484,7 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
 
 
 def entries(state: State) -> Iterator[str]:
-    """The entries of all indexes and timers."""
+    """Describe each actual entry of the state's indexes and timers as a line of text, for comparison."""
     for queue in state.queues.values():
         for ready in parts_of(queue):
             for what, group_keys, (priority, job_id) in places_in(ready):
@@ -528,7 +527,7 @@ def _relations(state: State) -> Iterator[str]:
 
 
 def expected_entries(state: State) -> Iterator[str]:
-    """The entries that all indexes and timers should have."""
+    """Describe each entry that the state's indexes and timers should have as a line of text, for comparison."""
     for job in state.jobs:
         yield from _expected_of(state, job)
     held = Counter((job.queue, job.limit_key) for job in state.jobs if job.status == IN_PROGRESS and job.limit_key)
@@ -600,12 +599,12 @@ def _of_limit_key(queue: str, key: str, held: int, ready: int) -> str:
 
 
 def _of_shared_limit(name: str, in_use: int, jobs: dict[tuple[int, str], int]) -> str:
-    """jobs: number of ready and leased jobs by weight and queue."""
+    """Describe a shared limit's usage as text. `jobs` counts its ready and leased jobs by (weight, queue)."""
     return f"shared limit {name} with {in_use} units in use and the jobs {jobs}"
 
 
 def parts_of(queue: Queue) -> tuple[ReadyJobs | FairQueue, ...]:
-    """The ready jobs without keys, and those with keys."""
+    """The queue's indexes of ready jobs: one for jobs without group keys and, if present, one for jobs with them."""
     return (queue.ready.plain, queue.ready) if isinstance(queue.ready, FairQueue) else (queue.ready,)
 
 
@@ -624,7 +623,7 @@ def places_in(ready: ReadyJobs | FairQueue) -> Iterator[tuple[What, GroupKeys | 
 
 
 def order_lines(state: State) -> Iterator[tuple[str, int, tuple[int, ...]]]:
-    """The line of each order key: (name, first job, the others)."""
+    """Yield the waiting line of each order key, as (name, id of the first job, ids of the jobs behind it)."""
     lines = state.order_keys._lines.items()
     return ((name, line.first, tuple(each_of(line.others))) for name, line in lines)
 

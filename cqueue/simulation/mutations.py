@@ -4,7 +4,7 @@
 PySyncObj does, or what an obvious implementation would do. tests/simulation checks for each fix that its scenario fails
 without it.
 
-The same goes for the `RULES` of jobs, each of which replaced another one. The model of the queue finds the old ones.
+`--without` also takes a name from `RULES`, and then restores an earlier behaviour of jobs, which the model detects.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def replaced(owner: Any, **values: object) -> Iterator[None]:
 
 @contextmanager
 def without(name: str | None) -> Iterator[None]:
-    """Switch off the fix or rule `name` for the duration of a `with` statement; None: none."""
+    """Switch off the fix or rule `name` for the duration of a `with` statement. None switches nothing off."""
     if name is None:
         yield
         return
@@ -247,7 +247,7 @@ class _RecoveryByMajority(Recovery):
 
 
 def _find_among_first(self: Any, search: Any, rank: Any = None) -> Iterator[Any]:
-    """Look at a few jobs, and give up."""
+    """A faulty search of ready jobs, which finds matches only among the first three jobs."""
     looked_at = set(islice(self.ids(), 3))
     return (found for found in _found_by(self, search, rank) if found[1] in looked_at)
 
@@ -311,7 +311,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "window": (log_replication, "WINDOW_BYTES_MAX", 1 << 60),
     "written-after-failed-sync": (Segment, "write_again", _always(None)),
 }
-"""{fix: (owner, attribute, replacement)}."""
+"""For each fix, the patch that switches it off: (class or module, attribute name, faulty replacement)."""
 FIXES: Final = tuple(_REPLACEMENTS)
 _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "age-since-ready": (Job, "ready_ms", property(lambda job: job.created_ms)),
@@ -331,5 +331,5 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "successes-go-first": (retention, "_LINES", dict.fromkeys(retention._LINES, 0)),
     "whatever-stopped-returns": (settle, "may_restart", lambda _state, job: job.status == DEAD),
 }
-"""{rule: (owner, attribute, replacement)}."""
+"""For each rule about jobs, the patch that restores the earlier behaviour: (class or module, attribute, value)."""
 RULES: Final = tuple(_OLD_RULES)

@@ -29,7 +29,7 @@ RECONNECT_S_MIN, RECONNECT_S_MAX = 0.02, 0.6
 STALL_S_MAX: Final = 3.0
 """A direction stalled for longer breaks the connection, like unacknowledged data in TCP."""
 NOTICE_S: Final = 0.05
-"""How often an end checks whether the other one has closed, after the last message to it has arrived."""
+"""How often a node whose peer has closed the connection checks whether all messages in flight have been read."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -66,7 +66,7 @@ class SimTransport(HoldingTransport):
         return self._network.is_connected(self._me, node_id)
 
     def _write(self, messages: list[tuple[str, Message]]) -> None:
-        """Pass messages to the network, which sends them once the disk is done."""
+        """Pass messages to the network, delayed by the time that the node's disk commits take."""
         for peer, message in messages:
             self._network.send(self._me, peer, _encode(message), self._disk.busy_s)
 
@@ -85,13 +85,13 @@ class SimTransport(HoldingTransport):
 
 
 class Network:
-    """All connections. Directions are (from, to).
+    """The simulated connections between all nodes. A direction is a pair of node ids, (from, to).
 
     transports: {node id: SimTransport of a running node}.
     stalled: {direction: since when}. slow: {direction: maximum extra delay in seconds}.
     stops: {direction: condition}: a stall starts before the first message for which the condition is true.
     hiccup_s_max: the maximum extra delay of one message in a hundred.
-    twice: directions in which every message arrives twice, which real connections never do.
+    duplicated: directions in which every message arrives twice, which real connections never do.
     sent_bytes: {direction: bytes sent so far}.
     """
 
@@ -128,7 +128,7 @@ class Network:
             self.reconnect(node_id, other)
 
     def down(self, node_id: str) -> None:
-        """Handle the end of a node: the others notice after they have read what it sent."""
+        """Close the connections of a stopped node. Its peers notice after they have read its messages in flight."""
         if self.transports.pop(node_id, None) is None:
             return
         for other in self._others(node_id):
@@ -147,7 +147,7 @@ class Network:
         if is_whole or a not in self.transports or b not in self.transports:
             return
         if b not in self.transports[a].nodes or a not in self.transports[b].nodes:
-            return  # one does not know the other as a member yet: it will connect when it learns of it
+            return  # a node connects only after it has learned that its peer is a member
         if (a, b) in self.stalled or (b, a) in self.stalled:
             self.reconnect(a, b)
             return

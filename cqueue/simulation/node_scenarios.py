@@ -1,4 +1,4 @@
-"""Scenarios about single nodes: their disks and clocks, and what operators do with them."""
+"""Scripted fault scenarios about disks, clocks and operator actions; each fails if one fix is switched off."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from cqueue.simulation.scenario_steps import (
 
 @scenario("journal-before-word", Setup(3))
 def crash_before_commit(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """A node crashes after it acknowledged an entry and before it commits it."""
+    """A follower crashes after it prepared the acknowledgement of an entry and before it writes the entry to disk."""
     stage.isolate(n3)
     stage.cluster.nodes[n2].disk.crash_at_commit = "before"
     stage.write(n1)
@@ -37,7 +37,7 @@ def crash_before_commit(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("stored-before-answered", Setup(1))
 def single_node_crashes_before_commit(stage: Stage, n1: str) -> None:
-    """A node without others crashes after it applied an entry and before it commits it."""
+    """The only node of a cluster crashes after it applied an entry and before it writes the entry to disk."""
     stage.cluster.nodes[n1].disk.crash_at_commit = "before"
     stage.write(n1)
     stage.reach(lambda: stage.cluster.nodes[n1].replica is None)
@@ -46,7 +46,7 @@ def single_node_crashes_before_commit(stage: Stage, n1: str) -> None:
 
 @scenario("synced-before-counted", Setup(3))
 def leader_crashes_before_commit(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """A leader with a slow disk sends an entry to a follower, whose client waits, and crashes before it commits."""
+    """A leader sends an entry to a follower whose client waits, and crashes before its slow disk has the entry."""
     stage.isolate(n3)
     stage.cluster.nodes[n1].disk.commit_s = 0.005
     stage.cluster.nodes[n1].disk.crash_at_commit = "before"
@@ -129,7 +129,7 @@ def power_loss_after_vote(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("lost-entries-are-replaced", Setup(3, fsync="interval"))
 def power_loss_takes_committed_entry(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """A node holds a committed entry that the only other one with it forgot in a power failure."""
+    """Two nodes commit an entry; one loses the entry in a power failure and then leads, so the other must drop it."""
     stage.isolate(n1)
     stage.expire_leader()
     stage.lead(n2)
@@ -175,7 +175,7 @@ def wrong_wall_clocks(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("time-from-voters", Setup(3))
 def leader_for_a_moment(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """After all nodes were down, a leader dies that only one other node has heard. The third one leads next."""
+    """After a full restart, a leader reaches one node and dies; the third node, with a wrong clock, leads next."""
     for node_id in stage.ids:
         stage.cluster.crash(node_id, wipe=False)
     stage.cluster.nodes[n3].clock.far_ms = 3_600_000
@@ -206,9 +206,9 @@ def leader_stops(stage: Stage, n1: str, n2: str, n3: str) -> None:
 @scenario("terms-of-its-own", Setup(3, compact_bytes=3_000, trailing_entries=0))
 @scenario("committed-entries-stay", Setup(3))
 def old_node_joins_forced_cluster(stage: Stage, n1: str, n2: str, n3: str, entries: int = 8) -> None:
-    """After a forced bootstrap the old nodes continue without the forced one, and one of them is then added to it.
+    """One node is forced to be its own cluster; the old nodes keep writing, and one of them then joins that node.
 
-    entries: how many the old nodes write meanwhile.
+    `entries` is the number of entries that the old nodes write meanwhile.
     """
     stage.make_whole_cluster(n1)
     stage.write_each(n1, *(5 * [10]))
@@ -227,7 +227,7 @@ def old_node_joins_forced_cluster(stage: Stage, n1: str, n2: str, n3: str, entri
 
 @scenario("own-log-only", Setup(3, compact_bytes=3_000, trailing_entries=0))
 def old_node_restarts_in_forced_cluster(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """A node with a later snapshot of its own joins a forced cluster, gets more entries there, and restarts."""
+    """A node with a newer snapshot of the old cluster joins a force-bootstrapped one, gets entries, and restarts."""
     stage.quick_snapshots()
     old_node_joins_forced_cluster(stage, n1, n2, n3, entries=30)
     stage.write_each(n1, *(40 * [10]))
@@ -280,7 +280,7 @@ def failed_sync_and_power_loss(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("synced-before-committed", Setup(3))
 def failed_sync_while_a_node_is_added(stage: Stage, n1: str, n2: str, *_: str) -> None:
-    """A node that is the whole cluster adds another one. Its sync fails, and it loses power."""
+    """The only member of a cluster adds a second node; then a sync of the first node fails, and it loses power."""
     stage.make_whole_cluster(n1)
     stage.cluster.start(n2)
     stage.withhold(n2, n1, since=acknowledges_beyond(stage.node(n1).last_index))
@@ -313,7 +313,7 @@ def power_loss_after_snapshot(stage: Stage, n1: str, *_: str) -> None:
 
 @scenario("damage-is-noticed", Setup(3))
 def damaged_record(stage: Stage, n1: str, n2: str, *_: str) -> None:
-    """A byte changes in the journal of a node that is down, in one of the newest records but the last."""
+    """A byte is corrupted in a stopped node's journal, in a recent record that is not the last one."""
     stage.write_each(n1, 200, 200, 200)
     stage.run(0.05)
     disk = stage.cluster.nodes[n2].disk
@@ -326,14 +326,14 @@ def damaged_record(stage: Stage, n1: str, n2: str, *_: str) -> None:
 
 @scenario("lost-journal-is-noticed", Setup(3))
 def lost_journal(stage: Stage, _n1: str, n2: str, *_: str) -> None:
-    """The journal of a node that is down is gone, but not what is beside it."""
+    """A stopped node's journal is deleted, while the other files of its data directory remain."""
     stage.cluster.crash(n2, wipe=False)
     rmtree(stage.cluster.nodes[n2].disk.path / JOURNAL)
     _start_or_refuse(stage, n2)
 
 
 def _start_or_refuse(stage: Stage, node_id: str) -> None:
-    """Start a node that has lost data. If it notices, its directory is emptied."""
+    """Start a node with damaged data. If the node refuses to start, empty its data directory."""
     node = stage.cluster.nodes[node_id]
     node.disk.is_damaged = True
     stage.cluster.start(node_id)
@@ -354,7 +354,7 @@ def deleted_journal(stage: Stage, n1: str, n2: str, *_: str) -> None:
 
 @scenario("whole-changes-only", Setup(3, compact_bytes=3_000, trailing_entries=0))
 def snapshot_cannot_be_stored(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """An emptied node joins a forced cluster, and cannot store the snapshot that its log then begins with."""
+    """An emptied node joins a force-bootstrapped cluster, and its sync fails while it stores the leader's snapshot."""
     stage.quick_snapshots()
     stage.make_whole_cluster(n1)
     stage.write_each(n1, *(10 * [LARGE]))

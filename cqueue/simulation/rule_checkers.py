@@ -35,11 +35,11 @@ TAG = "schedule"
 
 Operations = Sequence[Operation]
 Results = Sequence[Result]
-"""Of the entry that was just applied; empty for one that was not, because it is repeated."""
+"""The results of the log entry that was just applied; empty if the entry was skipped as a repetition."""
 
 
 class Slots:
-    """Checks that each slot of a schedule has exactly one job, unless its policy skips the slot.
+    """Checks that each planned run time ("slot") of a schedule gets exactly one job, unless a policy skips it.
 
     first_id: the first job id that the next entry can assign. _seen: (schedule, slot) of all slots that had a job.
     _planned: all plans seen; a repeated one is ignored.
@@ -68,7 +68,7 @@ class Slots:
 
 
 def _left_out(machine: StateMachine, planned: Planned) -> Iterator[str]:
-    """Check the slots that an accepted plan skips: each must be missed already, and in excess of `missed_max`."""
+    """Yield violations for a plan's run times: only missed runs beyond the schedule's `missed_max` may be left out."""
     schedule, last_ms = machine.state.schedules.get(planned.name), planned.slots[-1]
     if schedule is None or (schedule.changed_index, schedule.planned_ms) != (planned.changed_index, last_ms):
         return
@@ -190,13 +190,13 @@ class SharedLimits:
         self._paid: dict[str, list[tuple[int, int]]] = {}
 
     def refund(self, now_ms: int, group_keys: GroupKeys) -> None:
-        """Record that a job was given back as not begun."""
+        """Refund a job's units to its shared limit, because the job was released before a handler began it."""
         self._paid.setdefault(group_keys.shared, []).append((now_ms, -group_keys.weight))
 
     def check(
         self, machine: StateMachine, operations: Sequence[Operation], leased: list[Job], new: list[Job]
     ) -> Iterator[str]:
-        """Yield the violations of an entry with these operations. new: the leased jobs that it handed out, in order."""
+        """Yield an entry's violations. `leased` has all leased jobs, and `new` those that it handed out, in order."""
         changed = {each.limit for each in operations if isinstance(each, SetLimit | DropLimit)}
         self._paid = {name: paid for name, paid in self._paid.items() if name not in changed}
         for job in new:
@@ -222,7 +222,7 @@ class SharedLimits:
 
 
 def _too_fast(paid: list[tuple[int, int]], rate_milli: int, burst: int) -> Iterator[tuple[int, int]]:
-    """(since, units) of each period up to the last payment in which more was paid than a rate limit allows."""
+    """Yield (start time, units) for each period up to the last (time, units) in `paid` that exceeds the rate limit."""
     now_ms, units = paid[-1][0], 0
     for since_ms, at_once in groupby(reversed(paid), itemgetter(0)) if rate_milli else ():
         units += sum(each for _, each in at_once)
@@ -231,11 +231,11 @@ def _too_fast(paid: list[tuple[int, int]], rate_milli: int, burst: int) -> Itera
 
 
 Whose = tuple[str, str | None]
-"""A queue, and one of its limit keys; None: all jobs of the queue."""
+"""The jobs that a limit covers: (queue, limit key), or (queue, None) for all jobs of the queue."""
 
 
 class Policies:
-    """Checks limits and fairness.
+    """Checks after each log entry that jobs were handed out within the concurrency limits, rate limits and fairness.
 
     - When a job is handed out, no more jobs of its queue or limit key are leased than allowed.
     - In any period, no more jobs are handed out than the rate allows, plus one burst and the jobs that were given back
@@ -244,10 +244,10 @@ class Policies:
     - A key that always has a ready job is not starved: until it is served, no other key is served more often than their
       weights allow.
 
-    _handed_out: (time, 1) of each job since the settings of its queue changed; a refund has -1. _leased: the jobs that
-    were leased before the entry, by lease token. _waiting: ready jobs,
-    with their last lease token: {(id, token): (queue, fairness key)}. _passed: for each of those keys, how often each
-    other key was served since.
+    _handed_out: (time, 1) of each job since the settings of its queue changed; a refund has -1.
+    _leased: the jobs that were leased before the entry, by lease token.
+    _waiting: the ready jobs, as {(id, last lease token): (queue, fairness key)}.
+    _passed: for each waiting fairness key, how often each other key was served while it waited.
     """
 
     def __init__(self) -> None:
@@ -278,7 +278,7 @@ class Policies:
         yield from self._turns(machine, ready, new, is_filtered=is_filtered)
 
     def _note_refunds(self, machine: StateMachine, operations: Operations, leased: list[Job]) -> None:
-        """Count each lease as refunded that ended in an entry which may have given jobs back as not begun."""
+        """If the entry may have released jobs that no handler began, refund rate tokens for every lease it ended."""
         before, self._leased = self._leased, {job.lease_token: copy(job) for job in leased}
         if machine.state.rules < V0_6 or not any(map(_may_refund, operations)):
             return
@@ -333,7 +333,7 @@ def _all_of(job: Job) -> tuple[Whose, ...]:
 
 
 def _limits_of(settings: QueueSettings, whose: Whose) -> tuple[int, int, int]:
-    """Maximum of leased jobs, rate and burst."""
+    """The (maximum of leased jobs, rate per 1,000 s, burst) that applies to a queue or to one of its limit keys."""
     if whose[1] is None:
         most, rate_milli, burst = settings.max_in_progress, settings.rate_milli, settings.rate_burst
     else:

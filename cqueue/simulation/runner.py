@@ -1,4 +1,4 @@
-"""Runs one seed or one directed scenario, from the start of the cluster to the verdict."""
+"""Runs one simulation, with random faults from a seed or with a scripted scenario, and returns the verdict."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ SETTLE_S: Final = 15.0
 """Time after all repairs in which the nodes must agree and become ready."""
 RECHECK_S: Final = 0.05
 RECHECKS: Final = 20
-"""How often to check again, in case a change was still in progress."""
+"""How many times the final check that all nodes agree is repeated, in case a change was still in progress."""
 SEARCHED_S_MAX: Final = 6.0
-"""Runs up to this length are also checked without the log; they use only the original operations and long leases."""
+"""Runs up to this length also get the linearizability search; they use only basic operations and long leases."""
 DURABLE_SHARE: Final = 0.6
 FSYNC_MODES: Final = ("always", "always", "interval", "never")
 COMPACT_BYTES: Final = (2_000, 20_000, 1 << 40)
@@ -58,11 +58,11 @@ LIMITS: Final = {
     "SWEEP_JOBS_MAX": 3,
     "SWEEP_SLOTS_MAX": 2,
 }
-"""Small enough to be reached in a run, and for the model to keep up."""
+"""Overrides for `cqueue.core.limits`, small enough to be reached in a run and for the slow model to keep up."""
 LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, V0_5, LEVEL)
-"""Some clusters start with an earlier version, and are upgraded during the run."""
+"""The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
-"""Some clusters give ids as if they answered together with others."""
+"""The cluster numbers, chosen by seed. A number selects a range of job ids; None is a standalone cluster."""
 BOUNDS: Final = ((60, 45_000), (60, 35_000))
 """Limits for jobs and bytes, low enough to be reached."""
 
@@ -95,7 +95,7 @@ def run(
     without: str | None = None,
     with_children: bool = True,
 ) -> Verdict:
-    """Simulate a cluster with faults, let it settle, and check it.
+    """Simulate a cluster under random faults, repair the faults, wait for the nodes to agree, and check the run.
 
     Args:
         seed: determines the whole run.
@@ -103,7 +103,7 @@ def run(
         seconds: simulated duration.
         faults: names from `cqueue.simulation.faults.KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
-        with_children: see `OperationGenerator`.
+        with_children: whether consumers also add child jobs and follow-up jobs.
     """
     world = World(seed)
     rng = world.random
@@ -153,7 +153,7 @@ def simulated(without: str | None) -> Iterator[None]:
 
 
 def judge(seed: int, cluster: Cluster, history: list[Request]) -> Verdict:
-    """Let a cluster without faults settle, and check it."""
+    """Run a repaired cluster until its nodes have had time to agree, and check the nodes and the client history."""
     world = cluster.world
     world.run_until(world.now_s + SETTLE_S)
     unsettled = _unsettled(cluster)
@@ -247,10 +247,10 @@ def _trace(world: World, history: list[Request], violations: list[str]) -> list[
 
 
 def run_scenario(name: str, *, seed: int = 0, without: str | None = None) -> Verdict:
-    """Run the scenario `name` of `SCENARIOS`, repair everything, let the cluster settle, and check it.
+    """Run the scenario `name` of `SCENARIOS`, repair all faults, wait for the nodes to agree, and check the run.
 
     Args:
-        name: of the scenario.
+        name: the name of the scenario.
         seed: determines what the scenario leaves open, such as delays.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
     """

@@ -73,7 +73,7 @@ def repeated_append(stage: Stage, *ids: str) -> None:
 
 @scenario("newer-state-stays", Setup(5, compact_bytes=3_000, trailing_entries=0))
 def outdated_snapshot(stage: Stage, *ids: str) -> None:
-    """A node requests entries that only a snapshot has, and is past them when the snapshot arrives."""
+    """A follower asks for compacted entries, and already has later entries when the leader's snapshot arrives."""
     n1, n2, n3, n4, n5 = ids
     stage.quick_snapshots()
     known = stage.agree(*stage.ids)
@@ -173,7 +173,7 @@ def repeated_proposal(stage: Stage, n1: str, n2: str, n3: str) -> None:
     stage.run(0.3)
 
 
-# -- nodes that return with an earlier memory, and the loss of a majority --------------------------
+# -- nodes that return with outdated data, and the loss of a majority ------------------------------
 
 
 @scenario("newest-memory-counts", Setup(3, level_max=LIVES_LEVEL))
@@ -211,7 +211,7 @@ def two_survivors(stage: Stage, *ids: str) -> None:
 
 @scenario("leads-with-majority", Setup(3))
 def majority_returns_empty(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """Two of three nodes lose their disks and return at once. An operator continues with the third, which led."""
+    """Two of three nodes restart with empty disks, and an operator forces the former leader to continue alone."""
     forks.isolate(stage.cluster, n1)
     for other in (n2, n3):
         stage.cluster.nodes[other].disk.wipe()
@@ -227,7 +227,7 @@ def majority_returns_empty(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("replaced-node-recovers", Setup(3, fsync="interval", compact_bytes=3_000, trailing_entries=0))
 def snapshot_from_before_the_others(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """The others forgot an entry in a power failure. Their snapshot is from when the node that has it was alone."""
+    """A power cut undoes a commit; the old leader gets a snapshot listing it as sole member and must not lead alone."""
     stage.quick_snapshots()
     stage.make_whole_cluster(n1)
     stage.write_each(n1, *(10 * [LARGE]))

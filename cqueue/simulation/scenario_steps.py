@@ -29,14 +29,14 @@ STEP_S: Final = 0.005
 SILENCE_S: Final = 0.6
 """After this time without messages, followers give up their leader and may vote for any candidate."""
 LATE_S: Final = 0.2
-"""The minimum distance to which the election timeouts of all other nodes are postponed."""
+"""While a scenario controls elections, the other nodes' election timeouts are kept at least this far ahead."""
 PATIENCE_S: Final = 5.0
 QUIET_S: Final = 0.2
 """A pause before each scenario, after which no messages are in flight."""
 AGAIN_S: Final = 0.15
-"""Time to request and receive votes, or pre-votes and votes."""
+"""The time between two forced election attempts of a node: enough for a round of pre-votes and votes."""
 SLOWLY_S: Final = 0.006
-"""Between two writes that must not share a log entry."""
+"""The pause between two writes that must not share a log entry."""
 LARGE, SMALL = 2_000, 10
 """Payload sizes in bytes: with `compact_bytes=3_000`, two large jobs make a node compact its log, small ones do not."""
 
@@ -46,7 +46,7 @@ class Failed(Exception):
 
 
 class Stage:
-    """A cluster in which only the faults of the scenario happen.
+    """A simulated cluster that a scenario script controls; only the faults in the script happen.
 
     history: requests of clients. violations: violated expectations of the scenario.
     """
@@ -115,14 +115,14 @@ class Stage:
     # -- nodes ---------------------------------------------------------------------------------
 
     def node(self, node_id: str) -> Consensus:
-        """The consensus of a node that is up."""
+        """The Raft object of a running node. Raises `Failed` if the node is down."""
         consensus = self.cluster.nodes[node_id].consensus
         if consensus is None:
             raise Failed
         return consensus
 
     def lead(self, node_id: str) -> None:
-        """Let the election timeout of `node_id` end before all others, until it leads."""
+        """Make `node_id` the leader, by starting its elections repeatedly and postponing those of all other nodes."""
         began_s = again_s = self.world.now_s
         while not self.node(node_id).is_leader:
             if self.world.now_s - began_s > PATIENCE_S:
@@ -148,12 +148,12 @@ class Stage:
         self.run(STEP_S)
 
     def campaign(self, node_id: str) -> None:
-        """Let the election timeout of `node_id` end once, whether it wins the election or not."""
+        """Make `node_id` start one election now, without waiting for the outcome."""
         self.node(node_id)._election_at_s = self.world.now_s - STEP_S
         self.cluster.wake(node_id)
 
     def continue_with(self, leader: str, *others: str) -> None:
-        """Isolate these nodes as a group; if they elect `leader`, enqueue one more job there."""
+        """Cut `leader` and `others` off from the remaining nodes; if they elect `leader`, enqueue a job there."""
         together = (leader, *others)
         self.isolate(*together)
         for a, b in permutations(together, 2):
@@ -164,14 +164,14 @@ class Stage:
             self.run(0.3)
 
     def make_whole_cluster(self, node_id: str) -> None:
-        """Let an operator continue with this node alone, after all others have crashed."""
+        """Crash all other nodes, and force this node to become a cluster of its own, as an operator would."""
         forks.isolate(self.cluster, node_id)
         self.reach(lambda: self.node(node_id).leader_id is None)
         forks.force(self.cluster, node_id)
         self.reach(lambda: self.node(node_id).is_leader)
 
     def agree(self, *ids: str) -> int:
-        """Wait until the logs of these nodes end with the same entry and are applied as far as the first one's.
+        """Wait until these nodes have the same last log entry, and have applied as much as the first node in `ids`.
 
         Returns the index of the last entry.
         """
@@ -186,7 +186,7 @@ class Stage:
             node.disk.making_s = 0.0001
 
     def repair(self) -> None:
-        """Repair all faults, and start all nodes."""
+        """Repair the network, end all pauses, and start all nodes. Faults of disks and clocks stay as they are."""
         self.world.log("everything is repaired")
         self.network.stops.clear()
         self.network.duplicated.clear()
@@ -221,7 +221,7 @@ class Stage:
             self.network.stops[a, b] = since
 
     def release(self, a: str, b: str) -> None:
-        """Deliver the withheld messages."""
+        """Stop withholding messages from `a` to `b`, and deliver the messages that were held back."""
         self.network.heal(a, b)
         self.network.stops.pop((a, b), None)
 
@@ -259,7 +259,7 @@ class Stage:
         return request
 
     def order(self, node_id: str, order: Order) -> list[int]:
-        """Give an operator's order to a node. Returns a list that gets the outcome."""
+        """Send a membership command to a node. Returns a list to which the outcome is appended when it arrives."""
         outcomes: list[int] = []
         replica = self.cluster.nodes[node_id].replica
         if replica is None:
@@ -307,7 +307,7 @@ def is_kind(*kinds: str) -> Callable[[Message], bool]:
 
 
 Steps = Callable[..., None]
-"""Called with the stage and the ids of its nodes."""
+"""The function of a scenario, called with the `Stage` and the ids of its nodes."""
 
 
 @dataclass(frozen=True)

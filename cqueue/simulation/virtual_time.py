@@ -45,14 +45,14 @@ class World:
         self.trace.append((self.now_s - START_S, line))
 
     def expo(self, mean_s: float) -> float:
-        """A random time with the given mean."""
+        """A random duration in seconds, exponentially distributed with the given mean."""
         return self.random.expovariate(1 / mean_s)
 
 
 class NodeClock:
     """A node's clock: simulated monotonic time, and a wall clock that may be wrong and may jump.
 
-    skew_ms: its error. far_ms: an additional, temporary error.
+    skew_ms: the error of the wall clock. far_ms: an additional, large and temporary error.
     """
 
     def __init__(self, world: World, skew_ms: int) -> None:
@@ -61,15 +61,15 @@ class NodeClock:
         self.far_ms = 0
 
     def monotonic_s(self) -> float:
-        """See `cqueue.raft.clock.Clock`."""
+        """The simulated monotonic time in seconds, which is the same on all nodes."""
         return self._world.now_s
 
     def wall_ms(self) -> int:
-        """See `cqueue.raft.clock.Clock`."""
+        """The node's wall clock in ms since the epoch, including its simulated errors."""
         return START_WALL_MS + int((self._world.now_s - START_S) * 1000) + self.skew_ms + self.far_ms
 
     def travelled_ms(self) -> int:
-        """See `cqueue.raft.clock.Clock`."""
+        """How far tests have moved the clock forward: always 0 in a simulation."""
         return 0
 
 
@@ -84,13 +84,13 @@ class Inline:
             self._found = Failed(str(error))
 
     def found(self) -> bytes | None:
-        """See `Work`."""
+        """Return the result of the computation, or raise `Failed` if it failed."""
         if isinstance(self._found, Failed):
             raise self._found
         return self._found
 
     def end(self) -> None:
-        """See `Work`."""
+        """Do nothing, because the computation has already finished and cannot be aborted."""
 
 
 class Child(Inline):
@@ -102,14 +102,14 @@ class Child(Inline):
         self._due_s = world.now_s + world.expo(mean_s)
 
     def found(self) -> bytes | None:
-        """See `Work`."""
+        """Return the result, or None until the simulated duration has passed. Raises `Failed` if the work failed."""
         return super().found() if self._due_s <= self._world.now_s else None
 
 
 class Thread:
     """A `threading.Thread` that does its work after some simulated time, or when it is waited for.
 
-    context: entered for the work, unless the node waits for it.
+    context: a context manager that is entered around the work, except when `join` runs the work early.
     """
 
     def __init__(
@@ -139,5 +139,5 @@ class Thread:
         return self._body is not None
 
     def end(self) -> None:
-        """Stop, as the process ends."""
+        """Discard the work if it has not run yet, as when the thread's process ends."""
         self._body = None

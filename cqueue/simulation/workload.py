@@ -1,4 +1,4 @@
-"""Simulated clients: their random requests, and the history of these and the responses."""
+"""Simulated clients: generates their random requests, and records the history of requests and responses."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ decode: Callable[[bytes], Result] = msgspec.msgpack.Decoder(Result).decode
 class Request:
     """One request. A retry under the same key is another `Request` with the same number.
 
-    Times are in simulated seconds; None: no response. outcome, index and body are those of the reply, see `cqueue.ipc`.
+    Times are in simulated seconds. `outcome`, `index` and `body` come from the reply, see `cqueue.ipc`. Without a
+    reply, `answered_s` and `outcome` are None.
     """
 
     number: int
@@ -120,7 +121,10 @@ class Workload:
         self._world.after(rng.choice(TIMEOUT_S) + wait_ms / 1000, time_out, disconnect)
 
     def _retry(self, request: Request) -> tuple[int, Operation] | None:
-        """What to retry after a request without a result: always with a key, else sometimes, as a new operation."""
+        """The (number, operation) to send again after a request got no result, or None for no retry.
+
+        An operation with an idempotency key is repeated as it is. Half of the others are repeated under a new number.
+        """
         if request.outcome == ipc.RESULT or isinstance(request.what, Query) or _waits_for_upgrade(request):
             return None
         if isinstance(request.what, Idempotent):
@@ -148,7 +152,7 @@ class Workload:
 
 
 def _waits_for_upgrade(request: Request) -> bool:
-    """Whether it is refused until all nodes run the newer version. The client does not retry it."""
+    """Whether the request was refused because not all nodes run the newer version. The client does not retry it."""
     return request.outcome == ipc.UNAVAILABLE and ipc.decode_failure(request.body).code == "not_upgraded"
 
 
@@ -199,23 +203,23 @@ UNIQUES: Final = (Unique("k", "queued"), Unique("k"), Unique("l"), Unique("m", "
 ON_FAILURE: Final[tuple[OnParentFailure, ...]] = ("cancel", "run", "block")
 BACKOFF: Final = Backoff("exponential", 200, 2_000, 50)
 NO_JOB: Final = 9 * 10**15
-"""Above all real job ids: an operation that names the job NO_JOB + n has the number n."""
+"""An id above all real job ids. An operation carries its request number n by naming the job NO_JOB + n."""
 CALLERS: Final = ("", "ann", "bob")
 """The callers to whom idempotency keys belong."""
 CLIENT_LIFE: Final = 150
-"""After so many requests of all clients, each client restarts."""
+"""Each client starts a new session, as after a restart, whenever all clients together sent this many requests."""
 REMEMBERED: Final = 40
 """How many ids of enqueued jobs a client remembers."""
 RULES: Final = (ops.Rule(every_ms=700), ops.Rule(every_ms=2_500), ops.Rule("* * * * *", "Europe/Berlin"))
 OVERLAPS: Final[tuple[ops.Overlap, ...]] = ("start", "start", "skip", "replace")
 SCHEDULES: Final = ("s", "t")
 IN_KEY: Final = (DropQueue, ops.ChangeSchedule, SetLimit, DropLimit)
-"""Operations whose number is their idempotency key."""
+"""The operations that have no field for their request number, and carry it in their idempotency key."""
 VERBS: Final[tuple[Literal["pause", "resume", "run", "drop"], ...]] = ("pause", "resume", "resume", "run", "drop")
 
 
 class OperationGenerator:
-    """Chooses operations and queries. Each operation contains its number.
+    """Generates random operations and queries. Each operation carries a request number that identifies it in the log.
 
     The number is stored where the log shows it, so that the checkers find it without asking a replica: in the payloads
     of an enqueue, the consumer of a dequeue, the results of a conclude, the error of a fail, the note of a progress
@@ -224,11 +228,11 @@ class OperationGenerator:
     the number.
 
     _held: (id, token) of jobs that were handed out. _added: ids of enqueued jobs. _parents: ids of jobs that may have
-    children. _stopped, _waiting: ids of jobs that
-    a query found, for an operation on all jobs that match a filter. _paused: the queue to resume next, if any.
+    children. _stopped, _waiting: ids of jobs that a query found, for an operation on all jobs that match a filter.
+    _paused: the queue to resume next, if any.
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
-    with_children: also reports that bring new jobs. Seeds that found a fault before there were any repeat it without.
+    with_children: also let consumers add new jobs. Seeds recorded before that feature reproduce their bug without it.
     """
 
     def __init__(
@@ -307,15 +311,15 @@ class OperationGenerator:
         return cast("Operation", operation)
 
     def with_key(self, operation: Operation, client: int, number: int, seen_index: int) -> Operation:
-        """Let a client repeat a dequeue if it loses the answer; some clients do not."""
+        """Give about half of the dequeues a dequeue key, with which a client recovers the jobs of a lost answer."""
         if not isinstance(operation, ops.Dequeue) or self._only_original or (operation.key is None and number % 2):
             return operation
         return replace(operation, key=ops.DequeueKey(f"client {client}", number, seen_index))
 
     def in_session(self, operation: Operation, client: int, number: int, *, is_retry: bool) -> Operation:
-        """Replace an idempotency key by one of the client's session. A third of the clients have ordinary keys.
+        """Turn an operation's idempotency key into a key of the client's session; every third client has no session.
 
-        Clients restart now and then, with a new session, and a proxy drops `awaited` from some requests.
+        Clients restart now and then with a new session. Some requests lack `awaited`, as if a proxy had dropped it.
         """
         if not isinstance(operation, Idempotent) or self._only_original or not client % 3:
             return operation
@@ -366,7 +370,7 @@ class OperationGenerator:
         )
 
     def _depends_on(self, position: int) -> DependsOn:
-        """The previous job of the request, or some that were enqueued recently."""
+        """Choose dependencies for a new job: the previous job of the request, or recently enqueued jobs."""
         rng = self._rng
         parents = [1 - position] if position and self._chance(0.7) else rng.sample(self._added[-9:], 1)
         return DependsOn((*parents, *rng.sample(self._added[-9:], rng.choice((0, 0, 1)))), rng.choice(ON_FAILURE))
@@ -384,7 +388,7 @@ class OperationGenerator:
         return ops.Dequeue(count, lease_ms, None, queues, weights=weights, knows_step_errors=self._chance(0.5))
 
     def _settle(self) -> Operation:
-        """An operation by the holder of one or two jobs; jobs that stay leased are remembered."""
+        """Generate a consumer's operation, such as conclude, fail or extend, on one or two leased jobs."""
         rng = self._rng
         count = min(rng.choice((1, 2)), len(self._held))
         # The lease of the oldest ones may be over.
@@ -406,7 +410,7 @@ class OperationGenerator:
         return ops.Progress([self._report(*each) for each in shown])
 
     def _spawn(self) -> ops.Spawn:
-        """A report that brings children, or now and then independent jobs."""
+        """Generate an operation in which a consumer adds children to its leased job, or sometimes independent jobs."""
         rng = self._rng
         job_id, token = self._held.pop()
         step, news = rng.choice(("", *STEPS)), [replace(new, payload=b"0") for new in self._enqueue().jobs]
@@ -448,7 +452,7 @@ class OperationGenerator:
         return ops.Report(job_id, token, rng.randint(0, 100), None, log, steps, errors or rng.choice(((), None)))
 
     def _change_jobs(self) -> Operation:
-        """An operator's change of jobs that match a filter, or of a list in any order."""
+        """Generate an operator's change, such as cancel or redrive, of jobs that a query found or of random jobs."""
         rng = self._rng
         ids = rng.sample(self._added, min(10, len(self._added)))
         waiting = rng.choice((ids, self._waiting))
@@ -469,7 +473,7 @@ class OperationGenerator:
         )
 
     def _administer(self) -> Operation:
-        """An administrative operation on queues, limits or schedules. A paused queue soon goes on."""
+        """Generate an operation on queues, limits or schedules. After a pause, the next call resumes the queue."""
         rng = self._rng
         if self._paused:
             return SetQueue(self._paused.pop(), paused=False)
@@ -526,7 +530,7 @@ class OperationGenerator:
         )
 
     def _own_values(self) -> ops.Changes:
-        """Changes that only members of feature level 5 accept."""
+        """Generate changes that need feature level 5: set a job's lease time, or revert to queue settings."""
         if self._chance(0.5):
             return ops.Changes(
                 of_queue=self._rng.choice((("expires_in_ms",), ("max_attempts",), ("lease_ms", "backoff")))
@@ -569,11 +573,11 @@ def number_of(operation: Operation) -> int:
 
 
 Number = tuple[Callable[[Any, int], Any], Callable[[Any], Any]]
-"""How the number is written into an operation, and how it is read."""
+"""Two functions that write a request number into an operation and read the number back."""
 
 
 def _in_jobs(field: str, text_of: Callable[[str], str | bytes]) -> Number:
-    """In this field of each job."""
+    """The (write, read) functions that store the request number in `field` of each job of an operation."""
     return (
         lambda operation, number: replace(
             operation, jobs=[replace(job, **{field: text_of(str(number))}) for job in operation.jobs]
@@ -583,7 +587,10 @@ def _in_jobs(field: str, text_of: Callable[[str], str | bytes]) -> Number:
 
 
 def _in_last_id(field: str, item_of: Callable[[int], Any]) -> Number:
-    """In the id of one more job, which does not exist. item_of: from an id to an item of the list `field`."""
+    """The (write, read) functions that store the request number as the id of an extra, nonexistent job.
+
+    `item_of` turns that id into an item for the operation's list `field`.
+    """
 
     def id_of(item: Any) -> int:
         return int(getattr(item, "id", item))

@@ -1,4 +1,4 @@
-"""Jobs that a consumer brings as children of its job: how they stand, and what their parent has planned for them."""
+"""The model's child jobs, which a consumer adds under a step of its job: their progress, and pending actions."""
 
 from __future__ import annotations
 
@@ -25,13 +25,16 @@ def ids_of(job: Record) -> list[int]:
 
 
 def value_of(ids: list[int]) -> bytes:
-    """The value of a step with these children."""
+    """Encode child ids as the value of a step: a JSON list of [first, last] id ranges."""
     firsts, lasts = [each for each in ids if each - 1 not in ids], [each for each in ids if each + 1 not in ids]
     return json.dumps(list(zip(firsts, lasts, strict=True)), separators=(",", ":")).encode()
 
 
 def standing(state: State, ids: list[int], child_id: int) -> str:
-    """How one child of the group with these ids stands. While a redrive goes through the group, none has failed."""
+    """Classify a child as "concluded", "failed", "unfinished" or "gone". `ids` are all children of its step.
+
+    While a redrive of these children is pending, a failed child counts as unfinished.
+    """
     child = state.find(child_id)
     if child is None:
         return "gone"
@@ -41,17 +44,17 @@ def standing(state: State, ids: list[int], child_id: int) -> str:
 
 
 def unfinished(state: State, ids: list[int]) -> int:
-    """How many children of a group are still to end."""
+    """How many of the children with these ids have not ended yet."""
     return [standing(state, ids, child_id) for child_id in ids].count("unfinished")
 
 
 def has_gathered(state: State, job: Record, names: tuple[str, ...]) -> bool:
-    """Whether all children under one of these steps have ended."""
+    """Whether, for at least one of the steps `names`, all child jobs of that step have ended."""
     return any(name in names and not unfinished(state, ids) for name, ids in groups_of(job).items())
 
 
 def tally(state: State, job: Record) -> Tally | None:
-    """How all children of a job stand."""
+    """Count a job's children by outcome. Returns None if the job has no children."""
     by_id = {each: standing(state, ids, each) for ids in groups_of(job).values() for each in ids}
     counts = [[*by_id.values()].count(kind) for kind in ("concluded", "failed", "unfinished")]
     failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: limits.FAILED_CHILDREN_SHOWN]
@@ -59,12 +62,12 @@ def tally(state: State, job: Record) -> Tally | None:
 
 
 def plan(state: State, action: str, ids: list[int]) -> None:
-    """Let an action reach these children, after all actions that were planned before."""
+    """Queue an action ("cancel", "drop", "let_go" or "redrive") for these children, behind earlier actions."""
     state.planned = [*state.planned, *((action, child_id) for child_id in ids)]
 
 
 def plan_redrive(state: State, job: Record) -> None:
-    """Let failed children run again, unless the job has stored that it goes on without them."""
+    """Plan a redrive of the job's failed children, except under steps whose outcome the job has already stored."""
     for name, ids in groups_of(job).items():
         if f"{name}#gathered" not in dict(job["steps"]):
             plan(state, "redrive", ids)

@@ -1,4 +1,4 @@
-"""Jobs that wait for others: for those that they depend on, or for older ones with the same order key."""
+"""The model's blocked jobs, which wait for their dependencies ("parents") or for older jobs with their order key."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cqueue.simulation.model.state import State
 
 
 def start_next(state: State) -> None:
-    """For each order key whose job has ended, let the oldest of those held back go on."""
+    """For each order key whose active job has ended, unblock the oldest job that waits with that key."""
     ended, state.ended_orders = state.ended_orders, []
     for queue, key in ended:
         waiting = [job for job in state.ordered_jobs() if (job["queue"], job["order"]) == (queue, key)]
@@ -29,13 +29,13 @@ def go_on(state: State, job: Record) -> None:
 
 
 def follow_up(state: State) -> None:
-    """Apply the end of jobs to those that wait for them."""
+    """Update the blocked jobs whose dependency, or whose predecessor with the same order key, has just ended."""
     notify_children(state)
     start_next(state)
 
 
 def notify_children(state: State) -> None:
-    """Notify children of finished and redriven jobs, up to the limit per entry."""
+    """Notify the jobs that depend on finished or redriven jobs, up to the limit per log entry."""
     while state.notifications:
         parent = state.notifications[0]
         while parent["children"]:
@@ -56,7 +56,7 @@ def notify_children(state: State) -> None:
 
 
 def is_affected(child: Record, parent: Record) -> bool:
-    """Whether a job waits for this parent, or, if that was redriven, was cancelled while it did."""
+    """Whether news of `parent` affects `child`: the child is blocked on it, or was cancelled and may now return."""
     if parent["id"] not in child["parents"].waits_for:
         return False
     if parent["status"] == "redriven":
@@ -65,7 +65,7 @@ def is_affected(child: Record, parent: Record) -> bool:
 
 
 def update_child(state: State, child: Record, finished: dict[int, str | None]) -> None:
-    """Unblock or cancel a BLOCKED job, if its `finished` parents decide that. Status None: the parent was purged."""
+    """Unblock or cancel a BLOCKED job according to its `finished` parents, {id: status, or None if purged}."""
     parents = child["parents"]
     for parent_id, status in finished.items():
         if status != "CONCLUDED" and parents.on_failure == "cancel":
@@ -80,7 +80,7 @@ def update_child(state: State, child: Record, finished: dict[int, str | None]) -
 
 
 def block_again(state: State, child: Record) -> None:
-    """Block a job again that was cancelled because of a parent, if no parent has failed and its key is free."""
+    """Revive a job that a parent's failure cancelled, if no parent is failed now and its unique key is free."""
     statuses = {parent_id: state.outcome(parent_id) for parent_id in child["parents"].waits_for}
     if {None, "DEAD", "CANCELLED", "EXPIRED"}.isdisjoint(statuses.values()) and state.may_take_key(child):
         state.revive(child, "BLOCKED")

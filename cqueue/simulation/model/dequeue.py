@@ -1,4 +1,4 @@
-"""Dequeue: leases jobs."""
+"""The model's dequeue: chooses ready jobs and leases them to a consumer."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
 def hand_out(state: State, operation: Dequeue, count: int, jobs: list[Record], sizes: list[int]) -> None:
     """Lease the best jobs one by one, until there are `count` or the response is full.
 
-    sizes: the size of each job, including the first one that did not fit.
+    The leased jobs are appended to `jobs`, and their sizes to `sizes`, which also gets the first size that did not fit.
     """
     while len(jobs) < count and sum(sizes) <= limits.DEQUEUE_PAYLOAD_BYTES_MAX:
         job = best_job(state, operation)
@@ -79,7 +79,7 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
 
 
 def best_job(state: State, operation: Dequeue) -> Record | None:
-    """The best job of the first queue that has any: by its fairness key's turn, then by priority, then by id."""
+    """The next job to lease, from the first queue that can hand out a job: by fairness, priority, then id."""
     for name in operation.queues:
         ready = [job for job in wanted_jobs(state, operation, name) if is_key_open(state, job)]
         if ready:

@@ -1,4 +1,4 @@
-"""New jobs, of which a request adds all or none, and changes of waiting ones, as far as there is room."""
+"""The model's enqueue, which adds all jobs of a request or none, and its updates of waiting jobs and size limits."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def enqueue(
     *,
     ignores_depth: bool = False,
 ) -> Record:
-    """Add the jobs whose unique key is free. replaced: a job that the new one replaces; its key counts as free."""
+    """Add the jobs whose unique key is free. The key of `replaced`, a job about to be replaced, counts as free."""
     ids: list[int] = []
     added: dict[int, NewJob] = {}  # by position in the request
     news = [with_defaults(state, new) for new in operation.jobs]
@@ -89,12 +89,12 @@ def enqueue(
 
 
 def gives_key_away(holder: Record | None) -> bool:
-    """Whether the job holds its unique key only while it waits, and would not start from the beginning."""
+    """Whether a new job may take the unique key of `holder`: the scope is "queued", but `holder` has run steps."""
     return holder is not None and has_steps(holder) and holder["unique"].scope == "queued"
 
 
 def with_defaults(state: State, new: NewJob) -> NewJob:
-    """The new job with the delay of its queue, if it has none of its own, and up to feature level 4 its expiry."""
+    """Fill in the queue's default delay, and up to feature level 4 its default expiry, where the job sets none."""
     settings, options = state.settings(new.queue), new.options or NO_OPTIONS
     has_delay = options.delay_ms or options.run_at_ms
     options = replace(
@@ -111,12 +111,12 @@ def debounces(new: NewJob) -> bool:
 
 
 def is_replaceable(job: Record | None, queue: str) -> bool:
-    """Whether the job waits in this queue, and starts from the beginning."""
+    """Whether a debounced enqueue may replace the job: the job waits in `queue` and has no steps yet."""
     return job is not None and job["status"] in WAITING and job["queue"] == queue and not has_steps(job)
 
 
 def may_replace(state: State, news: list[NewJob], ids: list[int], position: int) -> bool:
-    """Whether a new job leaves alone what never changes in the job that it replaces: dependencies and order key."""
+    """Whether the duplicate job at `position` is valid: a debounce cannot add dependencies or change order keys."""
     new, holder, earlier = news[position], state.find(ids[position]), news[ids.index(ids[position])]
     options = new.options or NO_OPTIONS
     if not debounces(new) or (ids[position] <= state.last_job_id and not is_replaceable(holder, new.queue)):
@@ -126,7 +126,7 @@ def may_replace(state: State, news: list[NewJob], ids: list[int], position: int)
 
 
 def debounce(state: State, new: NewJob, holder: Record | None) -> bool:
-    """Let the holder of the unique key become what the new job asks for; returns whether it does."""
+    """Update `holder`, the waiting job with the same unique key, from a debounced new job; return whether it did."""
     if not debounces(new) or holder is None or not is_replaceable(holder, new.queue):
         return False
     options = new.options or NO_OPTIONS
@@ -143,7 +143,7 @@ def debounce(state: State, new: NewJob, holder: Record | None) -> bool:
 
 
 def replace_job(state: State, job: Record, new: NewJob, run_at_ms: int) -> None:
-    """Give a waiting job all properties of a new one but its keys and dependencies."""
+    """Overwrite a waiting job with the properties of `new`, except its unique key, order key and dependencies."""
     state.forget_attempts(job)
     job.update(properties(state, new), own=None, order=job["order"], late_ms=0)
     start_expiry(state, job, run_at_ms)
@@ -154,7 +154,7 @@ def replace_job(state: State, job: Record, new: NewJob, run_at_ms: int) -> None:
 
 
 def start_expiry(state: State, job: Record, run_at_ms: int) -> None:
-    """Let the time until a job expires begin that has the options of a new request."""
+    """Start the expiry period of a job that was just enqueued, or replaced by a debounced enqueue."""
     if state.rules >= V0_5:
         own_values.set_expiry(state, job, job["expires_in_ms"])
     else:
@@ -168,7 +168,10 @@ def unique_key(new: NewJob) -> tuple[str, str] | None:
 
 
 def find_parents(state: State, new: NewJob, earlier: list[int], reach: Reach | None) -> list[int] | None:
-    """The ids of a new job's parents: existing jobs visible to the caller, or `earlier` ones of the request."""
+    """Resolve a new job's dependencies to ids. Returns None if a job is missing or hidden from the caller.
+
+    `earlier` has the ids of the preceding jobs of the request, and `reach` the caller's queue patterns.
+    """
     depends_on = (new.options or NO_OPTIONS).depends_on
     parents = []
     for named in depends_on.parents if depends_on else ():
@@ -176,7 +179,7 @@ def find_parents(state: State, new: NewJob, earlier: list[int], reach: Reach | N
         if named > 0 or parent_id <= state.last_job_id:
             parent = state.find(parent_id)
             if parent is None and parent_id != named and state.rules >= V0_5:
-                continue  # the job that has its unique key is done, and forgotten
+                continue  # the parent was a duplicate of a job that has finished and was deleted
             if parent is None or not is_within(parent["queue"], reach):
                 return None
         parents.append(parent_id)
@@ -184,7 +187,10 @@ def find_parents(state: State, new: NewJob, earlier: list[int], reach: Reach | N
 
 
 def positions_of_late(state: State, news: list[NewJob]) -> range:
-    """Jobs that become ready only with later entries: those after the first with keys or tags of their own."""
+    """The positions of new jobs that become ready only in a later log entry, to limit the indexing per entry.
+
+    They begin after `INDEX_JOBS_MAX` jobs that have group keys, or other tags than the job before.
+    """
     indexed = 0
     for position, new in enumerate(news):
         options, before = new.options or NO_OPTIONS, (news[position - 1].options if position else None) or NO_OPTIONS
@@ -195,7 +201,7 @@ def positions_of_late(state: State, news: list[NewJob]) -> range:
 
 
 def properties(state: State, new: NewJob) -> Record:
-    """What a new job asks for, or else the defaults of its queue."""
+    """The fields of a new job's record, from its options or else from the defaults of its queue."""
     options, defaults = new.options or NO_OPTIONS, state.queue(new.queue)
     priority = defaults["priorities"].get(new.type, limits.PRIORITY_DEFAULT)
     return {
@@ -215,7 +221,7 @@ def properties(state: State, new: NewJob) -> Record:
 
 
 def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *, is_late: bool) -> Record:
-    """Add one job. is_late: it becomes due now, and thus ready with a later entry."""
+    """Add one job. With `is_late`, the job is SCHEDULED for now, and becomes ready only with a later log entry."""
     options = new.options or NO_OPTIONS
     run_at_ms = max(state.now_ms + options.delay_ms, options.run_at_ms)
     waits = run_at_ms > state.now_ms or is_late
@@ -271,7 +277,7 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
 
 
 def update(state: State, job: Record, changes: Changes, which_wait: str | None = None) -> str | None:
-    """Change a job; returns the error code if it does not wait."""
+    """Change a waiting job. Returns the error code if the change is refused, otherwise None."""
     if job["status"] == "IN_PROGRESS":
         return "in_progress"
     if job["status"] in FINISHED:
@@ -289,7 +295,7 @@ def update(state: State, job: Record, changes: Changes, which_wait: str | None =
 
 
 def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
-    """The error code if a step is missing, or memory. A change that does not enlarge the job needs none."""
+    """The error code if `from_step` is unknown, or if the job grows and no memory can be freed; otherwise None."""
     if not steps.has_step(job, changes.from_step):
         return "step_not_found"
     if len(changes.payload or b"") <= len(job["payload"]) and not changes.tags and not changes.expires_in_ms:
@@ -300,7 +306,7 @@ def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
 
 
 def is_outdated(state: State, job: Record) -> bool:
-    """Whether a debounced job has died, and a newer one with its key has died in the same queue."""
+    """Whether a debounced job is dead and superseded: a newer job with its unique key died in the same queue."""
     dead = [each for each in state.jobs if each["is_debounced"] and each["unique"]]
     dead = [each for each in dead if each["dead_letter_source"] or each["status"] == "DEAD"]
     keys = {each["id"]: (each["dead_letter_source"] or each["queue"], each["unique"].key) for each in dead}
@@ -308,7 +314,7 @@ def is_outdated(state: State, job: Record) -> bool:
 
 
 def move(state: State, job: Record, changes: Changes, which_wait: str | None, queue: str) -> str | None:
-    """Change a job and move it to another queue; returns the error code if that does not accept it."""
+    """Change a job and move it to `queue`. Returns the error code if the move is refused, otherwise None."""
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
         return code
@@ -335,13 +341,13 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
 
 
 def ending_sleep(job: Record, changes: Changes) -> Changes:
-    """The changes, which make a sleeping job ready unless they give it a time."""
+    """Add a delay of 0 to `changes` to wake a job that sleeps in a step, unless the changes set a time already."""
     is_timed = (changes.delay_ms, changes.run_at_ms) != (None, None)
     return replace(changes, delay_ms=0) if job["waits_for"] and not is_timed else changes
 
 
 def enter_again(state: State, job: Record) -> None:
-    """Before the steps of a ready job with errors change: it joins the ready jobs anew."""
+    """Update the ageing of a ready job with step errors, which is indexed anew when its steps change."""
     if job["status"] == "QUEUED" and has_step_errors(job):
         state.set_late(job)
 
@@ -406,7 +412,7 @@ def check_limits(
 
 
 def are_too_many(state: State, names: set[str], reach: Reach | None) -> bool:
-    """Whether there would be too many queues with these."""
+    """Whether creating the queues `names` would exceed the limit of queues, or the caller's share of that limit."""
     before = {queue["name"] for queue in state.queues}
     after = before | names
     is_greedy = reach is not None and sum(is_within(name, reach) for name in after) > limits.QUEUES_MAX // limits.SHARE
@@ -415,9 +421,9 @@ def are_too_many(state: State, names: set[str], reach: Reach | None) -> bool:
 
 
 def make_room(state: State, news: list[NewJob], added_bytes: int = 0, *, only_concluded: bool = False) -> bool:
-    """Delete finished jobs until there is memory: the least important ones, from the queue with the most of these.
+    """Delete finished jobs until the new jobs and `added_bytes` fit in memory; return whether they fit.
 
-    They are deleted in batches.
+    Jobs are deleted in batches: the least important status first, from the queue that has the most such jobs.
     """
     if state.bytes_max >= limits.BYTES_MAX_DEFAULT:
         return True  # No run comes near that limit, and adding up the memory of all jobs takes long.

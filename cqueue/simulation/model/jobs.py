@@ -1,4 +1,4 @@
-"""The record of a job, with the fields of a job in a response and those in `INTERNAL`; and its size."""
+"""Helpers for the model's job records (dicts with the fields of a response and `INTERNAL`), and their memory size."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ CHANGEABLE: Final = (
     *("waits", "uncounted_attempts", "origin"),
     *TEXTS,
 )
-"""What may change in a job after it was handed out. A repeated response to a dequeue has it as it is now."""
+"""The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
 
 
 def show_job(job: Record) -> Record:
-    """The job in a response, without what its queue decides now."""
+    """The job as a response shows it, without applying the current settings of its queue."""
     shown = {name: value for name, value in job.items() if name not in INTERNAL}
     shown["max_attempts"] = job["max_attempts"] or job["usual_attempts"]
     return shown | {"receives": job["attempt"] + job["receives_before"]}
 
 
 def parents_of(job: Record) -> tuple[int, ...]:
-    """The ids of the job's parents."""
+    """The ids of the jobs that this job depends on."""
     return job["parents"].ids if job["parents"] else ()
 
 
@@ -53,27 +53,27 @@ def has_tags(job: Record, tags: dict[str, str] | None) -> bool:
 
 
 def is_within(queue: str, reach: Reach | None) -> bool:
-    """Whether the queue matches one of the caller's patterns; None: the caller may use all queues."""
+    """Whether the queue matches one of the caller's patterns, `reach`. None allows all queues."""
     return reach is None or any(fnmatchcase(queue, pattern) for pattern in reach)
 
 
 def has_steps(job: Record) -> bool:
-    """Whether the next consumer of the job goes on from where another one was."""
+    """Whether the job has stored steps or waits, so that its next consumer resumes it instead of starting anew."""
     return bool(job["steps"] or job["waits_for"] or job["waits"])
 
 
 def has_step_errors(job: Record) -> bool:
-    """Whether only consumers that know the errors of steps may get the job."""
+    """Whether the job has a stored step error; only consumers that support step errors may get such a job."""
     return any(step.is_error for _, step in job["steps"])
 
 
 def counted_attempts(job: Record) -> int:
-    """The attempts since a step last stored a result."""
+    """The attempts that count against `max_attempts`: those since a step last stored a result."""
     return int(job["attempt"] - job["uncounted_attempts"])
 
 
 def fairness_key(job: Record) -> str:
-    """The job's fairness key. Jobs without one share a turn."""
+    """The job's fairness key. All jobs without a key get "", and are scheduled as one group."""
     return job["group_keys"].fairness if job["group_keys"] else ""
 
 
@@ -88,7 +88,7 @@ def shared_limit(job: Record) -> str:
 
 
 def extra_changes(job: Record) -> list[Record]:
-    """The changes that the job's own fields do not show: all but the enqueue, the last lease and the conclusion."""
+    """The job's history without the changes that its fields already show: enqueue, last lease and conclusion."""
     changes: list[Record] = job["history"][1:]
     for event in ("conclude", "hand_out"):
         if changes and changes[-1]["event"] == event:
@@ -102,17 +102,17 @@ def is_backing_off(job: Record) -> bool:
 
 
 def awaits_first_consumer(job: Record) -> bool:
-    """Whether its queue decides how long a job may wait: none has had it, and no expiry of its own counts."""
+    """Whether the queue's expiry can apply: no consumer has taken the job, and it has no expiry of its own in force."""
     return not job["is_taken"] and (not job["expires_in_ms"] or bool(job["dead_letter_source"]))
 
 
 def is_error(change: Record) -> bool:
-    """Whether a change is a failed attempt, or has a reason."""
+    """Whether a change in a job's history is a failed attempt, or has an error text."""
     return change["event"] in FAILURES or change["error"] is not None
 
 
 # -- memory ----------------------------------------------------------------------------------------
-# What jobs use, added up from scratch each time.
+# The memory that jobs use, added up from scratch each time.
 
 
 NO_OPTIONS: Final = Options()
@@ -120,7 +120,7 @@ NO_GROUP_KEYS: Final = GroupKeys()
 
 
 def fixed_bytes(job: Record) -> int:
-    """The size of a job's options."""
+    """The memory counted for a job's base record, payload, options and dependencies."""
     times = bool(job["run_at_ms"]) + bool(job["expires_ms"])
     size = options_bytes(
         job["payload"],
@@ -149,7 +149,7 @@ def options_bytes(
     attributes: dict[str, Attribute] | None,
     texts: list[str],
 ) -> int:
-    """The size of a job with these options. times: 0 to 2, for a delay and an expiry."""
+    """The memory counted for a job with these options. `times` counts its delay and its expiry, so it is 0 to 2."""
     size = job_history.BASE_BYTES + len(payload) + sum(job_history.TEXT_BYTES + len(text) for text in texts if text)
     if tags or unique or times or order or attributes or any(texts):
         size += job_history.OPTIONS_BYTES + times * job_history.TIME_BYTES
@@ -167,7 +167,7 @@ def options_bytes(
 
 
 def attributes_chars(attributes: dict[str, Attribute] | None) -> int:
-    """The length of all names, types and values."""
+    """The total length of the names, types and values of a job's attributes."""
     return sum(len(name + each.data_type + each.value) for name, each in (attributes or {}).items())
 
 
@@ -198,7 +198,7 @@ def needed_bytes(new: NewJob) -> int:
 
 
 def job_bytes(job: Record) -> int:
-    """The size of a job, without what it shares with others."""
+    """The memory counted for a job, without the index entries that it shares with other jobs."""
     changes = job["kept"]
     texts = [job["result"], job["note"], *(change["error"] for change in changes)]
     size: int = fixed_bytes(job) + len(changes) * job_history.CHANGE_BYTES + sum(len(text) for text in texts if text)
@@ -212,7 +212,7 @@ def job_bytes(job: Record) -> int:
 
 
 def stored_keys(job: Record) -> GroupKeys | None:
-    """What the state machine stores with the keys of a job, also how late it became ready."""
+    """The job's group keys as the state machine stores them: with `late_ms`, the time from creation until ready."""
     keys: GroupKeys | None = job["group_keys"]
     return replace(keys or NO_GROUP_KEYS, late_ms=job["late_ms"]) if job["late_ms"] else keys
 
@@ -232,7 +232,7 @@ def step_names(job: Record) -> list[str]:
 
 
 def steps_bytes(job: Record) -> int:
-    """The length of these names, and of the values of all steps."""
+    """The total length of the names of a job's steps and waits, and of the values of its steps."""
     return sum(map(len, step_names(job))) + sum(len(step.value) for _, step in job["steps"])
 
 
@@ -242,7 +242,7 @@ def log_bytes(texts: Iterable[str]) -> int:
 
 
 def wide_bytes(text: str) -> int:
-    """What a text takes beyond a byte per character: all take as much as the widest."""
+    """The bytes that a string takes beyond one per character; Python stores all characters as wide as the widest."""
     width = max([1 if char <= "\xff" else 2 if char <= "\uffff" else 4 for char in text], default=1)
     return (width - 1) * len(text)
 
@@ -259,7 +259,7 @@ def log_lines(job: Record) -> tuple[LogLine, ...]:
 
 
 def shared_bytes(ready: list[Record], leased: list[Record]) -> int:
-    """The size of what jobs share: tags and keys of the ready jobs, per queue, and limit keys of the leased ones."""
+    """The memory of the indexes that jobs share: tags and keys of ready jobs, and limit keys of leased jobs."""
     tags = {(job["queue"], stored_keys(job) is None, tag) for job in ready for tag in job["tags"].items()}
     with_keys = [job for job in ready if stored_keys(job)]
     fairness = {(job["queue"], fairness_key(job)) for job in with_keys if fairness_key(job)}

@@ -1,4 +1,4 @@
-"""The model's view of the log: applies each batch of a session once, and what clients repeat once."""
+"""Applies log entries to the model, and detects repeated batches of replicas and repeated requests of clients."""
 
 from __future__ import annotations
 
@@ -42,9 +42,11 @@ from cqueue.simulation.model.timers import process_due, show_schedule
 
 
 class Model(State):
-    """The complete model. sessions, keys, clients: what was applied already, to detect repetitions.
+    """The complete naive model of the queue: its state, and the records that detect repeated requests.
 
-    sessions: of replicas. clients: the sessions of clients; each of their keys names its session.
+    sessions: the batches that were applied, for each session of a replica.
+    keys: the stored idempotency keys with their responses.
+    clients: the sessions of clients. An idempotency key of such a session contains the session's name.
     """
 
     def __init__(self) -> None:
@@ -68,7 +70,7 @@ class Model(State):
         return other
 
     def apply(self, index: int, data: bytes) -> list[Record] | None:
-        """Apply an entry; returns one response per operation, or None if the entry must not be applied."""
+        """Apply a log entry. Returns one response per operation, or None if the batch is a repetition or unknown."""
         stamp_ms, session, number, done_below, operations = log_entry.decode(data)
         rules = log_entry.RULES[data[0] - 1]
         was_converted = self.rules >= V0_5
@@ -79,7 +81,7 @@ class Model(State):
         self.index = index
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:
-            # Lease tokens of clusters that answer as one follow the time.
+            # When several clusters serve one API, lease tokens are derived from the time.
             self.last_token = max(self.last_token, self.now_ms * 1_000 - 1)
         self.examined = self.notified = 0
         self.deleted = []
@@ -160,7 +162,7 @@ class Model(State):
         return response
 
     def client_of(self, operation: Idempotent) -> tuple[Record | None, int]:
-        """The session that a key belongs to, which may be a new one, and the number in the key."""
+        """The client session (possibly new) and the request number in an idempotency key; (None, 0) for a plain key."""
         parts = SESSION_KEY.match(operation.key)
         if parts is None or self.rules < V0_6:
             return None, 0
@@ -173,13 +175,13 @@ class Model(State):
         return client, int(parts[2])
 
     def is_kept(self, key: Record) -> bool:
-        """Whether a key is still known: for a fixed time, or as long as its session awaits the answer."""
+        """Whether an idempotency key is still stored: for a fixed time, or while its session awaits the answer."""
         if key["session"] is None:
             return bool(key["since_ms"] + limits.KEY_MS > self.now_ms)
         return any(each["session"] == key["session"] and each["awaited"] <= key["number"] for each in self.clients)
 
     def may_take_key_weight(self, weight: int, caller: str) -> bool:
-        """Whether there is room. Callers that use more than their share leave a part of it to the others."""
+        """Whether an idempotency key of size `weight` fits. A caller above its share cannot use the reserve."""
         most = min(max(self.bytes_max // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
         most = min(most, self.memory_bytes // limits.KEYS_MEMORY_SHARE) if self.memory_bytes else most
         most = most if self.rules >= V0_6 else limits.KEYS_WEIGHT_MAX
@@ -190,9 +192,9 @@ class Model(State):
         return bool(taken + weight <= most)
 
     def repeat(self, response: Record, operation: Operation) -> Record:
-        """Repeat a response, with the current state of what was changed.
+        """Rebuild the stored response for a retried operation, with the current state of its jobs or settings.
 
-        Jobs that were deleted since are left out, and those that moved to queues which the operation does not cover.
+        Jobs are left out if they were deleted since, or moved to queues that the operation does not cover.
         """
         reach = operation.reach if isinstance(operation, Scoped) else None
         if isinstance(operation, Dequeue):
@@ -214,7 +216,7 @@ class Model(State):
 
 
 def listed_bytes(response: Record) -> int:
-    """The memory for what has to be remembered of each job in a response."""
+    """The memory that an idempotency key needs to store the ids, outcomes and leases in a response."""
     if response.get("duplicates"):
         return receipts.ID_BYTES * sum(len(response[name]) for name in ("ids", "duplicates", "replaced"))
     outcomes = response.get("results", ())
@@ -235,7 +237,10 @@ def jobs_named(operation: Operation) -> int:
 
 
 def deliver(state: State, operation: Dequeue, reach: Reach | None = None) -> Record:
-    """Take jobs, after those of lost answers were released. Each name remembers all that was taken under it."""
+    """Dequeue jobs. With a dequeue key, first release the jobs of earlier answers that the client never received.
+
+    The jobs that are handed out are recorded under the key's name until the client confirms the answer.
+    """
     key = operation.key
     if key is None:
         return dequeue(state, operation, reach)
@@ -276,11 +281,11 @@ OPERATIONS: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     ops.ChangeSchedule: timers.change_schedule,
     ops.Plan: timers.plan,
 }
-"""Each applies an operation of a caller that may use the queues in `reach`, and returns the response."""
+"""The handler for each type of operation; it gets the caller's queue patterns, and returns the response."""
 
 
 def perform(state: State, operation: Operation) -> Record:
-    """Apply an operation without an idempotency key, and then notify jobs that depend on those it finished."""
+    """Apply an operation without an idempotency key, and then notify the dependents of the jobs that it finished."""
     reach = None
     if isinstance(operation, Scoped):
         reach, operation = operation.reach, operation.operation

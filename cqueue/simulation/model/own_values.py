@@ -1,7 +1,7 @@
-"""What a job has of its own, and what its queue decides otherwise: lease time, attempts, and when it expires.
+"""The model's lease time, attempts and expiry of a job: the job's own values, or else the settings of its queue.
 
-`lease_ms`, `max_attempts` and `expires_in_ms` of a job are those of its request; 0: its queue decides. `expires_ms` is
-its own deadline.
+A job's `lease_ms`, `max_attempts` and `expires_in_ms` come from its request, and 0 means that the queue's setting
+applies. `expires_ms` is the job's own deadline.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def value(state: State, job: Record, name: str) -> int:
 
 
 def show_now(state: State, job: Record) -> Record:
-    """The job in a response, with what its queue decides as long as it has not finished."""
+    """The job as a response shows it; an unfinished job gets the attempts and expiry that apply to it now."""
     shown = show_job(job)
     if job["status"] not in FINISHED:
         shown.update(max_attempts=value(state, job, "max_attempts"), expires_ms=expires_ms(state, job))
@@ -37,13 +37,16 @@ def show_now(state: State, job: Record) -> Record:
 
 
 def set_expiry(state: State, job: Record, expires_in_ms: int) -> None:
-    """Let a job expire that long after now, unless it is a dead letter; 0: its queue decides; `NEVER`."""
+    """Set a job to expire `expires_in_ms` from now, unless it is a dead letter.
+
+    With 0 the queue's setting applies, and with `NEVER` the job does not expire.
+    """
     job["expires_in_ms"] = expires_in_ms
     job["expires_ms"] = state.now_ms + expires_in_ms if expires_in_ms > 0 and not job["dead_letter_source"] else 0
 
 
 def expires_ms(state: State, job: Record) -> int:
-    """When a job expires if no consumer takes it; 0: never, or that is not known."""
+    """The time at which a job expires if no consumer takes it. Returns 0 if it never expires or the time is unknown."""
     if job["expires_ms"] or state.rules < V0_5:
         return int(job["expires_ms"])
     begins_ms = {"QUEUED": job["ready_ms"], "SCHEDULED": job["due_ms"]}
@@ -51,9 +54,9 @@ def expires_ms(state: State, job: Record) -> int:
 
 
 def waits_until_ms(state: State, job: Record, since_ms: int) -> int:
-    """When a job that is ready since then has waited for its first consumer as long as its queue lets it.
+    """The time at which the queue's expiry ends a job that has been ready since `since_ms` and was never taken.
 
-    The time in which the queue is paused does not count. 0: it has no such limit, or not before the queue goes on.
+    Time in which the queue is paused does not count. Returns 0 if no expiry applies, or a current pause defers it.
     """
     left_ms = state.settings(job["queue"])["expires_in_ms"]
     if not left_ms or not state.expiry_applies_to(job):
@@ -73,7 +76,7 @@ def has_expired(state: State, job: Record) -> bool:
 
 
 def note_pause(state: State, queue: Record) -> None:
-    """Remember since when the queue is paused, or that it goes on; and earlier pauses while jobs from before wait."""
+    """Record the start or end of a queue's pause, and drop past pauses that affect the expiry of no job any more."""
     *ended, last = queue["pauses"] or [(0, 0)]
     if queue["paused"] and last[1] is not None:
         queue["pauses"] = [*queue["pauses"], (state.now_ms, None)]
@@ -81,7 +84,7 @@ def note_pause(state: State, queue: Record) -> None:
         queue["pauses"] = [*ended, (last[0], state.now_ms)]
     oldest_ms = min([job["ready_ms"] for job in state.jobs_of(queue["name"], "QUEUED")], default=state.now_ms)
     if state.rules >= V0_6 and state.jobs_of(queue["name"], "IN_PROGRESS"):
-        oldest_ms = 0  # such a job may come back with the wait that it had before
+        oldest_ms = 0  # a leased job may be released and keep its earlier ready time
     queue["pauses"] = [pause for pause in queue["pauses"] if pause[1] is None or pause[1] > oldest_ms]
     if len(queue["pauses"]) > limits.PAUSES_MAX:
         first, second, *others = queue["pauses"]
@@ -92,7 +95,7 @@ def note_pause(state: State, queue: Record) -> None:
 
 
 def convert(state: State) -> None:
-    """With the first entry of feature level 5, jobs keep only values that differ from the settings of their queue."""
+    """Upgrade all jobs to feature level 5: a job keeps only the values that differ from its queue's settings."""
     for job in state.jobs:
         if job["status"] == "CONCLUDED":
             continue
@@ -121,7 +124,7 @@ def convert(state: State) -> None:
 
 
 def copy_settings(state: State, job: Record, name: str, dead_letter_source: str) -> None:
-    """Apply the settings of a job's new queue: all of them to a dead letter, else those that it has not set itself."""
+    """Copy the settings of the new queue `name` into a moved job; only a dead letter loses the values it set itself."""
     old, new = state.settings(job["queue"]), state.settings(name)
     if job["own"] is None:
         job["own"] = {name: job[name] for name in OWN_VALUES if job[name] != old[name]}
@@ -132,7 +135,7 @@ def copy_settings(state: State, job: Record, name: str, dead_letter_source: str)
 
 
 def start_copied_expiry(state: State, job: Record, due_ms: int | None = None) -> None:
-    """Let the time until a job expires begin: if it is that of the queue, when the job is due, otherwise now."""
+    """Set a job's deadline, up to feature level 4: from the due time if the queue sets the expiry, else from now."""
     start_ms = state.now_ms
     if is_expiry_of_queue(state, job):
         start_ms = max(start_ms, job["due_ms"], job["run_at_ms"]) if due_ms is None else max(start_ms, due_ms)
@@ -140,7 +143,7 @@ def start_copied_expiry(state: State, job: Record, due_ms: int | None = None) ->
 
 
 def is_expiry_of_queue(state: State, job: Record) -> bool:
-    """Whether the queue of a job decides when it expires, as far as that shows."""
+    """Whether, at feature level 4, the job's expiry equals its queue's setting, and so counts as copied from it."""
     return state.rules == V0_4 and bool(job["expires_in_ms"] == state.settings(job["queue"])["expires_in_ms"])
 
 
@@ -151,7 +154,10 @@ def wait_for_delay(state: State, job: Record) -> None:
 
 
 def change_copied_values(state: State, job: Record, changes: Changes, run_at_ms: int | None) -> None:
-    """Let a job expire as a request says, or later if it is now due later. run_at_ms: None: that does not change."""
+    """Apply an update to a job's own values and restart its expiry if needed, up to feature level 4.
+
+    `run_at_ms` is the job's new due time, or None if the due time does not change.
+    """
     given = {name: value for name in OWN_VALUES if (value := getattr(changes, name)) is not None}
     if job["own"] is not None:
         job["own"] = job["own"] | given

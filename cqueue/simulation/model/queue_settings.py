@@ -1,4 +1,4 @@
-"""Settings of queues, the state of their push targets, and the limits of the cluster."""
+"""The model's operations on the settings of queues, the state of their push targets, and the limits of the cluster."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
 
 
 def begin_switches(state: State, queue: Record, before: Record) -> None:
-    """Begin to apply an expiry or ageing that was switched on or off. An expiry ends for all jobs at once."""
+    """Start to update ready jobs in batches after expiry or ageing was toggled. Expiry is switched off at once."""
     stored_ids = range(state.last_job_id + 1)
     if bool(before["expires_in_ms"]) != bool(queue["expires_in_ms"]):
         state.reach(queue, "expiry", stored_ids if queue["expires_in_ms"] else range(0))
@@ -66,7 +66,7 @@ def closes_circle(state: State, operation: SetQueue) -> bool:
 
 
 def drop_queue(state: State, operation: DropQueue, _reach: Reach | None) -> Record:
-    """Delete a queue with its finished jobs, if there are no others and not too many of them."""
+    """Delete a queue with its finished jobs. Refused if jobs are unfinished, still needed, or too many to delete."""
     if not state.has_queue(operation.queue):
         return {"code": "queue_not_found"}
     finished = state.jobs_of(operation.queue, *FINISHED)

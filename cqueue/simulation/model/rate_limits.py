@@ -1,4 +1,4 @@
-"""Limits that decide how many jobs may be handed out now: token buckets, and limits that several queues share."""
+"""The model's limits on handing out jobs: token buckets of queues and keys, and limits that queues share."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
 from cqueue.simulation.model.state import State
 
 Bucket = tuple[int, Fraction]
-"""(time in ms, tokens at that time)."""
+"""A token bucket: (time in ms, tokens at that time)."""
 
 
 def size(rate_milli: int, burst: int) -> int:
-    """The capacity of a bucket: the burst, or else what a second brings."""
+    """The capacity of a token bucket: `burst`, or if that is 0 the tokens of one second, but at least 1."""
     return burst or max(1, rate_milli // 1_000)
 
 
@@ -48,7 +48,7 @@ def has_queue_token(queue: Record, now_ms: int) -> bool:
 
 
 def set_queue_tokens(queue: Record, now_ms: int, left: Fraction) -> None:
-    """Set the tokens of the queue, and, if there is not one, when there will be."""
+    """Set the queue's bucket to `left` tokens; below one token, also record when the next token is due."""
     queue["bucket"] = queue["refill_ms"] = None
     if queue["rate_milli"]:
         queue["bucket"] = now_ms, left
@@ -89,12 +89,12 @@ def units_in_use(state: State, name: str) -> int:
 
 
 def shared_tokens(limit: Record, now_ms: int) -> Fraction:
-    """How many units the rate allows now; possibly less than none."""
+    """The tokens that a shared limit's bucket has now; negative after a job that was heavier than the burst."""
     return tokens(limit["bucket"], limit["rate_milli"], limit["rate_burst"], now_ms)
 
 
 def shared_refill_ms(limit: Record, weight: int, now_ms: int) -> int:
-    """When there are enough tokens for a job: as many as its weight, or a full bucket; 0: there are now."""
+    """When a shared limit has `weight` tokens, or a full bucket if that is less. Returns 0 if it has them now."""
     wanted = min(weight, size(limit["rate_milli"], limit["rate_burst"]))
     if not limit["rate_milli"] or shared_tokens(limit, now_ms) >= wanted:
         return 0
@@ -102,7 +102,7 @@ def shared_refill_ms(limit: Record, weight: int, now_ms: int) -> int:
 
 
 def shared_reasons(state: State, job: Record) -> list[tuple[str, int]]:
-    """Why its shared limit holds back a job, and until when if that is known."""
+    """The reasons why the job's shared limit holds it back, each with its end time, or 0 if that is unknown."""
     name = shared_limit(job)
     limit = find_limit(state, name)
     if limit is None:
@@ -115,7 +115,7 @@ def shared_reasons(state: State, job: Record) -> list[tuple[str, int]]:
 
 
 def pay(state: State, job: Record, sign: int) -> None:
-    """Take the tokens of all rate limits for a job that is leased (sign 1), or give them back up to the burst (-1)."""
+    """Take a leased job's tokens from all its rate limits (`sign` 1), or refund them up to the burst (`sign` -1)."""
     queue, now_ms, limit = state.queue(job["queue"]), state.now_ms, find_limit(state, shared_limit(job))
     if limit_key(job):
         take_key_tokens(queue, limit_key(job), now_ms, sign)
@@ -127,7 +127,7 @@ def pay(state: State, job: Record, sign: int) -> None:
 
 
 def shared_refills(state: State) -> list[int]:
-    """When each limit has enough tokens for the lightest of the ready or leased jobs for which it lacks them."""
+    """For each shared limit that lacks tokens for a ready or leased job, the earliest time at which such a job fits."""
     jobs = state.jobs_of(None, "QUEUED", "IN_PROGRESS")
     times = [
         [
@@ -182,7 +182,7 @@ def show_limit(state: State, name: str) -> Record:
 
 
 def list_limit(state: State, name: str) -> Record:
-    """The limit in a list, which may not be defined."""
+    """A shared limit as a list shows it. A limit that jobs name but that is not defined has default settings."""
     if find_limit(state, name) is not None:
         return show_limit(state, name)
     return {
@@ -200,5 +200,5 @@ def unset_limits(state: State, jobs: list[Record]) -> set[str]:
 
 
 def get_limit(state: State, query: GetLimit, _reach: Reach | None) -> Record:
-    """One limit."""
+    """Answer the query for one shared limit."""
     return show_limit(state, query.limit)

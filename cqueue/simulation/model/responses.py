@@ -1,4 +1,4 @@
-"""The responses of the model, and results of the state machine in the same form, so that they can be compared."""
+"""The model's answers to queries, and results of the real state machine in the same form, for comparison."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ NO_PAGE: Final[Record] = {"jobs": [], "next": None, "newest": 0, "matched": 0, "
 
 
 def answer(state: State, query: Query, page_end: Any = None) -> Record:
-    """The expected response to a query. page_end: where the state machine ended a page, which it may choose."""
+    """The expected response to a query. `page_end` is where the state machine chose to end its page of results."""
     reach = None
     if isinstance(query, ScopedQuery):
         reach, query = query.reach, query.query
@@ -79,13 +79,13 @@ def answer(state: State, query: Query, page_end: Any = None) -> Record:
 
 
 def _history(_state: State, job: Record, _reach: Reach | None) -> Record:
-    """The enqueue, the changes that are kept, and the last ones."""
+    """A job's history: the enqueue, the retained changes after it, and the last lease and conclusion."""
     changes = [job["history"][0], *job["kept"], *job["history"][1 + len(extra_changes(job)) :]]
     return {"changes": changes, "forgotten": job["forgotten"]}
 
 
 def _parents(state: State, job: Record, _reach: Reach | None) -> Record:
-    """The parents from the first one on, until the response is full."""
+    """The page of jobs that `job` depends on, in order, with as many jobs as fit in a response."""
     parents = [parent for parent_id in parents_of(job) if (parent := state.find(parent_id))]
     count = len(parents)
     while count > 1 and sum(map(content_bytes, parents[:count])) > limits.DEQUEUE_PAYLOAD_BYTES_MAX:
@@ -96,7 +96,7 @@ def _parents(state: State, job: Record, _reach: Reach | None) -> Record:
 
 
 def _children(state: State, job: Record, query: Any) -> Record:
-    """The children of one step or of all, until the response is full."""
+    """The page of a job's children, of the query's step or of all steps, with as many as fit in a response."""
     groups = [ids for name, ids in children.groups_of(job).items() if name == query.step or not query.step]
     if query.step and not groups:
         return {"code": "step_not_found"}
@@ -181,7 +181,7 @@ def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]
 
 
 def _why_later(job: Record) -> str:
-    """Why a job waits for a time."""
+    """Why a job is scheduled for later: "children", "asleep", "backing_off" or "delayed"."""
     if job["waits_for"] in children.groups_of(job):
         return "children"
     return "asleep" if job["waits_for"] else "backing_off" if is_backing_off(job) else "delayed"
@@ -216,7 +216,7 @@ def _why_ready(state: State, job: Record) -> tuple[list[str], int, int]:
 
 
 def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -> Record:
-    """All matching jobs up to `end`, which is ignored if there are more than requested."""
+    """The page of jobs that match the query, up to the id `end`, and at most `query.count` jobs."""
     newest_first = query.newest_first
     fitting = [
         show_now(state, job)
@@ -247,7 +247,7 @@ def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -
 
 
 def _has_content(job: Record, query: ListJobs) -> bool:
-    """Whether the text is in the payload or an error, and the newest error in the group."""
+    """Whether a job passes the query's `text` filter (payload or errors) and `failure` filter (newest error)."""
     errors = _errors_of(job)
     texts = [json.dumps(json.loads(job["payload"]), ensure_ascii=False), *filter(None, errors)]
     has_text = any(_tight(query.text).lower() in _tight(text).lower() for text in texts)
@@ -281,14 +281,14 @@ def _get_queue(state: State, query: GetQueue, _reach: Reach | None) -> Record:
 
 
 def label_chars(labels: dict[str, str]) -> int:
-    """The length of all names and values."""
+    """The total length of the names and values of a queue's labels."""
     return sum(len(name + value) for name, value in labels.items())
 
 
 def _page_of_names(
     state: State, query: ListQueues | ListSchedules | ListLimits, end: str | None, reach: Reach | None
 ) -> Record:
-    """The queues, schedules or limits up to `end`, which is ignored if there are more than requested."""
+    """The page of queues, schedules or limits, by name up to the name `end`, and at most `query.count` items."""
     show: Callable[[State, str], Record]
     match query:
         case ListQueues():
@@ -353,7 +353,7 @@ def _errors_of(job: Record) -> list[str | None]:
 
 
 def _tight(text: str) -> str:
-    """The text without white space beside the tokens of JSON."""
+    """Remove the white space around JSON punctuation, so that a text search ignores formatting."""
     return re.sub(r"[ \t\r\n]*([][{}:,])[ \t\r\n]*", r"\1", text)
 
 
@@ -363,7 +363,7 @@ NO_DETAILS: Final = Details()
 
 
 def show(result: Result) -> Record:
-    """Convert a result of the state machine to the model's form. `recent_events` has what is left out."""
+    """Convert a result of the state machine to the model's form, without the counts that `recent_events` models."""
     shown: Record = _SHOWN[type(result)](result)
     return shown
 

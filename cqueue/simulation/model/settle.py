@@ -1,4 +1,4 @@
-"""Operations on jobs by id: by the consumer that holds them, and by operators."""
+"""The model's operations on jobs by id, such as conclude and fail by consumers, or cancel and redrive by operators."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ def items_of(operation: PerJob) -> list[tuple[int, Any]]:
 
 
 def settle(state: State, operation: PerJob, reach: Reach | None) -> Record:
-    """Apply an operation to each job separately; returns a single job, too. Jobs out of `reach` are "not found"."""
+    """Apply an operation to each of its jobs separately. The response includes the job if there is only one.
+
+    A job in a queue outside the caller's patterns, `reach`, is reported as "not_found".
+    """
     items = items_of(operation)
     order = list(range(len(items)))
     if isinstance(operation, Redrive) and state.rules >= V0_5:
@@ -66,7 +69,7 @@ def settle(state: State, operation: PerJob, reach: Reach | None) -> Record:
 
 
 def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
-    """How many jobs will be cancelled because this one was, besides those in `counted`, where they are added."""
+    """Count the dependents that are cancelled along with a job. Ids in `counted` are skipped, and new ids added."""
     before, pending = len(counted), [job_id]
     while pending and len(counted) < limits.LOOK_JOBS_MAX:
         parent_id = pending.pop()
@@ -111,23 +114,23 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
 
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:
-    """The result for one job."""
+    """Build the successful result of an operation for one job."""
     return {"status": status, "cancel_requested": is_cancelling, "dependents": 0, "enqueued": ()}
 
 
 def is_late(state: State, job: Record, operation: PerJob, item: Any, reach: Reach | None) -> bool:
-    """Whether the last consumer of a dead letter concludes it, who needs access only to the queue of its lease."""
+    """Whether the last consumer concludes a job that has become a dead letter, with access to the original queue."""
     if state.rules < V0_4 or not isinstance(operation, Conclude) or item.lease_token != job["lease_token"]:
         return False
     if job["status"] == "IN_PROGRESS" and state.rules < V0_5:
-        job = {**job, "history": job["history"][:-1]}  # access to the first queue was enough for leases of the second
+        job = {**job, "history": job["history"][:-1]}  # access to the source queue also covered later leases
     return "dead_letter" in (events_since_lease(job) or ()) and is_within(job["dead_letter_source"], reach)
 
 
 def may_conclude_late(state: State, job: Record) -> bool:
-    """Whether a job can be concluded whose lease has expired, as nothing has happened to it since.
+    """Whether a job may still be concluded after its lease expired: only if nothing else has happened to it since.
 
-    The queue decides from which it was leased, also if it is a dead letter of that now.
+    The setting `accept_late_conclude` of the queue of the lease decides, even if the job is now a dead letter.
     """
     since = events_since_lease(job)
     if since is None:
@@ -139,7 +142,7 @@ def may_conclude_late(state: State, job: Record) -> bool:
 
 
 def events_since_lease(job: Record) -> list[str] | None:
-    """What happened by itself since the lease of the job expired; None: that is not the last thing that happened."""
+    """The automatic events after the job's lease expired. Returns None if none expired, or other events followed."""
     events = [change["event"] for change in job["history"]]
     since = []
     while events[-1] in {"dead_letter", "hold_back", "unblock"}:
@@ -148,9 +151,10 @@ def events_since_lease(job: Record) -> list[str] | None:
 
 
 def check_lease(state: State, job: Record, token: int | None, *, is_done: bool, may_conclude: bool) -> str | None:
-    """The error code if `token` does not entitle the caller to this operation.
+    """The error code if the lease `token` does not allow an operation on the job, otherwise None.
 
-    is_done: the job was concluded, and this repeats it. may_conclude: it can be concluded with its token.
+    is_done: the job is already concluded, and the operation repeats the conclusion.
+    may_conclude: the last token may conclude the job although its lease has ended.
     """
     is_held = job["status"] == "IN_PROGRESS" or is_done
     if token is not None:
@@ -164,7 +168,7 @@ def check_lease(state: State, job: Record, token: int | None, *, is_done: bool, 
 
 
 def conclude(state: State, job: Record, item: Any) -> None:
-    """Conclude the job, or cancel it if that was requested. If its last lease had expired, it has not failed."""
+    """Conclude the job, or cancel it if that was requested. A late conclusion undoes the failure of the last lease."""
     job["result"] = item.result
     if state.rules >= V0_4 and job["status"] != "IN_PROGRESS":
         if "dead_letter" in (events_since_lease(job) or ()):
@@ -198,13 +202,13 @@ def fail(state: State, job: Record, item: Any) -> None:
 
 
 def shorten_errors(job: Record) -> None:
-    """Keep only the end of earlier errors."""
+    """Cut each error text in the job's history to its last `OLD_ERROR_CHARS_MAX` characters."""
     chars_max = limits.OLD_ERROR_CHARS_MAX
     job["kept"] = [{**each, "error": each["error"] and tail(each["error"], chars_max)} for each in job["kept"]]
 
 
 def release(state: State, job: Record, item: Any) -> str | None:
-    """Return the job to the queue; the attempt does not count. It may wait for a step that it does not have."""
+    """Return a leased job to its queue without counting the attempt. The job may sleep until a step is answered."""
     is_undone = item.is_unbegun and state.rules >= V0_6
     if is_undone:
         rate_limits.pay(state, job, -1)
@@ -245,13 +249,13 @@ def waits_of(held: Held) -> list[NewWait]:
 
 
 def answers_to(state: State, job: Record, wait: NewWait) -> int:
-    """How many answers the job has under the names of a wait. Older rules take a timeout for one."""
+    """How many answers the job has stored under the names of a wait. Below feature level 6, timeouts count too."""
     found = [step for name in wait.names for _, step in steps.outcomes(job, name)[0] if step.kind != "children"]
     return len([step for step in found if not step.is_timeout or state.rules < V0_6])
 
 
 def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
-    """Add the new jobs of a report, and then conclude or release the job if the report says so."""
+    """Add the new jobs that a consumer sends for its leased job, then conclude or release that job if requested."""
     if state.rules < V0_6:
         return {"code": "not_upgraded"}
     added: Record = {"ids": []}
@@ -268,7 +272,7 @@ def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Rec
 
 
 def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
-    """Add independent jobs. They may take the unique key of a job that is concluded, unless that has a window."""
+    """Add a consumer's new independent jobs. If `job` is being concluded, they may take its non-window unique key."""
     names = [] if job["origin"] else [new.queue for new in item.jobs]
     if any(0 < state.settings(name)["max_depth"] < names.count(name) for name in names):
         return {"code": "invalid_field"}
@@ -279,7 +283,7 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
-    """Add children after those that their step has, unless it has these already."""
+    """Append child jobs to a step of `job`. A repeated request adds nothing, and gets the existing ids."""
     ids, end = children.groups_of(job).get(item.step, []), item.offset + len(item.jobs)
     if end <= len(ids):
         return {"ids": ids[item.offset : end]}
@@ -301,7 +305,7 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
 
 
 def has_no_room(job: Record, item: Spawning, values: list[bytes]) -> bool:
-    """Whether the job could not store these values, and a timeout for each of its waits."""
+    """Whether the job would exceed its step limits by storing `values` and a timeout for each of its waits."""
     wanted = waits_of(item.held) if item.held else []
     values = values + [b"null" for wait in ([*job["waits"], *wanted] if wanted else []) for _ in wait.names]
     kept = [step.value for name, step in job["steps"] if name != item.step]
@@ -309,7 +313,7 @@ def has_no_room(job: Record, item: Spawning, values: list[bytes]) -> bool:
 
 
 def sweep_children(state: State) -> None:
-    """Let the next children follow what happened to their parent."""
+    """Apply the next batch of planned actions, such as cancel or redrive, that parent jobs pass to their children."""
     for _ in range(state.due_max):
         for action, child_id in state.planned[:1]:
             if child := state.find(child_id):
@@ -333,7 +337,7 @@ def follow_parent(state: State, child: Record, action: str) -> None:
 
 
 def wake_parents(state: State) -> None:
-    """End each wait for children of which none is still to end."""
+    """End the waits of jobs whose awaited children have all ended, and make these jobs ready."""
     for job in [job for job in state.jobs if job["waits"]]:
         left = tuple(wait for wait in job["waits"] if not children.has_gathered(state, job, wait.names))
         if left != job["waits"]:
@@ -377,7 +381,7 @@ def progress(state: State, job: Record, item: Any) -> str | None:
 
 
 def store_steps(state: State, job: Record, report: Report) -> str | None:
-    """Store all errors and results of a report, or none. They are tried on a copy first."""
+    """Store all step errors and results of a progress report, or store none and return the error code."""
     trial, new = {"steps": job["steps"]}, {}
     for error in report.step_errors or ():
         if not steps.outcomes(job, error.name)[0]:
@@ -404,7 +408,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
 
 
 def store_result(trial: Record, name: str, result: Step) -> None:
-    """Put a result last. An error that the handler saw before it keeps its place, under another name."""
+    """Store a result as the newest step. An earlier error that the handler saw stays in place as `name#errors`."""
     known = steps.step_of(trial, name)
     if known is not None and known.kind == "error":
         steps.put_in_place(trial, name, f"{name}#errors", known)
@@ -412,7 +416,7 @@ def store_result(trial: Record, name: str, result: Step) -> None:
 
 
 def store_error(state: State, job: Record, trial: Record, error: StepError) -> Step | None:
-    """Put an error in the place of the one before it, or remove that one."""
+    """Store a step's error in `trial`, replacing its previous error. An error without a value only removes that one."""
     if error.value is None:
         steps.put(trial, error.name, None)
         return None
@@ -425,7 +429,7 @@ def store_error(state: State, job: Record, trial: Record, error: StepError) -> S
 
 
 def answer(state: State, job: Record, operation: Answer) -> str | None:
-    """Store an answer as the next outcome of its name. A job that sleeps until it has one is ready at once."""
+    """Store an external answer under a step name of the job. A job that sleeps for this answer becomes ready."""
     earlier, name = steps.outcomes(job, operation.name)
     earlier = earlier if state.rules >= V0_6 else earlier[:1]
     is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
@@ -453,7 +457,7 @@ def answer(state: State, job: Record, operation: Answer) -> str | None:
 
 
 def cancel(state: State, job: Record, _item: Cancel) -> str | None:
-    """Cancel a waiting job, or request it from the holder of a leased one."""
+    """Cancel a waiting job. For a leased job, only record a cancel request for its consumer."""
     if job["status"] in WAITING:
         state.finish(job, "cancel", "CANCELLED")
     elif job["status"] == "IN_PROGRESS":
@@ -463,13 +467,13 @@ def cancel(state: State, job: Record, _item: Cancel) -> str | None:
     elif job["status"] != "CANCELLED":
         return "already_finished"
     elif job["cancelled_by_parent"] and state.rules >= V0_5:
-        job["cancelled_by_parent"] = False  # what a person cancelled does not return with its parent
+        job["cancelled_by_parent"] = False  # a redrive of the parent must not undo an explicit cancel
         state.remember(job, "cancel")
     return None
 
 
 def redrive(state: State, job: Record, operation: Redrive) -> str | None:
-    """Start a job again that has ended without success, or that waits for jobs which have ended."""
+    """Restart a dead, cancelled or expired job, or stop a blocked job from waiting for dependencies that ended."""
     if returns_to_source(state, job):
         return update(state, job, Changes(queue=job["dead_letter_source"], from_step=operation.from_step))
     waits_for = job["parents"].waits_for if job["parents"] else ()
@@ -495,7 +499,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
 
 
 def returns_to_source(state: State, job: Record) -> bool:
-    """Whether a redrive lets a job go back to the queue in which it has failed."""
+    """Whether the job is a waiting dead letter, which a redrive moves back to the queue in which it failed."""
     return state.rules >= V0_5 and job["status"] in WAITING and bool(job["dead_letter_source"])
 
 
@@ -523,4 +527,4 @@ OPERATIONS: Final[dict[type, Callable[[State, Record, Any], str | None]]] = {
     Purge: purge,
     Update: lambda state, job, operation: update(state, job, operation.changes, operation.which_wait),
 }
-"""Each applies an operation to one job, and returns an error code or None."""
+"""The handler for each type of operation; it changes one job, and returns an error code, or None on success."""

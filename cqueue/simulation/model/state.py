@@ -1,4 +1,4 @@
-"""The state of the model, and the transitions of a job. The other modules decide which transition happens."""
+"""The state of the simulator's naive model of the queue, and job transitions; other modules choose the transition."""
 
 from __future__ import annotations
 
@@ -28,20 +28,23 @@ from cqueue.simulation.model.jobs import (
 
 SETTINGS: Final = QueueSettings.__struct_fields__
 DELETED_FIRST: Final = ("CONCLUDED", "CANCELLED EXPIRED", "DEAD")
-"""The kinds of finished jobs, the least important first."""
+"""The statuses of finished jobs, in groups, in the order in which retention deletes the jobs."""
 ROUND: Final = 720_720
-"""The distance between two turns of a key with weight 1; divisible by all small weights."""
+"""The virtual time between two turns of a fairness key with weight 1; divisible by all small weights."""
 
 
 class State:
-    """All records: jobs by id, queues with jobs or settings, unique keys in use, schedules and limits by creation.
+    """All records of the model: jobs, queues, unique keys in use, schedules and shared limits, in plain lists.
 
-    index, now_ms: of the last entry. rules: the feature level whose rules apply to it.
+    Jobs are ordered by id, schedules and limits by creation. A queue is listed while it has jobs or settings.
+
+    index, now_ms: the index and time of the last log entry.
+    rules: the feature level (version of the behaviour) that applies to that entry.
     deleted: jobs that the last entry both finished and deleted.
-    notifications: finished and redriven jobs with children that do not know it yet. examined, notified: how many of
-    these the last entry examined and notified.
-    planned: (action, id) for the children that have yet to follow their parent.
-    deliveries: what clients got that name their dequeues.
+    notifications: finished and redriven jobs whose dependent jobs have not been notified yet.
+    examined, notified: how many dependent jobs the last entry examined and notified.
+    planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
+    deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
     """
 
@@ -76,7 +79,7 @@ class State:
         return None if job is None else str(job["status"])
 
     def outcome(self, job_id: int) -> str | None:
-        """The status of the job for those that depend on it: a dead letter has failed, whatever happens to it."""
+        """The job's status as its dependent jobs see it: a job moved to a dead-letter queue always counts as DEAD."""
         job = self.find(job_id)
         return "DEAD" if job and job["dead_letter_source"] and self.rules >= V0_4 else self.status(job_id)
 
@@ -89,19 +92,22 @@ class State:
         return [job for job in self.jobs if job["status"] in statuses and (queue is None or job["queue"] == queue)]
 
     def deletable(self, queue: str) -> list[Record]:
-        """Finished jobs on which only successes depend, in the order in which retention deletes them."""
+        """The finished jobs of a queue that retention may delete, in order: all their dependent jobs succeeded."""
         spared = self.spared_ids()
         finished = [job for job in self.unneeded(queue) if job["id"] not in spared]
         return sorted(finished, key=self.importance)
 
     def unneeded(self, queue: str | None) -> list[Record]:
-        """Finished jobs on which no unfinished one depends, in the order in which they became so."""
+        """Finished jobs that no unfinished dependent job or parent needs, in the order of becoming deletable."""
         needed = self.kept_ids()
         finished = [job for job in self.jobs_of(queue, *FINISHED) if job["finish_number"] and job["id"] not in needed]
         return sorted(finished, key=lambda job: job["finish_number"])
 
     def lists_for_room(self) -> dict[tuple[int, str], list[Record]]:
-        """The jobs that may go to make room, by importance and queue. Spared successes follow the other successes."""
+        """Group the finished jobs that may be deleted to free memory by (deletion rank, queue); low ranks go first.
+
+        A concluded job on which a redrivable job depends ranks after the other concluded jobs.
+        """
         spared = self.spared_ids()
         lists: dict[tuple[int, str], list[Record]] = {}
         for job in self.unneeded(None):
@@ -110,29 +116,29 @@ class State:
         return lists
 
     def importance(self, job: Record) -> int:
-        """How important a finished job is: one that succeeded is deleted first, and one that failed last."""
+        """The deletion rank of a finished job: 0 (deleted first) if concluded, 1 if cancelled or expired, 2 if dead."""
         return [job["status"] in kind for kind in DELETED_FIRST].index(True) if self.rules >= V0_5 else 0
 
     def first_of_each_kind(self, finished: list[Record]) -> list[Record]:
-        """The first to be deleted of each importance."""
+        """From a list in deletion order, the first job of each group: concluded, cancelled or expired, and dead."""
         return list({self.importance(job): job for job in reversed(finished)}.values())[::-1]
 
     def needed_ids(self) -> set[int]:
-        """The ids of all jobs on which unfinished ones depend."""
+        """The ids of all jobs on which unfinished jobs depend."""
         return {parent_id for job in self.jobs_of(None, *UNFINISHED) for parent_id in parents_of(job)}
 
     def kept_ids(self) -> set[int]:
-        """The ids of these jobs, and of the children whose parent may still read them."""
+        """The ids that retention must keep: dependencies of unfinished jobs, and children that a parent may read."""
         return self.needed_ids() | {job["id"] for job in self.jobs if job["origin"] and job["origin"].is_kept}
 
     def spared_ids(self) -> set[int]:
-        """The ids of all jobs on which jobs depend that can be redriven."""
+        """The ids of jobs that retention spares because a dead, cancelled or expired job depends on them."""
         children = self.jobs_of(None, *REDRIVABLE) if self.rules >= V0_6 else []
         return {parent_id for job in children for parent_id in parents_of(job)}
 
     @property
     def due_max(self) -> int:
-        """How many changes of each kind happen with an entry."""
+        """The most timed changes of one kind, such as expired leases, that one log entry processes."""
         return min(limits.SWEEP_JOBS_MAX, limits.DUE_JOBS_MAX) if self.rules >= V0_4 else limits.SWEEP_JOBS_MAX
 
     def taken_bytes(self) -> int:
@@ -158,7 +164,7 @@ class State:
     ) -> None:
         """Change the status of a job, and record it in the job's history and the queue's events.
 
-        since_ms: since when a job that is QUEUED now counts as ready; None: since now.
+        since_ms: the time from which a job that becomes QUEUED counts as ready. None means the current time.
         """
         job["status"] = status
         self.remember(job, event, error)
@@ -171,9 +177,9 @@ class State:
             self.update_turns(job["queue"])
 
     def remember(self, job: Record, event: str, error: str | None = None) -> None:
-        """Add a change to the history of a job, and forget the least important one that is kept, if there are too many.
+        """Add a change to a job's history; if too many changes are kept, drop the least important change.
 
-        That is the oldest that is no error or, if most are errors, the oldest of these but the very first.
+        The oldest change that is not an error is dropped or, if most changes are errors, the second oldest error.
         """
         change = {name: job[name] for name in ("status", "attempt", "lease_token", "consumer")}
         job["history"].append({**change, "event": event, "at_ms": self.now_ms, "index": self.index, "error": error})
@@ -187,11 +193,11 @@ class State:
                 job.update(kept=[each for each in kept if each is not least], forgotten=job["forgotten"] + 1)
 
     def expiry_applies_to(self, job: Record) -> bool:
-        """Whether its queue decides how long a job may wait. An expiry that is new has to reach the job first."""
+        """Whether the queue's expiry setting applies to the job. A new setting is applied to ready jobs in batches."""
         return awaits_first_consumer(job) and job["id"] not in self.queue(job["queue"])["unreached"].get("expiry", ())
 
     def reach(self, queue: Record, switch: str, ids: range) -> None:
-        """Let a switch of ageing or expiry reach the next ready jobs among these ids, the lowest ids first."""
+        """Apply a queue's toggled "ageing" or "expiry" setting to the next batch of ready jobs in `ids`, by id."""
         ready = [job for job in self.jobs_of(queue["name"], "QUEUED") if job["id"] in ids]
         count = limits.SWEEP_JOBS_MAX if self.rules >= V0_6 else len(ready)
         queue["unreached"] = {other: left for other, left in queue["unreached"].items() if other != switch}
@@ -217,9 +223,9 @@ class State:
         wait_ms: int = 0,
         since_ms: int | None = None,
     ) -> None:
-        """Return a job to a waiting status. It takes its unique key again, if that is free.
+        """Return a job to a waiting status. The job takes its unique key again, if the key is free.
 
-        It is cancelled instead if a newer request took the key during its lease, unless other jobs need it.
+        If a newer job took the key during the lease, the job is cancelled instead, unless it has steps or dependents.
         """
         was_leased, unique = job["status"] == "IN_PROGRESS", job["unique"]
         job["due_ms"] = 0
@@ -236,7 +242,7 @@ class State:
     def end_lease(self, job: Record) -> None:
         """End the lease of a job: retry it, or finish it if it was cancelled or has no attempts left.
 
-        A lease of n ms has ended n ms after its start, not one later.
+        A lease of n ms has ended exactly n ms after its start, not one millisecond later.
         """
         if job["cancel_requested_ms"]:
             self.finish(job, "cancel", "CANCELLED")
@@ -266,7 +272,7 @@ class State:
             self.notify_later(job, "DEAD")
 
     def way_of_dead(self, name: str) -> list[str]:
-        """The queues through which jobs go that fail in each of them, from this one on."""
+        """The chain of queues that a job passes if it keeps failing: `name`, its dead-letter queue, and so on."""
         names = [name]
         while (following := self.settings(names[-1])["dead_letter_queue"]) not in {"", *names}:
             names.append(following)
@@ -285,9 +291,9 @@ class State:
             children.plan(self, "let_go" if status == "CONCLUDED" else "cancel", children.ids_of(job))
         if was_unfinished:
             self.leave_order(job)
-        if was_unfinished or self.rules >= V0_4:  # a late conclusion undoes the end before
+        if was_unfinished or self.rules >= V0_4:  # a late conclusion replaces the earlier end
             self.release_parents(job)
-        # A dead letter has failed, also for jobs that older rules let wait for its conclusion.
+        # A dead letter has failed, also for dependents that an older feature level let wait for its conclusion.
         has_failed = bool(job["dead_letter_source"]) and self.rules >= V0_4
         self.notify_later(job, "DEAD" if has_failed and status == "CONCLUDED" else status)
         self.make_deletable(job)
@@ -310,13 +316,13 @@ class State:
         self.join_order(job)
 
     def restore_children(self, job: Record) -> None:
-        """Schedule notifications to the jobs that were cancelled because this one had failed."""
+        """Schedule notifications that revive the dependent jobs which were cancelled because `job` had failed."""
         children = self.children_of(job)
         if children:
             self.notifications.append({"id": job["id"], "status": "redriven", "children": children})
 
     def forget_attempts(self, job: Record) -> None:
-        """Let the attempts of a job count from 0 again; how often it was handed out is still known."""
+        """Reset a job's attempts to 0, but keep the total number of times that the job was handed out."""
         if self.rules >= V0_4:
             job["receives_before"] += job["attempt"]
         job.update(attempt=0, uncounted_attempts=0, is_taken=False)
@@ -355,13 +361,16 @@ class State:
         self.delete_unused_queues()
 
     def forget_steps(self, job: Record, first: str) -> None:
-        """Let a job start again from a step. The children of forgotten steps are of no use any more."""
+        """Make a job restart at the step `first`, and plan to drop the child jobs of the forgotten steps."""
         before = children.ids_of(job)
         steps.forget_steps(job, first, self.rules)
         children.plan(self, "drop", [child_id for child_id in before if child_id not in children.ids_of(job)])
 
     def join_order(self, job: Record) -> None:
-        """Hold back a job that was redriven or moved if another one has its order key, or that one if it is newer."""
+        """Keep one job active per order key when `job` was redriven or moved, by blocking `job` or its rival.
+
+        The active job with the same key is blocked only if it is newer than `job` and has not begun.
+        """
         if job["order"] and self.is_order_taken(job["queue"], job["order"], job["id"]):
             alike = [other for other in self.ordered_jobs() if other["queue"] == job["queue"] and other is not job]
             first = [other for other in alike if other["order"] == job["order"] and not other["is_held_back"]]
@@ -374,7 +383,7 @@ class State:
                     self.change_status(other, "hold_back", "BLOCKED")
 
     def has_begun(self, job: Record) -> bool:
-        """Whether a job keeps its turn even if an older one with its order key returns."""
+        """Whether a job has started, so that it stays first for its order key even if an older job returns."""
         return job["status"] != "BLOCKED" and (bool(job["attempt"]) or has_steps(job) or self.rules < V0_4)
 
     def delete(self, job: Record) -> None:
@@ -397,7 +406,7 @@ class State:
     # -- retention -----------------------------------------------------------------------------
 
     def make_deletable(self, job: Record) -> None:
-        """Make a finished job deletable, if no other needs it, and delete the oldest one if there are too many."""
+        """Make a finished job deletable unless another job needs it, and delete one job if the queue keeps too many."""
         queue = self.queue(job["queue"])
         if job["id"] not in self.kept_ids():
             self.last_finish_number += 1
@@ -429,7 +438,7 @@ class State:
             self.make_deletable(parent)
 
     def stop_sparing(self, job: Record) -> None:
-        """Let retention have the parents that were spared only for a job that is deleted now."""
+        """Let retention delete the dependencies that were kept only in case the now deleted `job` was redriven."""
         for parent_id in parents_of(job):
             parent = self.find(parent_id)
             if parent is not None and parent_id not in self.spared_ids() and parent in self.unneeded(parent["queue"]):
@@ -438,7 +447,7 @@ class State:
                 self.plan_cleanup(self.queue(parent["queue"]))
 
     def notify_later(self, job: Record, status: str | None) -> None:
-        """Schedule notifications to the current children of a finished job. status: None: it was purged."""
+        """Schedule notifications to the jobs that depend on a finished job. A `status` of None means it was purged."""
         if job["id"] in self.needed_ids():
             self.notifications.append({"id": job["id"], "status": status, "children": self.children_of(job)})
 
@@ -453,12 +462,12 @@ class State:
         return [job for job in self.jobs if job["order"] and job["status"] in UNFINISHED]
 
     def is_order_taken(self, queue: str, key: str, job_id: int) -> bool:
-        """Whether a job with this order key has to wait because of others than itself."""
+        """Whether a job other than `job_id` occupies this order key in the queue, so that job `job_id` has to wait."""
         others = [(job["queue"], job["order"]) for job in self.ordered_jobs() if job["id"] != job_id]
         return (queue, key) in others + self.ended_orders
 
     def leave_order(self, job: Record) -> None:
-        """A job has ended: the next one with its order key may go on, if it was the turn of this one."""
+        """Record that a job has ended, so that the next job with its order key may start if this job was first."""
         if job["order"] and not job["is_held_back"]:
             self.ended_orders = [*self.ended_orders, (job["queue"], job["order"])]
         job["is_held_back"] = False
@@ -522,15 +531,15 @@ class State:
         ]
 
     def update_turns(self, name: str) -> None:
-        """Give a turn to every fairness key with ready jobs in the queue."""
+        """Update the queue's round-robin order, so that it has exactly the fairness keys with ready jobs."""
         set_keys(self.queue(name), {fairness_key(job) for job in self.jobs_of(name, "QUEUED")})
 
     def is_full(self, queue: Record) -> bool:
-        """Whether as many jobs of the queue are leased as may be."""
+        """Whether the queue has reached its limit of leased jobs, `max_in_progress`."""
         return bool(0 < queue["max_in_progress"] <= len(self.jobs_of(queue["name"], "IN_PROGRESS")))
 
     def is_key_full(self, queue: Record, key: str) -> bool:
-        """Whether as many jobs with this limit key are leased as may be."""
+        """Whether the jobs with this limit key have reached the queue's limit of leases, `key_max_in_progress`."""
         leased = [job for job in self.jobs_of(queue["name"], "IN_PROGRESS") if limit_key(job) == key]
         return bool(0 < queue["key_max_in_progress"] <= len(leased))
 
@@ -545,7 +554,10 @@ def default_settings() -> Record:
 
 
 def rank(queue: Record, job: Record) -> tuple[int, ...]:
-    """Sort key of ready jobs: their key's turn, priority, id. With ageing, a priority step equals `ageing_ms`."""
+    """The sort key for handing out ready jobs: the round-robin position of the fairness key, priority, then id.
+
+    With ageing, waiting for `ageing_ms` is worth one step of priority.
+    """
     turn = queue["turns"][fairness_key(job)]
     if queue["ageing_ms"]:
         return *turn, job["priority"] * queue["ageing_ms"] + job["created_ms"] + job["late_ms"], job["id"]
@@ -553,20 +565,20 @@ def rank(queue: Record, job: Record) -> tuple[int, ...]:
 
 
 def set_keys(queue: Record, keys: set[str]) -> None:
-    """Set the keys that have ready jobs. New ones are served after those already waiting; all others are forgotten."""
+    """Keep only these fairness keys in the queue's round-robin order. New keys go behind the waiting keys."""
     queue["turns"] = {key: turn for key, turn in queue["turns"].items() if key in keys}
     for key in keys - queue["turns"].keys():
         add_turn(queue, key)
 
 
 def add_turn(queue: Record, key: str) -> None:
-    """Give the key its next turn; keys with equal turns are served in the order in which they joined."""
+    """Schedule when a fairness key is served next: sooner with a higher weight, and in order of joining on a tie."""
     queue["joined"] += 1
     turn = queue["served"] + ROUND // queue["fairness_weights"].get(key, 1)
     queue["turns"] = {**queue["turns"], key: (turn, queue["joined"])}
 
 
 def serve(queue: Record, key: str) -> None:
-    """Record that the key is served, and give it its next turn."""
+    """Record that a job with this fairness key was handed out, and schedule when the key is served next."""
     queue["served"] = max(queue["served"], queue["turns"][key][0])
     add_turn(queue, key)

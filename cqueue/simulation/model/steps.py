@@ -1,4 +1,4 @@
-"""The steps and waits of one job. Steps are a list of (name, step), oldest first."""
+"""The model's steps (stored results of parts of a job) and waits. Steps are a list of (name, step), oldest first."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def step_of(job: Record, name: str) -> Step | None:
 
 
 def outcomes(job: Record, name: str) -> tuple[list[tuple[str, Step]], str]:
-    """The results, answers and timeouts of a name, and what the next one will be called."""
+    """The results, answers and timeouts stored as `name`, `name#2` and so on, and the name for the next one."""
     found: list[tuple[str, Step]] = []
     called = name
     while (step := step_of(job, called)) is not None and not step.is_error:
@@ -28,33 +28,33 @@ def outcomes(job: Record, name: str) -> tuple[list[tuple[str, Step]], str]:
 
 
 def awaited(job: Record) -> list[str]:
-    """The names that the job waits for."""
+    """The step names under which the job waits for an answer or for children."""
     return [name for wait in job["waits"] for name in wait.names] or [name for name in [job["waits_for"]] if name]
 
 
 def put(job: Record, name: str, step: Step | None) -> None:
-    """Make a step the newest one, instead of another with its name. None: only remove that other step."""
+    """Remove the step called `name`, and append `step` under that name unless `step` is None."""
     job["steps"] = [each for each in job["steps"] if each[0] != name] + ([(name, step)] if step else [])
 
 
 def put_in_place(job: Record, name: str, new_name: str, step: Step) -> None:
-    """Let a step take the place of the one with `name`, if there is one."""
+    """Replace the step `name` by `step`, called `new_name`, at the same position; append it if `name` is missing."""
     steps = [(new_name, step) if known == name else (known, other) for known, other in job["steps"]]
     job["steps"] = [*dict([*steps, (new_name, step)]).items()]
 
 
 def are_too_many(values: list[bytes]) -> bool:
-    """Whether these are more steps than a job may have."""
+    """Whether these step values exceed a job's limit on the number or the total size of steps."""
     return len(values) > limits.STEPS_MAX or sum(map(len, values)) > limits.STEPS_BYTES_MAX
 
 
 def is_same(one: bytes, other: bytes, rules: int) -> bool:
-    """Whether two values count as the same. No simulated value has white space within a string."""
+    """Whether two JSON values are equal, ignoring white space from feature level 6 on (no simulated string has any)."""
     return one == other or (rules >= V0_6 and re.sub(rb"\s", b"", one) == re.sub(rb"\s", b"", other))
 
 
 def time_out(job: Record, now_ms: int, rules: int) -> None:
-    """End the waits whose time is over. A step that is about to run again gets no timeout, nor do children."""
+    """End the job's overdue waits and store a timeout for each name, except for retried steps and steps of children."""
     waits = job["waits"] or [Wait((name,), 0) for name in awaited(job)]
     for name in [name for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
         known = step_of(job, name)
@@ -64,7 +64,7 @@ def time_out(job: Record, now_ms: int, rules: int) -> None:
 
 
 def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
-    """Move the end of a wait, by default of the one for which the job sleeps. Returns when the job is due."""
+    """Set the end of the wait `name`, by default the wait that the job sleeps for. Returns when the job is due."""
     moved = [wait for wait in job["waits"] if (name or job["waits_for"]) in wait.names]
     job["waits"] = tuple(replace(wait, ends_ms=ends_ms) if wait in moved else wait for wait in job["waits"])
     for first in sorted(job["waits"], key=lambda wait: wait.ends_ms) if job["waits_for"] else ():
@@ -74,12 +74,12 @@ def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
 
 
 def has_step(job: Record, name: str) -> bool:
-    """Whether the job can start again from this step; "": from where it is."""
+    """Whether the job has or awaits the step `name`, so that it can restart there. An empty name is always valid."""
     return name in {"", *awaited(job), *(known for known, _ in job["steps"])}
 
 
 def forget_steps(job: Record, first: str, rules: int) -> None:
-    """Forget this step, all waits, and the later steps but for the answers. Numbers that become free are used again."""
+    """Remove the step `first`, all waits, and all later steps except answers, which are renumbered without gaps."""
     before = {"steps": job["steps"]}
     names = [name for name, _ in job["steps"]]
     at = min([at for at, name in enumerate(names) if name in {first, f"{first}#errors"}], default=len(names))

@@ -1,4 +1,4 @@
-"""What happens without an operation: a limited number of due changes with every entry, and the jobs of schedules."""
+"""The model's timed changes, a limited number per log entry: ends of leases and delays, expiry, and schedules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NO_SLOTS: Final[Record] = {"slots": (), "due_ms": 0}
 
 
 def process_due(state: State) -> None:
-    """Process what is due, up to the limit of each kind: earliest first, then by id or name."""
+    """Process the timed changes that are due, up to a limit for each kind: earliest first, then by id or name."""
     for queue in sorted([queue for queue in state.queues if queue["unreached"]], key=lambda each: each["name"])[:1]:
         switch = min(queue["unreached"])
         state.reach(queue, switch, queue["unreached"][switch])
@@ -51,7 +51,7 @@ def due(state: State, records: list[Record], field: str, *then_by: str) -> list[
 
 
 def expire(state: State) -> None:
-    """End the jobs whose own deadline has passed, and then those that have waited too long for a consumer."""
+    """Expire the jobs whose own deadline has passed, and then the jobs that waited longer than their queue allows."""
     for job in due(state, state.jobs_of(None, *WAITING), "expires_ms", "id"):
         state.finish(job, "expire", "EXPIRED")
     for _, _, _, _, job in waited_too_long(state)[: state.due_max]:
@@ -59,7 +59,7 @@ def expire(state: State) -> None:
 
 
 def waited_too_long(state: State) -> list[tuple[int, str, int, int, Record]]:
-    """The ready jobs that have waited too long for their first consumer, as (end, queue, beginning, id, job)."""
+    """The ready jobs that exceeded their queue's expiry, as sorted (deadline, queue, ready time, id, job)."""
     waiting = [
         (own_values.waits_until_ms(state, job, job["ready_ms"]), job["queue"], job["ready_ms"], job["id"], job)
         for job in state.jobs_of(None, "QUEUED")
@@ -104,11 +104,11 @@ def next_due_ms(state: State) -> int | None:
 
 
 # -- schedules -------------------------------------------------------------------------------------
-# Each slot gives one job, unless a policy skips it.
+# A slot is a planned run time of a schedule. Each slot gives one job, unless a policy skips it.
 
 
 def find_schedule(state: State, name: str, reach: Reach | None = None) -> Record | None:
-    """The schedule, if it exists and its queue is within the caller's `reach`."""
+    """The schedule, or None if it does not exist or its queue matches none of the caller's patterns, `reach`."""
     for schedule in state.schedules:
         if schedule["name"] == name and is_within(schedule["settings"].job.queue, reach):
             return schedule
@@ -122,7 +122,7 @@ def show_schedule(state: State, name: str, reach: Reach | None = None) -> Record
 
 
 def set_schedule(state: State, operation: SetSchedule, _reach: Reach | None) -> Record:
-    """Create or replace a schedule; a new rule discards the planned slots."""
+    """Create or replace a schedule. A changed timing rule discards the run times that were already planned."""
     name, known = operation.name, find_schedule(state, operation.name)
     if known is None:
         if len(state.schedules) == limits.SCHEDULES_MAX:
@@ -159,7 +159,7 @@ def change_schedule(state: State, operation: ChangeSchedule, _reach: Reach | Non
 
 
 def plan(state: State, operation: Plan, _reach: Reach | None) -> Record:
-    """Add planned slots to each schedule whose existing slots they continue."""
+    """Append the leader's planned run times to each schedule, unless the schedule has changed since the planning."""
     for planned in operation.plans:
         schedule = find_schedule(state, planned.name)
         slots = [planned.after_ms, *planned.slots]
@@ -176,7 +176,7 @@ def plan(state: State, operation: Plan, _reach: Reach | None) -> Record:
 
 
 def run_slot(state: State, schedule: Record) -> None:
-    """Process the first slot of a schedule, which is due."""
+    """Handle a schedule's first planned run time, which is due: enqueue its job, skip the run, or retry later."""
     slot_ms = schedule["slots"][0]
     is_missed = state.now_ms - slot_ms > limits.SLOT_LATE_MS
     # A slot that was not due yet when the previous one was processed starts a new sequence of missed slots.
@@ -218,12 +218,12 @@ def start_job(state: State, schedule: Record, slot_ms: int) -> Record:
 
 
 def is_duplicate(state: State, response: Record) -> bool:
-    """Whether the unique key was taken, so that the job is none of the schedule."""
+    """Whether a schedule's enqueue met a taken unique key, so that the returned job does not belong to the schedule."""
     return bool(response["duplicates"]) and state.rules >= V0_5
 
 
 def is_unfinished(state: State, schedule: Record) -> bool:
-    """Whether the last job exists, has not finished and was not moved away, as a dead letter or by a client."""
+    """Whether the schedule's last job is unfinished, and was neither dead-lettered nor moved to another queue."""
     job = state.find(schedule["last_id"])
     if job is None or job["status"] not in UNFINISHED or job["dead_letter_source"]:
         return False
