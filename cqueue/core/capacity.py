@@ -8,7 +8,7 @@ from cqueue.core.state_machine import StateMachine
 
 
 def capacity_of(machine: StateMachine, now_ms: int) -> dict[str, tuple[int, int]]:
-    """{limit: (used, allowed)}. What is deleted to make room does not count: finished jobs, and expired keys."""
+    """Return {limit: (used, allowed)}. Finished jobs and expired keys count as free, as they are deleted for room."""
     state = machine.state
     return {
         "jobs": (state.live, state.max_jobs),

@@ -21,7 +21,7 @@ from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import Room
 
 ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of all errors in the feed. Beyond that, it keeps fewer changes."""
+"""The most bytes that all error texts in the feed may take. Beyond that, the feed drops its oldest changes."""
 
 Place = tuple[int, int]
 """(log index, position in the entry, from 1). (index, 0) is before the first change of an entry."""
@@ -30,7 +30,7 @@ FeedEvent = ChangeEvent | Literal["extend", "progress", "purge"]
 
 
 class _Row(Struct, array_like=True, gc=False):
-    """A job right after a change. No tuple, because Python keeps thousands of freed tuples: see `_Run`."""
+    """The fields of a job right after a change. A struct, as Python would keep freed tuples allocated: see `_Run`."""
 
     id: int
     queue: str
@@ -42,7 +42,7 @@ class _Row(Struct, array_like=True, gc=False):
 
 
 _Run = tuple[int, int, int, FeedEvent, int, str | None, bytes]
-"""(index, position of the first, count, event, at_ms, error, encoded rows).
+"""Changes of one kind in a row: (log index, position of the first change, count, event, at_ms, error, encoded rows).
 
 Rows are encoded because Python returns memory only in blocks of a megabyte. An object for each change would end up
 among the jobs of a growing backlog, and keep their blocks in use after the jobs are gone.
@@ -69,9 +69,10 @@ class Changed(Struct, array_like=True, frozen=True, gc=False):
 
 
 class ChangeFilter(Struct, array_like=True, frozen=True):
-    """The changes that a client follows; None or empty: any. after: None: start from now.
+    """Selects the changes that a client follows. A filter that is None or empty matches every change.
 
-    reach: queues that the caller may access; None: all.
+    after: the feed position after which to start; None starts from now.
+    reach: the queues that the caller may access; None allows all.
     """
 
     after: Place | None = None
@@ -94,7 +95,7 @@ class ChangeFilter(Struct, array_like=True, frozen=True):
 
 
 class Followed(Struct, array_like=True, frozen=True):
-    """Matching changes, in order. after: where to continue."""
+    """One answer of the change feed: the matching changes in order, and the position `after` which to continue."""
 
     changes: list[Changed]
     after: Place
@@ -105,7 +106,7 @@ decode_followed = msgspec.msgpack.Decoder(Followed).decode
 
 
 class Feed:
-    """The newest changes. since: the position after which the feed is complete.
+    """A bounded buffer of the newest job changes. It has every change after the position `since`.
 
     _runs: changes of the same kind in a row. They are converted to `Changed` only when read, as
     most never are. _size: number of changes in all runs. _error_bytes: the length of their errors.
@@ -113,7 +114,7 @@ class Feed:
 
     Args:
         changes_max: how many changes to keep, at least.
-        index: of the last entry that is not recorded.
+        index: the index of the last log entry that the feed does not record.
     """
 
     __slots__ = ("_changes_max", "_error_bytes", "_index", "_position", "_runs", "_size", "since")
@@ -128,7 +129,7 @@ class Feed:
 
     @property
     def last(self) -> Place:
-        """The position of the last change; before the first one, the start of the feed."""
+        """The position of the newest change, or the start of the feed if no change was recorded yet."""
         return self._index, self._position
 
     def record(self, index: int, at_ms: int, event: FeedEvent, jobs: list[Job], error: str | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Which jobs a job has started and waits for, and how far these children are.
+"""Tracks the child jobs that a job has started and waits for, and how many of them have ended.
 
 The children under one step are a group. The step has their ids, as a JSON array of `[first, last]` pairs, and each
 child has an `Origin`. `cqueue.core.handlers.spawn` adds children, and `cqueue.core.handlers.children` lets them follow
@@ -20,13 +20,13 @@ from cqueue.core.jobs import CONCLUDED, Job, Step, has_failed
 from cqueue.core.results import Tally
 
 Ranges = list[tuple[int, int]]
-"""The ids of a group, ascending. Each pair has the first and the last id of consecutive children."""
+"""The ids of the children under one step, as ascending (first id, last id) pairs of consecutive children."""
 
 _decode_ranges: Final = msgspec.json.Decoder(Ranges).decode
 
 
 def ranges_of(step: Step | None) -> Ranges:
-    """The ids of the children under a step; none if it is another kind of step."""
+    """The id ranges of the children that `step` stores; empty if `step` is None or another kind of step."""
     return _decode_ranges(step.value) if step is not None and step.kind == "children" else []
 
 
@@ -47,16 +47,16 @@ def groups_of(job: Job) -> dict[str, Ranges]:
 
 
 def gathered_name(name: str) -> str:
-    """The step in which a consumer stores that it has gone on with the outcomes of the children under `name`."""
+    """The name of the step with which a consumer records that it has used the outcomes of the children under `name`."""
     return f"{name}#gathered"[-limits.STEP_CHARS_MAX :]
 
 
 Action = Literal["cancel", "redrive", "let_go", "drop"]
-"""What happens to children. `let_go`: they are no longer kept for their parent. `drop`: `cancel` and `let_go`."""
+"""What a change of a parent does to its children. `let_go` lets retention delete them; `drop` also cancels them."""
 
 
 class Sweep(Struct, array_like=True, frozen=True, gc=False):
-    """An action that has yet to reach the children of a group from the id `first` to the id `last`."""
+    """A pending action, such as cancel, on the children of one group with the ids from `first` to `last`."""
 
     action: Action
     group: int
@@ -77,10 +77,12 @@ _NO_GROUP: Final = _Group(0)
 
 
 class Children:
-    """How the children of each group stand. That follows from the jobs, so snapshots have only `sweeps`.
+    """The outcomes of all child jobs, by group (the children under one step), and the actions pending on them.
 
-    sweeps: in the order in which they were caused.
-    parents_to_wake: jobs of which a group may have finished during this entry.
+    The groups are rebuilt from the jobs, so snapshots store only `sweeps`.
+
+    sweeps: the pending actions, in the order in which they were caused.
+    parents_to_wake: the jobs with a group that may have finished during this log entry.
     _redrives: how many sweeps of each group are redrives.
     """
 
@@ -93,7 +95,7 @@ class Children:
         self.parents_to_wake: set[int] = set()
 
     def note(self, job: Job, *, is_deleted: bool = False) -> None:
-        """Record how a job stands now, if it is a child."""
+        """Record whether a child job is now unfinished, concluded, failed or deleted. Other jobs are ignored."""
         origin = job.origin
         if origin is None:
             return
@@ -110,13 +112,13 @@ class Children:
             del self._groups[origin.group]
 
     def unfinished(self, ranges: Ranges) -> int:
-        """How many children of a group are still to end. Those that a redrive has yet to reach count, too."""
+        """How many children of a group are unfinished. Failed children count, too, while their redrive is pending."""
         name = ranges[0][0]
         group = self._groups.get(name, _NO_GROUP)
         return len(group.unfinished) + (len(group.failed) if self._redrives[name] else 0)
 
     def tally(self, job: Job) -> Tally | None:
-        """How all children of a job stand; None: it has none."""
+        """Count all children of a job by outcome; None if the job has no children."""
         total = concluded = unfinished = 0
         failed: list[set[int]] = []
         for ranges in groups_of(job).values():
@@ -129,19 +131,19 @@ class Children:
         return Tally(total, concluded, sum(map(len, failed)), unfinished, first_failed) if total else None
 
     def plan(self, action: Action, groups: Iterable[Ranges]) -> None:
-        """Let an action reach all children of these groups, after the actions that were planned before."""
+        """Queue an action for all children of these groups, after the actions that are already pending."""
         for ranges in groups:
             for first, last in ranges:
                 self.add(Sweep(action, ranges[0][0], first, last))
 
     def add(self, sweep: Sweep) -> None:
-        """Add a sweep as the last one."""
+        """Append an action on a range of children to the pending actions."""
         self.sweeps.append(sweep)
         if sweep.action == "redrive":
             self._redrives[sweep.group] += 1
 
     def advance(self) -> None:
-        """Record that the first sweep has reached its first child."""
+        """Record that the oldest pending action was applied to one more child; drop it after its last child."""
         sweep = self.sweeps.popleft()
         if sweep.first < sweep.last:
             self.sweeps.appendleft(Sweep(sweep.action, sweep.group, sweep.first + 1, sweep.last))
@@ -152,6 +154,6 @@ class Children:
             self.parents_to_wake.add(self._groups.get(sweep.group, _NO_GROUP).parent_id)
 
     def plan_redrive(self, job: Job) -> None:
-        """Let the failed children of a job run again, except those whose failure the job has dealt with."""
+        """Queue a redrive of a job's failed children, except in groups whose outcomes the job has already used."""
         steps = (job.details and job.details.steps) or {}
         self.plan("redrive", [ranges for name, ranges in groups_of(job).items() if gathered_name(name) not in steps])

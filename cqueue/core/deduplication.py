@@ -12,7 +12,7 @@ from cqueue.core.operations import DequeueKey
 
 
 class SessionState(Struct, array_like=True):
-    """One session. done_below: all lower numbers are settled. applied: the applied numbers from there on."""
+    """The batches of one replica process to skip: all numbers below `done_below`, and those already `applied`."""
 
     id: int
     done_below: int
@@ -20,12 +20,11 @@ class SessionState(Struct, array_like=True):
 
 
 class Sessions:
-    """{session id: SessionState}, least recently used first. They apply each batch of operations exactly once.
+    """Records the applied batches of operations of each replica process (session), so that none is applied twice.
 
     A proposal can fail although it was committed, so a replica proposes a batch again until it sees it applied. A
-    session is one run of one replica process. It numbers its batches from 1, and each batch carries `done_below`: all
-    earlier numbers of the session are settled. Batches below that mark, or already applied, are skipped by every
-    replica alike.
+    session is one run of one replica process. It numbers its batches from 1, and each batch carries `done_below`: the
+    session no longer waits for any earlier batch. Every replica skips batches below that number or already applied.
 
     Source: Raft dissertation (Ongaro 2014) 6.3, with a window instead of a single last number, so that several batches
     can be in flight and arrive in any order.
@@ -79,13 +78,14 @@ class Sessions:
 
 
 Answer = tuple[int, int, list[int]]
-"""The log index, the first lease token, and the ids of the jobs."""
+"""One answer to a dequeue: its log index, the lease token of its first job, and the ids of its jobs."""
 
 
 class Delivered(Struct, array_like=True, gc=False):
-    """What a client got under a name.
+    """The recent dequeue answers of one client, which `name` from its `DequeueKey` identifies.
 
-    number: of its last request. used_ms: log time of that. answers: those that it may not have received, oldest first.
+    number, used_ms: the number and the log time of the client's last dequeue.
+    answers: the answers that the client may not have received, oldest first.
     """
 
     name: str
@@ -95,7 +95,7 @@ class Delivered(Struct, array_like=True, gc=False):
 
 
 class Deliveries:
-    """{name: Delivered}, least recently used first. They are forgotten after `limits.KEY_MS`.
+    """Remembers the dequeue answers that each client may not have received, for `limits.KEY_MS`.
 
     A client names its dequeues, see `operations.DequeueKey`. Its next request releases the jobs of all answers that it
     has not seen, so that a lost answer costs no attempt: `cqueue.core.handlers.dequeue` does that.
@@ -111,14 +111,14 @@ class Deliveries:
         self._weight = 0
 
     def has_none_for(self, key: DequeueKey) -> bool:
-        """Whether a dequeue with this key has nothing to release, and was not overtaken."""
+        """Whether a dequeue with this key has no lost answers to release, and was not overtaken by a later one."""
         before = self._by_name.get(key.name)
         if before is None or before.number == key.number:
             return True
         return before.number < key.number and (not before.answers or before.answers[-1][0] <= key.seen_index)
 
     def unseen_by(self, key: DequeueKey, now_ms: int) -> Delivered:
-        """What a client got under its key, without the answers that it has seen. The key becomes the last one used."""
+        """Return the client's record without the answers that it has seen, mark it as used, and evict old records."""
         while self._by_name:
             oldest = next(iter(self._by_name.values()))
             if oldest.used_ms + limits.KEY_MS > now_ms and self._weight <= limits.DELIVERED_JOBS_MAX:
@@ -141,14 +141,14 @@ class Deliveries:
             del delivered.answers[:count]
 
     def remember(self, delivered: Delivered, key: DequeueKey, now_ms: int, index: int, jobs: list[Job]) -> None:
-        """Remember another answer. index: of its log entry."""
+        """Record a client's dequeue and the jobs that it got in the log entry at `index`."""
         delivered.number, delivered.used_ms = key.number, now_ms
         if jobs:
             delivered.answers.append((index, jobs[0].lease_token, [job.id for job in jobs]))
             self._weight += len(jobs)
 
     def dump(self) -> list[Delivered]:
-        """All of them for a snapshot, in order."""
+        """The records of all clients for a snapshot, least recently used first."""
         return list(self._by_name.values())
 
     @classmethod

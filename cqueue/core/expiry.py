@@ -21,7 +21,7 @@ from cqueue.core.structures.containers import TimerWheel, grouped
 
 
 def set_deadline(state: State, job: Job, expires_in_ms: int, expires_ms: int) -> None:
-    """Change the deadline of a job; see `jobs.Details`."""
+    """Set a job's own expiry duration and deadline (see `jobs.Details`), and update its timer and memory count."""
     details, waits = job.with_details(), job.status in WAITING
     if waits and details.expires_ms:
         state.expiries.discard(details.expires_ms, job.id)
@@ -34,13 +34,13 @@ def set_deadline(state: State, job: Job, expires_in_ms: int, expires_ms: int) ->
 
 
 def expire_in(state: State, job: Job, expires_in_ms: int) -> None:
-    """Let a job expire that long after now, see `jobs.Details`. While it is a dead letter, that does not count."""
+    """Let a job expire `expires_in_ms` from now, if that is positive. A dead letter gets no deadline for now."""
     counts = expires_in_ms > 0 and not job.is_dead_letter
     set_deadline(state, job, expires_in_ms, state.now_ms + expires_in_ms if counts else 0)
 
 
 def ends_ms(queue: Queue, ready_ms: int) -> int:
-    """When a job expires that has waited since `ready_ms`; 0: never, or not while the queue is paused."""
+    """When a job that is ready since `ready_ms` expires; 0 if the queue has no expiry, or a pause stops the clock."""
     if not queue.settings.expires_in_ms:
         return 0
     at_ms = ready_ms + queue.settings.expires_in_ms
@@ -53,7 +53,7 @@ def ends_ms(queue: Queue, ready_ms: int) -> int:
 
 
 def expires_ms(state: State, job: Job) -> int:
-    """When a waiting job expires by its own deadline or by that of its queue, as far as that is known; 0: never."""
+    """When a waiting job expires, by its own deadline or its queue's expiry; 0 if never, or not known yet."""
     if job.details is not None and job.details.expires_ms:
         return job.details.expires_ms
     if state.rules < V0_5 or job.status not in {QUEUED, SCHEDULED}:
@@ -63,7 +63,7 @@ def expires_ms(state: State, job: Job) -> int:
 
 
 def has_expired(state: State, queue: Queue, job: Job) -> bool:
-    """Whether a ready job has expired. The timers processed per entry are limited, so that it may still be there."""
+    """Whether a ready job is past its expiry. It can still be QUEUED, as each log entry handles only so many timers."""
     if job.details is not None and job.details.has_expired(state.now_ms):
         return True
     may_have = queue.has_overdue(state.now_ms) and queue.expiry_applies_to(job)
@@ -71,7 +71,7 @@ def has_expired(state: State, queue: Queue, job: Job) -> bool:
 
 
 def as_answer(state: State, job: Job) -> Job:
-    """A job for an answer, with what its queue decides."""
+    """The job as shown to clients: if unfinished, a copy with the expiry time and `max_attempts` of its queue."""
     if job.status in FINISHED:
         return job
     details, expires_at_ms = job.details, expires_ms(state, job)
@@ -81,13 +81,13 @@ def as_answer(state: State, job: Job) -> Job:
 
 
 def with_expiry_of_queue(queue: Queue, job: Job) -> Job:
-    """A job that was just handed out, for the answer: its consumer must not begin it after its queue's expiry."""
+    """The newly leased job as sent to its consumer: with its queue's expiry time, after which it must not be begun."""
     expires_at_ms = ends_ms(queue, job.ready_ms) if queue.expiry_applies_to(job) else 0
     return replace(job, details=replace(job.details or Details(), expires_ms=expires_at_ms)) if expires_at_ms else job
 
 
 def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
-    """Record jobs that have become ready. Call this only if `queue.first_waits` is not None."""
+    """Start the queue's expiry timer for jobs that became ready. Call this only if `queue.first_waits` is not None."""
     ids = [job.id for job in jobs if queue.expiry_applies_to(job)]
     if queue.first_waits is not None and ids:
         queue.first_waits.add(ready_ms, ids)
@@ -98,7 +98,7 @@ def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
 
 
 def leave(state: State, queue: Queue, jobs: list[Job]) -> None:
-    """Record that jobs are no longer ready. Call this only if `queue.first_waits` is not None."""
+    """Stop the queue's expiry timer for jobs that are no longer ready. Call this only if `queue.first_waits` is set."""
     waited = [job for job in jobs if queue.expiry_applies_to(job)]
     if queue.first_waits is not None and waited:
         for job in waited:
@@ -115,7 +115,7 @@ def _count(state: State, queue: Queue, jobs: int) -> None:
 
 @contextmanager
 def left(state: State, job: Job) -> Iterator[None]:
-    """While it changes whether the expiry of the queue applies to a job."""
+    """Take a ready job off its queue's expiry timer during a change that may decide whether that expiry applies."""
     queue = state.queues[job.queue]
     is_ready = job.status == QUEUED and queue.first_waits is not None
     if is_ready:
@@ -134,7 +134,7 @@ def plan(state: State, queue: Queue) -> None:
 
 
 def follow_pauses(state: State, queue: Queue) -> None:
-    """Apply the setting `paused`, whether or not it has changed."""
+    """Record the start or end of a pause, if `paused` has changed, and drop pauses that affect no waiting job."""
     pauses = queue.pauses
     was_paused = bool(pauses) and not pauses[-1][1]
     if queue.settings.paused and not was_paused:
@@ -150,19 +150,19 @@ def follow_pauses(state: State, queue: Queue) -> None:
 
 
 def start_over(state: State, queue: Queue) -> None:
-    """Forget which jobs of a queue wait for their first consumer."""
+    """Empty the queue's index of jobs that wait for their first consumer, or remove it if the queue has no expiry."""
     _count(state, queue, -queue.first_waiting)
     queue.first_waits = TimerWheel() if queue.settings.expires_in_ms else None
 
 
 def enter_all(state: State, queue: Queue, jobs: list[Job]) -> None:
-    """Like `enter`, for jobs that became ready at different times."""
+    """Start the queue's expiry timer for ready jobs, each from the time at which it became ready."""
     for ready_ms, alike in grouped([job.ready_ms for job in jobs], jobs):
         enter(state, queue, ready_ms, alike)
 
 
 def build(state: State, queue: Queue) -> None:
-    """Find all jobs of a queue that wait for their first consumer, if the queue has an expiry."""
+    """Rebuild the index of the jobs that wait for their first consumer, if the queue has an expiry."""
     if queue.settings.expires_in_ms:
         start_over(state, queue)
         enter_all(state, queue, state.jobs.some(list(queue.ready.ids())))

@@ -32,7 +32,7 @@ V0_3: Final = 3
 V0_4: Final = 4
 V0_5: Final = 5
 V0_6: Final = 6
-"""The levels of versions whose rules differ from earlier ones; see `State.rules`."""
+"""The feature levels of the versions that changed how log entries are applied; see `State.rules`."""
 
 _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
     **dict.fromkeys((ops.Enqueue, ops.Conclude, ops.Fail, ops.Release, ops.Extend), (1, 1, 1, 1)),
@@ -76,7 +76,7 @@ _LATER: Final = [
     }
     for at in range(V0_4)
 ]
-"""The fields that each of these levels cannot read, with their default values."""
+"""For each of the levels 1 to 4, the fields that the level cannot read, with their default values."""
 
 
 def level_of(operation: ops.Operation) -> int:
@@ -117,7 +117,7 @@ _IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
 
 
 def without_ignorable(operation: ops.Operation, level: int = LEVEL_FIRST) -> ops.Operation:
-    """The operation without the ignorable fields that `level` does not know; itself if it has none."""
+    """The operation without the ignorable fields that `level` does not know; the same object if none of them is set."""
     if isinstance(operation, ops.Idempotent | ops.Scoped):
         inner = without_ignorable(operation.operation, level)
         return operation if inner is operation.operation else replace(operation, operation=inner)
@@ -136,16 +136,16 @@ def _without_later(part: S, level: int) -> S:
 _FIRST: Final = {
     kind: count for kind, counts in _FIELDS.items() if (count := next(filter(None, counts[1:]))) < len(fields(kind))
 }
-"""Number of fields in version 0.2, or in the first one that had the operation or part, for those that have more now."""
+"""For each struct that has gained fields: its number of fields in version 0.2, or in the first version that had it."""
 _LATER_DEFAULTS: Final = {
     kind: tuple([field.default for field in fields(kind)[count:]]) for kind, count in _FIRST.items()
 }
-"""The default values of the others."""
+"""The default values of the fields that each struct of `_FIRST` has gained since."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def fingerprint(operation: ops.ClientOperation) -> bytes:
-    """The SHA-256 of the encoded operation: whether a request under a known `Idempotency-Key` equals the first one.
+    """The SHA-256 of the encoded operation, to check that a request with a known `Idempotency-Key` equals the first.
 
     A client may repeat its request at a node of another version, which has to compute the same. So fields that were
     added after version 0.2 are left out while they have their default values.
@@ -161,7 +161,7 @@ def fingerprint(operation: ops.ClientOperation) -> bytes:
 
 
 def _with_first_fields(value: Any) -> Any:
-    """What is encoded as `value` was by version 0.2, if that had all of its fields that are set."""
+    """Convert `value` so that it encodes as in version 0.2, unless it sets fields that were added later."""
     if isinstance(value, ops.Enqueue):
         if all(new.options is None for new in value.jobs):
             return value

@@ -1,4 +1,4 @@
-"""Figures of periods: how many jobs were enqueued, concluded and so on, and how long they took; and their sums."""
+"""Job statistics per minute or half hour: counts of enqueued, concluded and failed jobs, and histograms of times."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 Cells = dict[int, int]
-"""{cell: number of jobs}, by how long these took; see `cell_of`."""
+"""A histogram of durations: {bucket ("cell"): number of jobs}; see `cell_of`."""
 
 Range = Literal["hour", "day"]
 MINUTE_MS: Final = 60_000
 MINUTES: Final[dict[Range, int]] = {"hour": 1, "day": 30}
-"""The length of a period."""
+"""The length of one period in minutes, for the statistics of the last hour and of the last day."""
 PERIODS: Final[dict[Range, int]] = {"hour": 60, "day": 48}
-"""The number of periods, with the current one."""
+"""How many periods the statistics of the last hour and of the last day have, including the current period."""
 OTHERS: Final = 0
-"""The number of the series for everything that has none of its own."""
+"""The number of the catch-all series, for pairs of queue and type that have no series of their own."""
 
 
 class Figures(Struct, array_like=True, gc=False):
-    """What happened to some jobs in a period.
+    """The counts and the histograms of durations of a set of jobs in one period.
 
     Attributes:
         failed: attempts that failed or whose lease ended.
         dead: jobs that had no attempts left.
         depth: waiting jobs at the end of the period.
-        waits: how long jobs were ready until they were handed out; of a batch only some count, for all.
-        runs: how long it took from there until they were concluded; as above.
+        waits: how long jobs were ready until they were handed out. Of many jobs, a weighted sample is recorded.
+        runs: how long jobs took from their hand-out until they were concluded, sampled like `waits`.
     """
 
     enqueued: int = 0
@@ -49,7 +49,7 @@ class Figures(Struct, array_like=True, gc=False):
         return not (self.enqueued or self.waits or self.concluded or self.failed or self.depth)
 
     def condensed(self, depth: int) -> Figures:
-        """A copy with this depth, and little about times."""
+        """A copy with the given `depth`, and with each histogram reduced to at most four buckets."""
         return replace(self, depth=depth, waits=condensed(self.waits), runs=condensed(self.runs))
 
     def add(self, other: Figures) -> None:
@@ -70,7 +70,11 @@ Figures.__delattr__ = object.__delattr__  # type: ignore[method-assign]
 
 
 class Period(Struct, array_like=True, frozen=True, gc=False):
-    """The figures of one period. number: since the Unix epoch. rows: (number of a series, its `Figures`), encoded."""
+    """The figures of one minute or half hour, in total and for each series (a pair of queue and type).
+
+    number: counts the periods since the Unix epoch.
+    rows: the encoded list of (series number, its `Figures`).
+    """
 
     number: int
     total: Figures
@@ -78,7 +82,7 @@ class Period(Struct, array_like=True, frozen=True, gc=False):
 
     @classmethod
     def of(cls, number: int, rows: list[tuple[int, Figures]]) -> Period:
-        """The period with these rows."""
+        """Build a period from (series number, figures) rows: drop the empty rows, sum up and encode the rest."""
         rows = [row for row in rows if not row[1].is_empty]
         total = Figures()
         for _, figures in rows:
@@ -101,8 +105,9 @@ _PLACES: Final[dict[By, int]] = {"queue": 0, "type": 1}
 class FiguresFound(Struct, array_like=True, frozen=True, tag=24):
     """The figures of the last hour or day; see `Report`.
 
-    periods: those with log entries, oldest first; the last one is not over. names: (number, queue, type) of each series
-    that was asked for. is_whole: whether everything was, also what is counted together under no name.
+    periods: the periods with log entries, oldest first; the last period is not over.
+    names: (number, queue, type) of each series that the query asked for.
+    is_whole: whether the query asked for all jobs, including those of the catch-all series.
     """
 
     over: Range
@@ -112,7 +117,7 @@ class FiguresFound(Struct, array_like=True, frozen=True, tag=24):
 
 
 class Report:
-    """What happened in the last hour or day, for an answer.
+    """Sums up the figures of the last hour or day for an HTTP answer: by period, by queue or by type.
 
     Web processes compute the sums, so that the replica is not busy with them.
 
@@ -152,7 +157,7 @@ class Report:
         return total
 
     def totals(self, by: By, pause: Callable[[], object] = int) -> dict[str | None, Figures]:
-        """The figures of each queue or type over all periods, with the present depth; None: all without a name.
+        """Sum the figures of each queue or type over all periods, with the present depth. The catch-all has key None.
 
         pause: called after each period. With a thousand queues, the sum takes a while.
         """
@@ -174,32 +179,32 @@ class Report:
 
 
 _SHARES: Final = ((30, 15), (70, 50), (90, 80), (100, 95))
-"""(end of a range of percentiles, the one that stands for all of them)."""
+"""The buckets of a condensed histogram: (end of a range of percentiles, the percentile that represents the range)."""
 
 
 def cell_of(ms: int) -> int:
-    """The cell of a time in ms, from 0. Below 8 ms each has its own.
+    """The histogram bucket (cell) of a duration in ms. Buckets count from 0, and each ms below 8 has its own.
 
-    There are four for each power of two, so that a cell is at most a quarter wider than it begins.
+    There are four buckets for each power of two, so that a bucket's width is at most a quarter of its lower bound.
     """
     shift = ms.bit_length() - 3
     return ms if shift <= 0 else (shift << 2) + (ms >> shift)
 
 
 def add_time(cells: Cells, ms: int, jobs: int) -> None:
-    """Count jobs that took a time."""
+    """Add `jobs` jobs that each took `ms` to the histogram `cells`."""
     cell = cell_of(ms)
     cells[cell] = cells.get(cell, 0) + jobs
 
 
 def range_of(cell: int) -> tuple[int, int]:
-    """The first time in a cell, and the number of times in it, in ms."""
+    """The lower bound and the width of a histogram bucket, in ms."""
     shift = (cell >> 2) - 1
     return (cell, 1) if shift <= 0 else ((4 + (cell & 3)) << shift, 1 << shift)
 
 
 def condensed(cells: Cells) -> Cells:
-    """The same number of jobs in at most four cells, among them those of the median and of the 95th percentile."""
+    """Reduce a histogram to at most four buckets, keeping its job count, its median and its 95th percentile."""
     if len(cells) <= len(_SHARES):
         return cells
     ascending = sorted(cells)
@@ -213,9 +218,9 @@ def condensed(cells: Cells) -> Cells:
 
 
 def percentile(cells: Cells, percent: int) -> int:
-    """The time in ms that this share of the jobs did not exceed, as if the jobs of a cell were spread evenly.
+    """The duration in ms that `percent` % of the jobs did not exceed, interpolated within a histogram bucket.
 
-    cells: at least one.
+    The histogram `cells` must not be empty.
     """
     ascending = sorted(cells)
     up_to = list(accumulate([cells[cell] for cell in ascending]))

@@ -1,4 +1,4 @@
-"""Job ids and lease tokens of clusters that answer as one: an id names its cluster, and tokens rise across clusters.
+"""Job ids and lease tokens when several clusters serve one API: an id names its cluster, and tokens rise across all.
 
 Cluster 0 gives the ids from 1, cluster 1 those from 100,000,000,000,001, and so on. All are exact in JSON.
 
@@ -12,11 +12,11 @@ from __future__ import annotations
 from typing import Final
 
 IDS_EACH: Final = 10**14
-"""The size of a cluster's range: enough for 99 restores, each of which skips a hundredth."""
+"""The number of job ids of each cluster: enough for 99 restores from a backup, each of which skips a hundredth."""
 NUMBER_MAX: Final = 2**53 // IDS_EACH - 1
 """The highest number of a cluster."""
 TIMED_TOKENS: Final = 10**15
-"""Lease tokens from here on follow the time. Counting from 1, no cluster gets here."""
+"""Lease tokens from this value on are derived from the log time. A cluster that counts from 1 never gets this far."""
 TOKENS_PER_MS: Final = 1_000
 
 
@@ -31,15 +31,15 @@ def first_id(number: int) -> int:
 
 
 def token_at(next_token: int, now_ms: int) -> int:
-    """The next lease token at this time."""
+    """The next lease token: `next_token`, raised to match `now_ms` if the cluster derives its tokens from the time."""
     return max(next_token, now_ms * TOKENS_PER_MS) if next_token >= TIMED_TOKENS else next_token
 
 
 def after_restore(next_id: int, next_token: int, skipped: int) -> tuple[int, int]:
     """The next job id and lease token of a cluster that starts from a backup.
 
-    skipped: how many of each may have been given since. The ids stay in their range. Tokens that follow the time have
-    passed those given by now.
+    `skipped` is how many ids and tokens may have been given since the backup. The ids stay in the cluster's range.
+    Tokens that are derived from the time need no skip, because the time has already passed all given tokens.
     """
     left = (number_of(next_id) + 1) * IDS_EACH - next_id
     return next_id + min(skipped, left // 2), next_token + (skipped if next_token < TIMED_TOKENS else 0)

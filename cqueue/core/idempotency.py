@@ -33,17 +33,17 @@ from cqueue.core.state import State
 from cqueue.core.structures.containers import Counts, Sharded, TimerWheel
 
 KEY_BYTES: Final = 340
-"""The memory of a key, plus its length and the lists of its receipt."""
+"""The bytes counted for each idempotency key, in addition to its length and the lists in its stored answer."""
 SESSION_BYTES: Final = 340
 """The memory of a session without its keys."""
 SESSION_KEY: Final = re.compile(r"([A-Za-z0-9_-]{16,64})\.([1-9][0-9]{0,14})(?:\n|\Z)")
-"""The name of a session and a number. After a line break follows which operation of the request the key is for."""
+"""Matches a key of the form `session.number`. After a line break, a suffix may name one operation of the request."""
 
 _number_of: Final = attrgetter("number")
 
 
 class Remembered(Struct, array_like=True, frozen=True, gc=False):
-    """One key.
+    """One stored idempotency key, with the receipt from which the answer to its request is rebuilt.
 
     Attributes:
         key: the caller, a line break and the key as sent by the client; only the latter for feature levels 1 and 2.
@@ -61,12 +61,12 @@ class Remembered(Struct, array_like=True, frozen=True, gc=False):
 
 
 class ClientSession(Struct, array_like=True, gc=False):
-    """One session of a client.
+    """A series of numbered requests of one client, whose keys are deleted as soon as the client has the answers.
 
     Attributes:
         name: the caller, a line break and the name that the client chose.
         awaited: requests with a lower number are refused.
-        keys: of its requests from `awaited` on, by number.
+        keys: the keys of the session's requests from number `awaited` on, ordered by number.
         until_ms: when it is deleted; 0: it is not stored yet.
     """
 
@@ -80,7 +80,8 @@ class IdempotencyStore:
     """The remembered keys and the sessions of clients.
 
     Attributes:
-        weight: the sum of the weights of all keys and sessions. _weights: the same for each caller.
+        weight: the sum of the weights of all keys and sessions.
+        _weights: that sum for each caller.
         repeated: how many operations of the last log entry were answered from a receipt.
         _by_key: all keys, also those of sessions.
         _order: the ordinary keys, oldest first, including replaced ones.
@@ -146,7 +147,7 @@ class IdempotencyStore:
             self._end_session(session)
 
     def weight_at(self, now_ms: int) -> int:
-        """An estimate of `weight` without the expired keys and sessions, which only later requests delete."""
+        """Estimate the store's size without the expired keys and sessions, which only later requests delete."""
         stored = len(self._order) + len(self._sessions)
         expired = bisect_right(self._order, now_ms - limits.KEY_MS, key=attrgetter("since_ms"))
         return self.weight * (stored - expired - self._session_ends.count_due(now_ms)) // max(stored, 1)
@@ -156,14 +157,17 @@ class IdempotencyStore:
         return known if known is not None and (known.number or known.since_ms + limits.KEY_MS > now_ms) else None
 
     def _has_room(self, weight: int, caller: str, state: State) -> bool:
-        """Whether a key of this weight fits in. The last tenth is for callers that have little, see `limits.SHARE`."""
+        """Whether a key of this size fits in the store.
+
+        The last tenth of the store is reserved for callers that use little of it; see `limits.SHARE`.
+        """
         total, most = self.weight + weight, weight_max(state)
         if total <= most - most // limits.RESERVE or not caller or state.rules < V0_4:
             return total <= most
         return total <= most and self._weights.of(caller) + weight <= most // limits.SHARE
 
     def _remember(self, remembered: Remembered, session: ClientSession | None) -> None:
-        """Add a key, which replaces an expired one."""
+        """Store a key, in its session if it has one. An expired key with the same name is replaced."""
         older = self._by_key.get(remembered.key)
         if older is not None:
             self._forget(older)
@@ -185,7 +189,7 @@ class IdempotencyStore:
         self._count(remembered.key, -remembered.weight)
 
     def _count(self, name: str, weight: int) -> None:
-        """Add a weight to the total, and to that of the caller with which the name of a key or session begins."""
+        """Add `weight` to the store's total, and to the total of the caller that owns the key or session `name`."""
         self.weight += weight
         caller, line_break, _ = name.partition("\n")
         if caller and line_break:
@@ -194,7 +198,7 @@ class IdempotencyStore:
     # -- sessions ------------------------------------------------------------------------------
 
     def _session_of(self, keyed: Idempotent, now_ms: int) -> tuple[ClientSession | None, int]:
-        """The session of a key after this use, and the number of the request; (None, 0) for an ordinary key.
+        """Find and update the client session of a key. Return it with the request's number, or (None, 0) without one.
 
         Only a request with `awaited` begins a session, which is stored with its first key. A request without `awaited`
         still belongs to a session that exists: a proxy may have dropped the header of a retry.
@@ -253,7 +257,7 @@ class IdempotencyStore:
 
 
 def weight_max(state: State) -> int:
-    """The limit of `IdempotencyStore.weight`: a quarter of the limit for jobs, as far as the members have memory."""
+    """The size limit of the idempotency store: a quarter of the byte limit for jobs, capped by the members' memory."""
     if state.rules < V0_6:
         return limits.KEYS_WEIGHT_MAX
     most = min(max(state.max_bytes // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)

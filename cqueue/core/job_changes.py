@@ -1,7 +1,7 @@
-"""What each change of a job does to its properties: they are kept, start again, or are taken from elsewhere.
+"""What a retry, redrive, move or other change does to each property of a job: keep it, restart it or replace it.
 
 `RULES` is the table. The functions below apply it, and docs/job-changes.md and the tests of every pair of property and
-change are made from it. `jobs.TRANSITIONS` is the same for the status.
+change are made from it. `jobs.TRANSITIONS` is the corresponding table for the status.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Property = Literal[
     "errors",
     "steps",
 ]
-"""Named as in the HTTP API. receive_count: how often it was handed out, in all queues."""
+"""A property of a job, named as in the HTTP API. `receive_count` is how often it was handed out, in all queues."""
 PROPERTIES: Final[tuple[Property, ...]] = get_args(Property)
 
 JobChange = Literal[
@@ -64,17 +64,21 @@ JobChange = Literal[
     "parent failed",
     "parent returned",
 ]
-"""move back: from a dead-letter queue to any other. parent failed: the job was cancelled because of that; parent
-returned: that was undone."""
+"""A kind of change of a job.
+
+move back: the job moves from a dead-letter queue to any other queue.
+parent failed: the job is cancelled because its parent failed.
+parent returned: that cancellation is undone.
+"""
 
 
 class Rule(NamedTuple):
-    """The properties that a change does not keep.
+    """The properties of a job that one kind of change, such as a retry or a move, does not keep.
 
-    restarts: as for a new job: no attempt used, the full time until it expires. stops: until it restarts.
-    of_request: as the request says; in an update, only what it names.
-
-    of_queue, own_or_of_queue: up to feature level 4; see the end of this file.
+    restarts: these start as for a new job, with no attempt used and the full time until expiry.
+    stops: these are suspended until a later change restarts them.
+    of_request: these get the request's values; an update sets only the properties that it names.
+    of_queue, own_or_of_queue: these come from the queue's settings, up to feature level 4; see the end of this file.
     """
 
     restarts: tuple[Property, ...] = ()
@@ -134,7 +138,7 @@ RULES_OF: Final[dict[int, dict[JobChange, Rule]]] = {
     V0_5: RULES,
     V0_6: RULES,
 }
-"""The table for each value of `State.rules`."""
+"""The table of changes and their effects for each feature level that `State.rules` can have."""
 
 _FIELDS: Final[dict[Property, str]] = {
     "lease_seconds": "lease_ms",
@@ -142,11 +146,11 @@ _FIELDS: Final[dict[Property, str]] = {
     "limit_key": "group_keys",
     "shared_limit": "group_keys",
 }
-"""The fields of jobs that have another name than the property."""
+"""The field of a job that stores each property, where the two names differ."""
 
 
 def renew(state: State, job: Job, change: JobChange) -> None:
-    """Apply the table to a job that is not leased and is in its new queue, if it moves."""
+    """Reset a job's attempts, expiry and unique key as `change` requires. It must be unleased, and in its new queue."""
     rule, details = RULES_OF[state.rules][change], job.with_details()
     if "attempt" in rule.restarts:
         if state.rules >= V0_4:
@@ -166,9 +170,9 @@ def renew(state: State, job: Job, change: JobChange) -> None:
 
 @contextmanager
 def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True) -> Iterator[Details]:
-    """While the options of a job change, take it out of the totals, and out of the ready jobs if `is_ready`.
+    """Take a job out of the memory totals while its options change, and out of the ready jobs if `is_ready`.
 
-    keeps_turn: its fairness key keeps its turn.
+    keeps_turn: the job's fairness key keeps its position in the rotation of keys.
     """
     queue, ready = state.queues[job.queue], state.queues[job.queue].ready
     is_ready = is_ready and job.status == QUEUED
@@ -187,7 +191,7 @@ def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True
 
 
 def options_of(job: Job, names: tuple[Property, ...]) -> dict[str, Any]:
-    """The values of these properties, as far as a job has a field for them."""
+    """The values of the named properties of a job, by field name. Properties without a field are left out."""
     fields = {_FIELDS.get(name, name) for name in names}
     of_job = {name: getattr(job, name) for name in Job.__struct_fields__ if name in fields}
     return of_job | {name: getattr(job.with_details(), name) for name in Details.__struct_fields__ if name in fields}
@@ -201,7 +205,7 @@ _NOTHING_OWN: Final = Own()
 
 
 def _renew_by_old_rules(state: State, job: Job, rule: Rule) -> None:
-    """Apply the table to a job that is in its new queue, if it moves."""
+    """Reset a job's lease time, attempt limit and expiry as feature levels up to 4 did. It must be in its new queue."""
     settings = state.queues[job.queue].settings
     own = (rule.own_or_of_queue and job.with_details().own) or _NOTHING_OWN
     of_queue = rule.of_queue or rule.own_or_of_queue
@@ -226,9 +230,10 @@ def wait_max_ms(job: Job) -> int:
 
 
 def expire_by_old_rules(state: State, job: Job, wait_ms: int, run_at_ms: int | None = None) -> None:
-    """Let a job expire if it waits longer than that from now, or from when it is due if its queue sets the time.
+    """Up to feature level 4: let a job expire `wait_ms` from now, or from its due time if the queue sets the expiry.
 
-    wait_ms: 0: never. run_at_ms: when it is due, if that is about to change.
+    wait_ms: with 0, the job never expires.
+    run_at_ms: the job's new due time, if that is about to change.
     """
     if run_at_ms is None:
         run_at_ms = max(job.due_ms, job.with_details().run_at_ms)
@@ -236,14 +241,17 @@ def expire_by_old_rules(state: State, job: Job, wait_ms: int, run_at_ms: int | N
 
 
 def expire_when_due(state: State, job: Job, run_at_ms: int) -> None:
-    """Let a job expire later that is now due at `run_at_ms` (0: no delay), if its queue sets how long it may wait."""
+    """At feature level 4, restart an expiry that a job has from its queue at the new due time `run_at_ms`, unless 0."""
     wait_ms = state.queues[job.queue].settings.expires_in_ms
     if run_at_ms and wait_ms and wait_ms == wait_max_ms(job) and state.rules == V0_4:
         expire_by_old_rules(state, job, wait_ms, run_at_ms)
 
 
 def expiry_of(state: State, queue: str, wait_ms: int, run_at_ms: int) -> int:
-    """When a job of the queue expires that is due at `run_at_ms`, or now if that has passed."""
+    """The deadline of a job that may wait `wait_ms`, or 0 if `wait_ms` is 0.
+
+    The wait counts from now. At feature level 4, the queue's own expiry counts from `run_at_ms` if that is later.
+    """
     if not wait_ms:
         return 0
     is_of_queue = state.rules == V0_4 and wait_ms == state.queues[queue].settings.expires_in_ms
@@ -260,7 +268,7 @@ def own_of(job: Job, settings: QueueSettings) -> Own:
 
 
 def change_rules(state: State, rules: int) -> None:
-    """Apply the rules of this feature level from now on.
+    """Apply log entries with the behaviour of the feature level `rules` from now on, and convert the state if needed.
 
     A new leader may write a few entries of the old level after a change of the level. From level 5 on, which converts
     the jobs, the rules do not go back for these entries.
@@ -276,7 +284,7 @@ def change_rules(state: State, rules: int) -> None:
 
 
 def _convert_all(state: State) -> None:
-    """Let all jobs store only their own values: those that differ from the settings of their queue."""
+    """Convert the state to feature level 5, where a job stores only options that differ from its queue's settings."""
     for queue in state.queues.values():
         queue.ready_times = TimeCounts()
     for job in state.jobs:

@@ -35,58 +35,60 @@ from cqueue.core.jobs import (
 from cqueue.core.operations import NewJob
 
 BASE_BYTES: Final = 305
-"""For every job."""
+"""The bytes of memory counted for every job."""
 BEYOND_SIZE_BYTES: Final = BASE_BYTES - limits.JOB_BYTES
-"""For every job, to correct its `size`."""
+"""The bytes added to every job's `size`, so that the job counts `BASE_BYTES` instead of `limits.JOB_BYTES`."""
 OPTIONS_BYTES: Final = 144
-"""For a job with tags, attributes, a unique key, an order key, a delay or an expiry."""
+"""The bytes counted for a job with tags, attributes, a unique key, an order key, a delay or an expiry."""
 TIME_BYTES: Final = 80
-"""For a delay, and for an expiry."""
+"""The bytes counted for a job's delay, and again for its expiry."""
 UNIQUE_BYTES: Final = 90
-"""For a job with a unique key, plus the length of the key."""
+"""The bytes counted for a job with a unique key, plus the length of the key."""
 UNIQUE_KEY_BYTES: Final = 170
-"""For each taken unique key."""
+"""The bytes counted for each taken unique key."""
 ORDER_BYTES: Final = 100
-"""For a job with an order key, plus the length of the key."""
+"""The bytes counted for a job with an order key, plus the length of the key."""
 ORDER_KEY_BYTES: Final = 170
-"""For each distinct order key of the unfinished jobs of a queue."""
+"""The bytes counted for each distinct order key of the unfinished jobs of a queue."""
 LOG_LINE_BYTES: Final = 160
-"""For each line in the log of a job, plus its length."""
+"""The bytes counted for each line in the log of a job, plus its length."""
 LABEL_BYTES: Final = 200
-"""For each label of a queue, plus its length."""
+"""The bytes counted for each label of a queue, plus its length."""
 TAGS_BYTES: Final = 200
-"""For a job with any number of tags."""
+"""The bytes counted once for a job that has tags."""
 TAG_BYTES: Final = 80
-"""For each tag of a job, plus its length."""
+"""The bytes counted for each tag of a job, plus its length."""
 ATTRIBUTES_BYTES: Final = 200
-"""For a job with any number of attributes."""
+"""The bytes counted once for a job that has attributes."""
 ATTRIBUTE_BYTES: Final = 150
-"""For each attribute of a job, plus its length."""
+"""The bytes counted for each attribute of a job, plus its length."""
 TEXT_BYTES: Final = 60
-"""For each text of a job that the queue only carries, plus its length."""
+"""The bytes counted for each text option that the queue only passes on to consumers, plus its length."""
 CHANGE_BYTES: Final = 150
-"""For each stored change. From feature level 5 on, the first one of a job counts twice."""
+"""The bytes counted for each change in a job's history. From feature level 5 on, a job's first change counts twice."""
 STEP_BYTES: Final = 250
-"""For each step of a job, and each name that it waits for, plus the length of its name and value."""
+"""The bytes counted for each step of a job and each name that it waits for, plus the length of name and value."""
 CHILD_BYTES: Final = 400
-"""For a job that is the child of another one."""
+"""The bytes counted for a job that is the child of another job."""
 TAG_KEY_BYTES: Final = 80
-"""For each distinct tag among the ready jobs of a queue."""
+"""The bytes counted for each distinct tag among the ready jobs of a queue."""
 GROUP_KEYS_BYTES: Final = 75
-"""For a job with a fairness or limit key or a shared limit that is not ready, plus the length of
-these. Ready jobs share the object."""
+"""The bytes counted for a job's fairness key, limit key and shared limit, plus their length.
+
+They count only while the job is not ready, because ready jobs share one object.
+"""
 FAIRNESS_KEY_BYTES: Final = 475
-"""For each distinct fairness key among the ready jobs of a queue."""
+"""The bytes counted for each distinct fairness key among the ready jobs of a queue."""
 LIMIT_KEY_BYTES: Final = 560
-"""For each distinct limit key among the ready and leased jobs of a queue."""
+"""The bytes counted for each distinct limit key among the ready and leased jobs of a queue."""
 SHARED_LIMIT_BYTES: Final = 800
-"""For each distinct pair of shared limit and weight among the ready and leased jobs of a queue."""
+"""The bytes counted for each distinct pair of shared limit and weight among the ready and leased jobs of a queue."""
 TAG_ROW_BYTES: Final = 290
-"""For each distinct pair of fairness and limit key among the ready jobs with a common tag."""
+"""The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
 
 
 class Usage:
-    """The memory taken beyond the `size` of the jobs, kept up to date by whatever takes it.
+    """Running totals of the memory that a job's `size` leaves out, such as options and indexes.
 
     later_bytes: what counts from feature level 4 on: labels of queues, and non-ASCII text in the logs of jobs.
     histories: number of jobs with stored changes.
@@ -98,7 +100,7 @@ class Usage:
         self.bytes = self.later_bytes = self.histories = 0
 
     def add(self, job: Job, sign: int = 1) -> None:
-        """Count the options and the history of a job with details or keys, or subtract them (sign -1)."""
+        """Add the memory of a job's options, keys and history to the totals, or subtract it if `sign` is -1."""
         if job.group_keys is not None:
             self.bytes += sign * (
                 GROUP_KEYS_BYTES + len(job.group_keys.fairness + job.group_keys.limit + job.group_keys.shared)
@@ -160,12 +162,12 @@ def options_needed(news: list[NewJob]) -> int:
 
 
 def texts_of(of: Details | Options) -> list[str]:
-    """The texts that the queue only carries."""
+    """The values of the text options that the queue only passes on to consumers, without the empty ones."""
     return [text for name in TEXTS if (text := getattr(of, name))]
 
 
 def tags_chars(tags: dict[str, str]) -> int:
-    """The total length of names and values, in a third of the time that a sum takes."""
+    """The total length of the tags' names and values. Joining them takes a third of the time of summing lengths."""
     return len("".join(tags)) + len("".join(tags.values()))
 
 
@@ -175,12 +177,12 @@ def chars_of(attributes: dict[str, Attribute]) -> int:
 
 
 def size(job: Job) -> int:
-    """The bytes that a job carries, plus `limits.JOB_BYTES`. Feature levels 1 and 2 count nothing else."""
+    """A job's size in bytes: its variable data plus `limits.JOB_BYTES`. Feature levels 1 and 2 count nothing else."""
     return limits.JOB_BYTES + carried(job)
 
 
 def memory_of(jobs: list[Job]) -> int:
-    """The memory that finished jobs take, which are in no index."""
+    """The bytes of memory that these finished jobs take. Finished jobs are in no index, so no index is counted."""
     usage = Usage()
     for job in [job for job in jobs if job.details is not None or job.group_keys is not None]:
         usage.add(job)
@@ -190,7 +192,7 @@ def memory_of(jobs: list[Job]) -> int:
 
 
 def carried(job: Job) -> int:
-    """The bytes that a job adds to an answer."""
+    """The bytes of a job's variable data, such as payload, result, tags and errors, which it adds to an answer."""
     taken, details = len(job.payload) + len(job.result or b""), job.details
     if details is not None:
         taken += len(details.note or "")
@@ -213,7 +215,7 @@ def carried(job: Job) -> int:
 
 
 def carried_by_ready(jobs: list[Job]) -> list[int]:
-    """What each of these ready jobs carries, at a third of the cost for those with little more than a payload.
+    """The `carried` bytes of each ready job, computed in a third of the time for jobs with little more than a payload.
 
     A lease leaves two changes, and so do a cancellation and a redrive. A ready job with fewer has had none of them, and
     thus has no errors, note, log or result. Only other clients may have stored steps.
@@ -237,7 +239,7 @@ def carried_by_ready(jobs: list[Job]) -> list[int]:
 def change_of(
     job: Job, event: ChangeEvent, status: Status, at_ms: int, index: int, *, error: str | None = None
 ) -> Change:
-    """A change that belongs to the last lease of a job."""
+    """Build a history entry with the attempt, lease token and consumer of the job's last lease."""
     return Change(event, status, at_ms, index, job.attempt, job.lease_token, job.consumer, error)
 
 
@@ -263,7 +265,7 @@ def add_change(job: Job, change: Change, usage: Usage, rules: int) -> int:
 
 
 def _least_important(changes: tuple[Change, ...]) -> int:
-    """The position of the oldest change that is no error or, if most are errors, of the oldest error but the first."""
+    """The position of the change to drop: the oldest that is no error or, if most are errors, the second error."""
     errors = [at for at, change in enumerate(changes) if is_error(change)]
     if 2 * len(errors) > len(changes):
         return errors[1]
@@ -309,7 +311,7 @@ def shorten_errors(job: Job) -> int:
 
 
 def tail(text: str, chars_max: int) -> str:
-    """The end of a text that is longer than `chars_max`, after an ellipsis."""
+    """Shorten a text to `chars_max` characters by replacing its start with an ellipsis. Shorter texts are unchanged."""
     return text if len(text) <= chars_max else f"…{text[1 - chars_max :]}"
 
 
@@ -330,7 +332,7 @@ def labels_bytes(labels: dict[str, str]) -> int:
 
 
 def forget_log(job: Job, lines: int) -> None:
-    """Record that a job logged lines for which there is no memory."""
+    """Count `lines` log lines of a job as dropped, because there was no memory to store them."""
     details = job.with_details()
     log = details.log or JobLog()
     details.log = JobLog(log.lines, log.forgotten + lines)

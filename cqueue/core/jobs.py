@@ -47,7 +47,7 @@ STATUSES: Final[tuple[Status, ...]] = (SCHEDULED, BLOCKED, QUEUED, IN_PROGRESS, 
 FINISHED: Final[frozenset[Status]] = frozenset((CONCLUDED, DEAD, CANCELLED, EXPIRED))
 REDRIVABLE: Final[frozenset[Status]] = frozenset((DEAD, CANCELLED, EXPIRED))
 WAITING: Final[frozenset[Status]] = frozenset((SCHEDULED, BLOCKED, QUEUED))
-"""Not handed out yet. These jobs count for a queue's depth, and can be cancelled, purged or expire."""
+"""The statuses of jobs not yet handed out. They count for a queue's depth, and can be cancelled, purged or expire."""
 
 TRANSITIONS: Final[dict[tuple[Status, Event], Status]] = {
     (SCHEDULED, "become_due"): QUEUED,
@@ -65,7 +65,7 @@ TRANSITIONS: Final[dict[tuple[Status, Event], Status]] = {
     # Redriven, or moved to another queue, while another job with its order key is unfinished there.
     (SCHEDULED, "hold_back"): BLOCKED,
     (QUEUED, "hold_back"): BLOCKED,
-    # Its lease had expired, and its queue accepts late conclusions.
+    # The job's lease had expired, and its queue accepts late conclusions.
     (BLOCKED, "conclude"): CONCLUDED,
     (QUEUED, "conclude"): CONCLUDED,
     (DEAD, "conclude"): CONCLUDED,
@@ -81,7 +81,7 @@ TRANSITIONS: Final[dict[tuple[Status, Event], Status]] = {
     (DEAD, "redrive"): QUEUED,
     # In the same operation: the job is QUEUED in the dead-letter queue, and has not finished.
     (DEAD, "dead_letter"): QUEUED,
-    # Until it is certain that the job waits for no others.
+    # The job stays BLOCKED until it is certain that it waits for no other job.
     (CANCELLED, "redrive"): BLOCKED,
     (EXPIRED, "redrive"): BLOCKED,
 }
@@ -143,10 +143,10 @@ def _mixed(job_id: int, attempt: int) -> int:
 
 
 class Unique(Struct, array_like=True, frozen=True, gc=False):
-    """At most one job per key and queue. scope: how long a job holds the key.
+    """The unique key of a job: at most one job of a queue holds the key at a time.
 
-    `queued`: while it waits; `unfinished`: until it is finished; `window`: for `window_ms` after
-    its enqueue or redrive, whatever its status, unless it is purged.
+    `scope` says how long the job holds the key. `queued`: while the job waits; `unfinished`: until the job is finished;
+    `window`: for `window_ms` after its enqueue or redrive, whatever its status, unless the job is purged.
     """
 
     key: str
@@ -155,14 +155,12 @@ class Unique(Struct, array_like=True, frozen=True, gc=False):
 
 
 class GroupKeys(Struct, array_like=True, frozen=True, gc=False):
-    """The keys that group jobs within a queue. "": no key.
+    """The keys that group jobs within a queue. An empty string means that the job has no such key.
 
-    fairness: jobs with different fairness keys take turns. limit: the queue's limits per key
-    (`key_*` in `operations.QueueSettings`) apply to all jobs with the same limit key.
-
-    shared: the name of a limit that jobs of several queues share; it takes the place of a limit key.
-    weight: how many of its units the job uses.
-
+    fairness: jobs with different fairness keys are handed out in turns.
+    limit: the queue's per-key limits (`key_*` in `QueueSettings`) apply to all jobs with the same limit key.
+    shared: the name of a limit that jobs of several queues share; it replaces a limit key.
+    weight: how many units of the shared limit the job uses.
     late_ms: in a queue with ageing, how long after its creation the job became ready. No client sets this.
     """
 
@@ -174,15 +172,15 @@ class GroupKeys(Struct, array_like=True, frozen=True, gc=False):
 
 
 def shared_key(limit: str, weight: int) -> str:
-    """The key, in each queue, of the limiter for jobs with this shared limit and weight.
+    """The key of the limiter that a queue keeps for its jobs with this shared limit and weight.
 
-    No limit key is the same, since those contain no control characters.
+    The result never equals a client's limit key, because limit keys contain no control characters.
     """
     return f"{limit}\0{weight}"
 
 
 NEVER: Final = -1
-"""Instead of a time in ms: the job does not expire, whatever its queue says."""
+"""Stored instead of an expiry time in ms: the job never expires, even if its queue has an expiry."""
 
 OnParentFailure = Literal["cancel", "run", "block"]
 """What happens to a BLOCKED job when a parent ends without being CONCLUDED; see `cqueue.core.handlers.blocking`."""
@@ -191,7 +189,7 @@ OnParentFailure = Literal["cancel", "run", "block"]
 class Parents(Struct, array_like=True, frozen=True, gc=False):
     """The jobs that a job depends on, in the order of the request.
 
-    waits_for: those that keep it BLOCKED, or did when it ended.
+    waits_for: the parents that keep the job BLOCKED, or that still did so when the job ended.
     """
 
     ids: tuple[int, ...]
@@ -205,8 +203,8 @@ ChangeEvent = Event | Literal["answer", "enqueue", "request_cancel", "update"]
 class Change(Struct, array_like=True, frozen=True, gc=False):
     """One change in the history of a job: the event, the resulting status, the time and the log index.
 
-    attempt, lease_token, consumer: of the lease it belongs to. error: as reported by `fail`, or why
-    the job was cancelled.
+    attempt, lease_token, consumer: describe the lease during or after which the change happened.
+    error: the text that the consumer reported with `fail`, or why the job was cancelled.
     """
 
     event: ChangeEvent
@@ -222,7 +220,7 @@ class Change(Struct, array_like=True, frozen=True, gc=False):
 class OrderKey(Struct, array_like=True, frozen=True, gc=False):
     """The order key of a job: jobs of a queue with the same key are handed out one at a time, by id.
 
-    first_status: of the job when it was enqueued, for its history.
+    first_status: the status in which the job was enqueued, kept for its history.
     """
 
     key: str
@@ -245,9 +243,10 @@ class JobLog(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Step(Struct, array_like=True, frozen=True, gc=False):
-    """A named value that a job keeps, so that its next consumer goes on from there: see `cqueue.core.handlers.steps`.
+    """A named checkpoint stored with a job, so that the next attempt resumes there; see `handlers.steps`.
 
-    value: JSON text. attempt: that stored it; 0: it is an answer or a timeout.
+    value: JSON text.
+    attempt: the attempt that stored the step; 0 for an outside answer or for the timeout of a wait.
 
     kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
     a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.children`.
@@ -270,15 +269,15 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def is_answer(self) -> bool:
-        """Whether another client than a consumer has stored it."""
+        """Whether the step is an answer to the job, stored by an outside client and not by the job's consumer."""
         return not self.attempt and not self.is_timeout
 
 
 class Wait(Struct, array_like=True, frozen=True, gc=False):
-    """A wait that has begun. It ends with the first answer under one of its names, or at `ends_ms`.
+    """A job's running wait for an outside answer. It ends with the first answer under one of `names`, or at `ends_ms`.
 
-    is_of_dead_letter: it began in a dead-letter queue, whose consumers run another program. number: see
-    `operations.NewWait`.
+    is_of_dead_letter: the wait began in a dead-letter queue, whose consumers run another program.
+    number: a wait for the same names with a higher number replaces this wait.
     """
 
     names: tuple[str, ...]
@@ -288,10 +287,10 @@ class Wait(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Origin(Struct, array_like=True, frozen=True, gc=False):
-    """The job that has started this one as its child.
+    """Links a child job to the parent job that started it.
 
-    group: the id of the first child under the same step. is_kept: the parent may still read the outcome, so retention
-    does not apply.
+    group: the id of the first child that the parent started under the same step.
+    is_kept: the parent may still read the child's outcome, so retention must not delete the child.
     """
 
     parent_id: int
@@ -300,7 +299,7 @@ class Origin(Struct, array_like=True, frozen=True, gc=False):
 
 
 WITH_ERRORS: Final = "\0"
-"""Ends the `Job.ready_type` of a job with errors of steps. No type does, since types contain no control characters."""
+"""The suffix of `Job.ready_type` for jobs with a failed step. No real type contains a control character."""
 
 
 class Attribute(Struct, array_like=True, frozen=True, gc=False):
@@ -321,14 +320,14 @@ class DependsOn(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Options(Struct, array_like=True, frozen=True, gc=False):
-    """Optional settings of a new job; None or 0: the default of its queue.
+    """Optional settings of a new job. Where a field is None or 0, the default of the job's queue applies.
 
     delay_ms: from now; run_at_ms: since the Unix epoch. The later of both applies, and a time in
     the past means at once. expires_in_ms: from now.
 
-    debounce_ms: if a waiting job holds the unique key, that job gets the payload and the delay of
-    this one; its delay ends at most this long after its creation; 0: no limit. None: it stays as it
-    is. order_key: see `OrderKey`; "": none. attributes: see `Attribute`.
+    debounce_ms: if a waiting job holds the unique key, it gets the payload, delay and most options of the new job. Its
+    delay ends at most this long after its creation; 0 sets no such limit. With None, the waiting job is unchanged.
+    order_key: see `OrderKey`; empty if the job has none. attributes: see `Attribute`.
 
     A text that the queue only carries to the consumer is a field at the end of this struct, and one with the same name
     at the end of `Details`: see `TEXTS`.
@@ -356,9 +355,10 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Own(Struct, array_like=True, frozen=True, gc=False):
-    """Up to feature level 4: the values of a job that differed from the settings of the first queue that it left.
+    """Up to feature level 4: the options of a moved job that differed from the settings of its first queue.
 
-    lease_ms, max_attempts: 0: those of its queue. expires_in_ms: None: that of its queue; 0: it never expires.
+    If `lease_ms` or `max_attempts` is 0, or `expires_in_ms` is None, the job uses the setting of its queue. If
+    `expires_in_ms` is 0, the job never expires.
     """
 
     lease_ms: int = 0
@@ -367,10 +367,10 @@ class Own(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Details(Struct, array_like=True, gc=False):
-    """Fields that most jobs do not need.
+    """The rarely used fields of a job, kept apart from `Job` so that most jobs need no memory for them.
 
     Attributes:
-        backoff: None: that of the queue.
+        backoff: the job's own backoff; None if it uses the backoff of its queue.
         run_at_ms: end of the delay that its request or an update has set; 0: none.
         expires_ms: its own deadline, after which it is not handed out; 0: none.
         changes: up to `limits.CHANGES_KEPT_MAX` changes, oldest first, without those that the job's own fields
@@ -380,15 +380,15 @@ class Details(Struct, array_like=True, gc=False):
         cancel_requested_ms: when a client asked to cancel the job during its lease; 0: never.
         parents: the jobs it depends on.
         is_parent: whether other jobs depend, or did, on this one.
-        slot_ms: the schedule slot it was enqueued for; 0: none.
+        slot_ms: the scheduled time for which a schedule enqueued the job; 0 for other jobs.
         expires_in_ms: how long after its request the deadline is; 0: its queue decides when it expires; `NEVER`.
         order: its order key, if any.
         log: what its consumers logged; None: nothing.
         attributes: {name: value} that its producer attached.
         dead_letter_source: the queue in which it used up its attempts, before it was moved to that
             queue's dead-letter queue; "": none.
-        was_dead_letter: whether it was one already in the queue that it left last.
-        own: None: it has never left a queue.
+        was_dead_letter: whether the job was already a dead letter in the queue that it left last.
+        own: see `Own`; None if the job has never left a queue.
         receives_before: how often it was handed out before `Job.attempt` last started again.
         ready_ms: since when it is QUEUED, or was when it was handed out; 0: since its creation.
         is_taken: whether a consumer has had it since `Job.attempt` last started again.
@@ -397,7 +397,7 @@ class Details(Struct, array_like=True, gc=False):
         waits_for: while it sleeps, the first name of the wait that ends first; "": it does not sleep.
         waits: all waits that have begun and not ended, also while it runs or is finished.
         has_step_errors: whether one of `steps` is an error.
-        uncounted_attempts: the attempts before the one that last stored a result of a step.
+        uncounted_attempts: attempts that no longer count, because a later attempt stored a result of a step.
         is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
         is_debounced: whether its request would have replaced a waiting job with its unique key.
         origin: the job whose child it is; None: it is no child.
@@ -445,7 +445,7 @@ class Details(Struct, array_like=True, gc=False):
 TEXTS: Final = tuple(
     [each.name for each in fields(Options) if each.default == "" and each.name in Details.__struct_fields__]
 )
-"""The options that the queue only carries to the consumer: texts that a job keeps under the same name."""
+"""The names of the text options that the queue only passes on to consumers. `Options` and `Details` both have them."""
 
 
 class Job(Struct, array_like=True, gc=False):
@@ -464,7 +464,8 @@ class Job(Struct, array_like=True, gc=False):
             that a consumer can repeat its conclude.
         consumer, started_ms, started_index: of the last lease.
         group_keys: fairness and limit key, and shared limit; None: none of them.
-        attempts_allowed: for answers: `max_attempts` of its queue when it was handed out last, or ended without that.
+        attempts_allowed: the queue's `max_attempts` when the job was last handed out or, if it never was, when it
+            ended. Only shown to clients.
     """
 
     id: int
@@ -497,17 +498,17 @@ class Job(Struct, array_like=True, gc=False):
 
     @property
     def fairness_key(self) -> str:
-        """Its fairness key; "": none. Jobs without one share a turn."""
+        """The job's fairness key, or "" if it has none. All jobs without a key are served as if they shared one key."""
         return "" if self.group_keys is None else self.group_keys.fairness
 
     @property
     def limit_key(self) -> str:
-        """Its limit key; "": none."""
+        """The key by which the queue's per-key rate and concurrency limits group the job, or "" if it has none."""
         return "" if self.group_keys is None else self.group_keys.limit
 
     @property
     def limiter_key(self) -> str:
-        """The key of its limiter: its limit key, or that of its shared limit; "": neither."""
+        """The key of the job's limiter, made from its shared limit or its limit key; "" if the job has neither."""
         group_keys = self.group_keys
         if group_keys is None:
             return ""
@@ -515,28 +516,28 @@ class Job(Struct, array_like=True, gc=False):
 
     @property
     def order_key(self) -> str:
-        """Its order key; "": none."""
+        """The job's order key, or "" if it has none. Jobs with the same order key run one at a time."""
         return "" if self.details is None or self.details.order is None else self.details.order.key
 
     @property
     def ready_ms(self) -> int:
-        """Since when it is QUEUED, or was when it was handed out."""
+        """The time at which the job last became QUEUED. Handing the job out does not change this time."""
         return (self.details and self.details.ready_ms) or self.created_ms
 
     @property
     def awaits_first_consumer(self) -> bool:
-        """Whether the expiry of its queue applies to it while it is QUEUED."""
+        """Whether the queue's expiry applies to the QUEUED job: it had no consumer yet, and has no own deadline."""
         details = self.details
         return details is None or not (details.is_taken or (details.expires_in_ms and not details.dead_letter_source))
 
     @property
     def receives(self) -> int:
-        """How often it was handed out in all queues, without releases."""
+        """How often the job was handed out, over all its queues. Leases that the consumer released do not count."""
         return self.attempt + (self.details.receives_before if self.details else 0)
 
     @property
     def is_dead_letter(self) -> bool:
-        """Whether it has failed in another queue, and was not moved out of the dead-letter queue since."""
+        """Whether the job was moved to a dead-letter queue after it failed, and has not been moved out since."""
         return self.details is not None and bool(self.details.dead_letter_source)
 
     @property
@@ -546,17 +547,17 @@ class Job(Struct, array_like=True, gc=False):
 
     @property
     def origin(self) -> Origin | None:
-        """The job whose child it is; None for most jobs."""
+        """The link to the parent job that started this job; None if the job is not a child."""
         return None if self.details is None else self.details.origin
 
     @property
     def has_steps(self) -> bool:
-        """Whether its next consumer goes on from where another one was. No newer job replaces it then."""
+        """Whether the job has stored steps or waits from which it resumes. No newer job may replace such a job."""
         return self.details is not None and bool(self.details.steps or self.details.waits_for or self.details.waits)
 
     @property
     def ready_type(self) -> str:
-        """The type under which it is ready. Jobs with errors of steps are apart: not all consumers may get them."""
+        """The job's type in the ready index, with a suffix if a step failed: not all consumers may get such a job."""
         return self.type + WITH_ERRORS if self.details is not None and self.details.has_step_errors else self.type
 
     @property
@@ -577,7 +578,7 @@ class Job(Struct, array_like=True, gc=False):
         return self.details is not None and self.details.cancel_requested_ms > 0
 
     def with_details(self) -> Details:
-        """Its details, created if necessary."""
+        """Return the job's `Details`, and create them first if the job has none."""
         details = self.details
         if details is None:
             details = self.details = Details()
@@ -585,7 +586,7 @@ class Job(Struct, array_like=True, gc=False):
 
 
 def has_failed(parent: Job | None) -> bool:
-    """Whether a parent ended without being CONCLUDED, or is a dead letter; None: it was deleted."""
+    """Whether a parent ended without being CONCLUDED, is a dead letter, or was deleted (`parent` is None)."""
     return parent is None or parent.is_dead_letter or (parent.status in FINISHED and parent.status != CONCLUDED)
 
 

@@ -12,11 +12,11 @@ QUEUE_CHARS_MAX = 128
 CONSUMER_CHARS_MAX = 128
 UNIQUE_KEY_CHARS_MAX = 255
 ERROR_CHARS_MAX = 65_536
-"""Error text of the last failed attempt. Of longer texts the end is kept."""
+"""The most characters kept of the error of the last failed attempt. Of a longer text, the end is kept."""
 OLD_ERROR_CHARS_MAX = 4_096
-"""Error text of earlier failed attempts, of which the end is kept."""
+"""The most characters kept of the errors of earlier failed attempts. Of a longer text, the end is kept."""
 SHORT_ERROR_CHARS_MAX = 256
-"""Error text while there is no memory for more, of which the end is kept."""
+"""The most characters kept of an error while memory is full. Of a longer text, the end is kept."""
 NOTE_CHARS_MAX = 1_024
 """Note of a progress report."""
 LOG_REPORT_LINES_MAX = 100
@@ -35,7 +35,7 @@ SPAWN_JOBS_MAX = 1_000
 CHILDREN_MAX = 10_000
 """Children of a job under one step."""
 FAILED_CHILDREN_SHOWN = 10
-"""Ids of failed children in an explanation; it has only the number of the others."""
+"""The most ids of failed children that an explanation lists. Further failed children are only counted."""
 TAGS_MAX = 16
 """Tags per job."""
 TAG_CHARS_MAX = 128
@@ -56,17 +56,17 @@ DEQUEUE_PAYLOAD_BYTES_MAX = 8 * 1024 * 1024
 PAGE_JOBS_MAX = 1_000
 """Jobs, or queues, in one page of a list."""
 LOOK_JOBS_MAX = 10_000
-"""Ids, or changes, that one query reads, so that a selective query does not delay other requests."""
+"""The most job ids or feed changes that one query reads, so that a selective query does not delay other requests."""
 SEARCH_CHARS_MAX = 200
 """Text to search for in payloads and errors."""
 SEARCH_BYTES_MAX = 2 * 1024 * 1024
-"""Payloads and errors that one query searches, for the same reason."""
+"""The bytes of payloads and errors that one query searches, so that a search does not delay other requests."""
 SEARCH_JOB_BYTES_MAX = 1024 * 1024
-"""Of longer payloads the start is searched."""
+"""The bytes that a text search reads of one payload. Of a longer payload, only the start is searched."""
 FEED_CHANGES_MAX = 1_000
 """Changes in one answer of the change feed."""
 SEARCHES_MAX = 100
-"""Searches in a queue, by tags with other conditions, whose jobs are remembered; the least recent are forgotten."""
+"""The most tag searches of dequeues whose matching jobs a queue caches. The least recently used search is dropped."""
 PARENTS_MAX = 1_000
 """Jobs that one job may depend on."""
 ENQUEUE_PARENTS_MAX = 50_000
@@ -74,12 +74,15 @@ ENQUEUE_PARENTS_MAX = 50_000
 GRAPH_IDS_MAX = 10_000
 """Ids in one answer about a graph: its jobs and their dependencies."""
 INDEX_JOBS_MAX = 1_000
-"""Jobs with fairness or limit keys, or with tags that the job before does not have, that one enqueue makes ready. Those
-that follow are SCHEDULED for the same time, and become ready in the next entries."""
+"""The most jobs that one enqueue makes ready at once if they are slow to index.
+
+Such jobs have fairness or limit keys, or other tags than the job before. The jobs after this limit are SCHEDULED for
+the current time, and become ready in the next log entries.
+"""
 
 FAIRNESS_KEY_CHARS_MAX = 128
 LIMIT_KEY_CHARS_MAX = 128
-"""Applies to the names of shared limits, too."""
+"""The most characters in a limit key, and in the name of a shared limit."""
 ORDER_KEY_CHARS_MAX = 128
 SHARED_LIMITS_MAX = 10_000
 WEIGHT_MAX = 1_000
@@ -88,12 +91,12 @@ FAIRNESS_WEIGHTS_MAX = 1_000
 """Fairness keys with a weight in the settings of a queue."""
 
 SHARE = 100
-"""A caller that uses at most one part in so many of what all share cannot be crowded out by one that uses more."""
+"""A caller that uses at most 1/SHARE of a common limit, such as that on queues, is safe from heavier callers."""
 RESERVE = 10
-"""One part in so many is kept for these callers."""
+"""The last 1/RESERVE of a common limit is reserved for callers that use at most 1/`SHARE` of the limit."""
 
 QUEUES_MAX = 10_000
-"""Queues. One without jobs and with default settings is deleted, so it does not count."""
+"""The most queues in a cluster. A queue without jobs and with default settings is deleted, so it does not count."""
 QUEUE_PRIORITIES_MAX = 100
 """Types with a priority in the settings of a queue."""
 LABELS_MAX = 100
@@ -104,23 +107,25 @@ LABEL_CHARS_MAX = 16_384
 LABELS_CHARS_MAX = 65_536
 """All labels of a queue together, names and values."""
 PAUSES_MAX = 100
-"""Pauses of a queue that are remembered while jobs from before wait; the time between the oldest ones then counts as
-paused, too."""
+"""The most pauses that a queue remembers to compute the expiry of jobs that waited through them.
+
+Beyond that, the two oldest pauses are merged, so that the time between them counts as paused, too.
+"""
 PUSH_TIMEOUT_MS_DEFAULT = 10_000
 """How long a push target may take to answer."""
 PUSH_CONCURRENCY_DEFAULT = 10
 """Jobs sent to a push target at a time."""
 
 HISTORY_SERIES_MAX = 1_000
-"""Pairs of queue and type with a history of their own: the most used ones."""
+"""The most pairs of queue and type with statistics of their own. The most used pairs are kept."""
 HISTORY_SERIES_NEW_MAX = 100
-"""Further pairs that get one within a minute, until the least used are counted together."""
+"""How many pairs of queue and type may exceed `HISTORY_SERIES_MAX` until the least used are merged, once a minute."""
 FAILURES_MAX = 1_000
 """Groups of equal errors; the least recent are forgotten. An error that occurs in two queues counts twice."""
 CONSUMERS_MAX = 2_000
-"""Pairs of consumer and queue of which it is known how many jobs are held; the least recent are forgotten."""
+"""The most pairs of consumer and queue in the statistics. The least recently seen pairs are forgotten."""
 CONSUMERS_NEW_MAX = 200
-"""Further ones within a minute."""
+"""How many pairs of consumer and queue may exceed `CONSUMERS_MAX` until the excess is forgotten, once a minute."""
 
 LEASE_MS_DEFAULT = 300_000
 LEASE_MS_MIN = 1_000
@@ -129,21 +134,25 @@ ATTEMPTS_MAX_DEFAULT = 5
 ATTEMPTS_MAX_MAX = 1_000
 """Highest value of `max_attempts`."""
 CHANGES_KEPT_MAX = 50
-"""Changes stored in the history of one job. Beyond it the oldest are dropped, but of the errors the first stays, and as
-many of the newest as half of this."""
+"""The most changes stored in the history of one job.
+
+Beyond it the oldest changes are dropped, but the first error stays, and the newest errors may fill half of the history.
+"""
 DELAY_MS_MAX = 366 * 86_400_000
 """Applies to `delay_seconds`, `retry_in_seconds`, `expires_in_seconds`, a backoff and the window of a unique key."""
 
 PRIORITY_DEFAULT = 500
-"""0 is served first, PRIORITY_MAX last."""
+"""The priority of a job for which none is set. Priority 0 is served first, `PRIORITY_MAX` last."""
 PRIORITY_MAX = 1_000
 PRIORITY_BY_TYPE = {"TIME_CRITICAL": 0}
 
 SWEEP_JOBS_MAX = 1_000
 """Finished jobs that one log entry deletes, so that 100,000 of them do not delay other requests."""
 DUE_JOBS_MAX = 250
-"""Due jobs, and dependents of ended jobs, that one log entry processes. Up to feature level 3, these
-are `SWEEP_JOBS_MAX`; a lower one of these still applies."""
+"""The most due jobs, and the most dependents of ended jobs, that one log entry processes.
+
+Up to feature level 3 the limit is `SWEEP_JOBS_MAX`, and from then on the lower of the two.
+"""
 RETENTION_JOBS_DEFAULT = 100_000
 """Finished jobs of a queue that are kept; older ones answer 410 `gone`."""
 RETENTION_MS_DEFAULT = 7 * 86_400_000
@@ -166,19 +175,19 @@ SCHEDULES_MAX = 20_000
 SCHEDULE_PAYLOAD_BYTES_MAX = 65_536
 """Payload of a schedule's job. Schedules can be many, and the memory limit does not include them."""
 MISSED_SLOTS_MAX = 1_000
-"""Consecutive missed slots that a schedule may catch up on."""
+"""The most consecutive missed run times (slots) for which a schedule may still enqueue jobs."""
 EVERY_MS_MIN = 1_000
 """Shortest interval of a schedule."""
 SLOT_LATE_MS = 60_000
-"""A slot processed later than this counts as missed. A change of leader takes a second or two."""
+"""A schedule's run (slot) that is processed later than this counts as missed. A change of leader takes 1 or 2 s."""
 SLOT_AGAIN_MS = 5_000
-"""Delay before retrying a slot whose job was refused for lack of capacity."""
+"""The delay before a schedule's run (slot) is retried, after its job was refused for lack of capacity."""
 SLOTS_PLANNED_MIN = 5
-"""More slots are planned for a schedule that has fewer left."""
+"""The leader plans more run times (slots) for a schedule that has fewer than this many left."""
 SLOTS_PLANNED_MAX = 10
-"""Slots planned at a time."""
+"""The most run times (slots) that are planned for one schedule at a time."""
 SWEEP_SLOTS_MAX = 250
-"""Slots that one log entry processes."""
+"""The most due runs (slots) of schedules that one log entry processes."""
 
 SESSIONS_MAX = 256
 """Replica sessions remembered to apply each batch exactly once; the least recently used is dropped first."""
@@ -189,17 +198,19 @@ KEY_MS = 600_000
 """How long an Idempotency-Key is remembered, at least."""
 KEYS_BYTES_MIN = 512 * 1024 * 1024
 KEYS_BYTES_MAX = 2 * 1024 * 1024 * 1024
-"""The remembered keys and the sessions of clients may take a quarter of the limit for jobs, within these two bounds.
-Then new keys get 503 `keys_full`."""
+"""Idempotency keys and client sessions may take a quarter of the byte limit for jobs, within these two bounds.
+
+Beyond that, new keys get 503 `keys_full`.
+"""
 KEYS_MEMORY_SHARE = 8
-"""Keys never take more than one part in so many of the memory of the smallest member."""
+"""Idempotency keys never take more than 1/KEYS_MEMORY_SHARE of the memory of the cluster's smallest member."""
 KEYS_WEIGHT_MAX = 2_000_000
-"""The limit up to feature level 5: each key counts one, plus one for every job of its operation."""
+"""The size of the idempotency store up to feature level 5: a key counts 1, plus 1 for each job of its operation."""
 SESSION_KEYS_MAX = 10_000
 """Keys that one session of a client keeps; they are all deleted in one log entry."""
 UNSEEN_ANSWERS_MAX = 10
-"""Answers to a client that names its dequeues, of which it may not have received the jobs."""
+"""The most unconfirmed dequeue answers remembered for one client, so that the jobs of lost answers can be released."""
 DELIVERED_JOBS_MAX = 1_000_000
-"""Jobs in all these answers; those of the client that was silent for longest are forgotten first."""
+"""The most jobs in the unconfirmed dequeue answers of all clients. The client silent for longest is forgotten first."""
 KEYS_FORGOTTEN_MAX = 64
 """Expired keys that one operation deletes, so that the cost is spread."""

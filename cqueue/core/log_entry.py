@@ -8,7 +8,7 @@ without decoding them.
          1      8  stamp_ms: leader's time at the append, ms since the Unix epoch; 0 until then
          9      8  session: the replica process that proposed the batch; 0 for a tick
         17      8  number: of the batch within the session, from 1
-        25      8  done_below: all batches of the session below this number are settled
+        25      8  done_below: the session no longer waits for any batch below this number
         33      …  operations: a msgpack array
 
 All integers are unsigned and big-endian.
@@ -32,14 +32,14 @@ from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import Operation
 
 RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6)
-"""The feature level that introduced the rules of each format, from 1 on. Versions below it cannot read the format."""
+"""The feature level that introduced each entry format, from format 1 on. Older versions cannot read the format."""
 FORMAT: Final = len(RULES)
 """The newest format."""
 
 _HEADER = struct.Struct(">BQQQQ")
 _STAMP = struct.Struct(">BQ")
 STAMP_BYTES = _STAMP.size
-"""The leader sets these first bytes; the others stay as they were proposed."""
+"""The length of an entry's prefix that the leader overwrites with format and time. The rest stays as proposed."""
 _ARRAY = struct.Struct(">BI")
 _decode_operations = msgspec.msgpack.Decoder(list[Operation]).decode
 
@@ -89,7 +89,7 @@ _LAST: Final = (ops.Enqueue, ops.Dequeue)
 _TAGS: Final = 256
 
 RANK_MAX: Final = len(_FIRST) + _TAGS + len(_LAST)
-"""Above the rank of every operation."""
+"""A value above the sort key (`rank`) of every operation."""
 
 
 def _tag(operation: type) -> int:
@@ -105,10 +105,10 @@ for _place, _operation in enumerate(_LAST):
 
 
 def rank(operation: bytes) -> int:
-    """The place of an encoded operation among those of other types. Its tag is the second byte.
+    """The sort key that orders an encoded operation within a log entry, by its type tag, which is its second byte.
 
-    Those of one type are in a row, because the state machine applies them together at less cost. Reports on a job come
-    before its end, and dequeues last, so that they find the jobs that the entry adds or returns.
+    Operations of one type end up adjacent, because the state machine applies them together at less cost. Reports on a
+    job come before its end, and dequeues last, so that they find the jobs that the entry adds or returns.
     """
     return _ranks[operation[1]]
 
@@ -119,8 +119,10 @@ JOBS_MAX: Final = {
     **dict.fromkeys(get_args(ops.PerJob), 250),
     **dict.fromkeys((ops.Conclude, ops.Extend, ops.Progress), 1_000),
 }
-"""Jobs in one part, for each operation that can be divided. A change of 16 tags and of the queue costs 0.2 ms for each
-job, a conclusion a tenth of that at most."""
+"""For each operation that can be split over several log entries, the most jobs in one part.
+
+Changing 16 tags and the queue costs 0.2 ms for each job; a conclusion costs at most a tenth of that.
+"""
 
 
 def count_of(operation: ops.Operation) -> int:
@@ -130,7 +132,7 @@ def count_of(operation: ops.Operation) -> int:
 
 
 def is_long(operation: ops.Operation) -> bool:
-    """Whether an operation has to be divided."""
+    """Whether an operation names too many jobs for one log entry, and has to be split."""
     return count_of(operation) > JOBS_MAX.get(type(inner_of(operation)), 0)
 
 

@@ -13,7 +13,7 @@ from cqueue.core.structures.ready_queue import Search, Tag
 
 
 def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
-    """The values of `Job.ready_type` that `operation` may get from a queue; None: all."""
+    """The values of `Job.ready_type` that the dequeue may get from a queue; None if it may get every type."""
     types = operation.types
     if not queue.with_step_errors:
         return types
@@ -25,7 +25,7 @@ def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
 
 
 def search_of(queue: Queue, operation: Dequeue) -> Search | None:
-    """What `operation` looks for in a queue if it names tags."""
+    """The search for the tags and types that the dequeue asks for; None if the dequeue names no tags."""
     if not operation.tags:
         return None
     types = None if operation.types is None else tuple(sorted(set(operation.types)))

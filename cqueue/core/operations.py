@@ -24,9 +24,10 @@ from cqueue.core.jobs import DEFAULT_QUEUE, Amount, Backoff, Job, Options
 from cqueue.core.settings import LimitSettings, PushState, QueueSettings, Weight
 
 Reach = tuple[str, ...]
-"""Which queues a caller may access: its patterns, in which `*` stands for any characters, or none.
+"""The name patterns of the queues that a caller may access. In a pattern, `*` stands for any characters.
 
-No other character is special, so that all versions match names alike. None instead: all queues.
+No other character is special, so that all versions match names alike. An empty tuple allows no queue; None in place of
+a tuple allows all queues.
 """
 
 
@@ -60,7 +61,7 @@ QueueName = Annotated[str, Meta(min_length=1)]
 if TYPE_CHECKING:
 
     class SetQueue(Struct, frozen=True):
-        """See below."""
+        """Change settings of a queue. This stub is for type checkers; the real struct is built in the `else` branch."""
 
         queue: str
         labels: dict[str, str | None] | None
@@ -136,9 +137,11 @@ class NotePush(Struct, array_like=True, frozen=True, tag=24):
 class SetBounds(Struct, array_like=True, frozen=True, tag=14):
     """The leader sets the limits of the cluster. Answer: `Accepted`.
 
-    max_jobs: unfinished jobs. max_bytes: memory taken by all jobs; see `cqueue.core.job_history`. first_id: the first
-    job id of a cluster that answers together with others (`cqueue.core.id_ranges`); 0: it is alone.
-    memory_bytes: the memory of the smallest member, which limits the keys; 0: no limit. Levels below 6 ignore it.
+    max_jobs: the most unfinished jobs.
+    max_bytes: the most memory that all jobs may take; see `cqueue.core.job_history`.
+    first_id: this cluster's first job id if several clusters serve one API (`cqueue.core.id_ranges`); otherwise 0.
+    memory_bytes: the memory of the smallest member, which limits the idempotency keys; 0 sets no limit. Feature levels
+    below 6 ignore it.
     """
 
     max_jobs: Amount
@@ -170,7 +173,7 @@ class Enqueue(Struct, array_like=True, frozen=True, tag=1):
 
     @property
     def new_jobs(self) -> list[NewJob]:
-        """The jobs to add, under the name that `Spawn` has for them."""
+        """The jobs to add. `Spawn` has the same property, so that callers can treat both operations alike."""
         return self.jobs
 
     @property
@@ -182,7 +185,8 @@ class Enqueue(Struct, array_like=True, frozen=True, tag=1):
 class DequeueKey(Struct, array_like=True, frozen=True, gc=False):
     """Lets a client repeat a dequeue whose answer was lost.
 
-    name: chosen by the client for requests that follow each other. number: rises with each of them.
+    name: chosen by the client for a series of consecutive dequeues.
+    number: rises with each dequeue of the series.
     seen_index: log index of the last answer that the client has received; 0: none.
     """
 
@@ -199,7 +203,7 @@ class Dequeue(Struct, array_like=True, frozen=True, tag=2):
     only these; None: any. tags: only jobs that have all of these. lease_ms: 0: the lease time of
     each job. key: see `cqueue.core.deduplication`; `Refusal` key_reused: a later request has used it.
 
-    knows_step_errors: without this, the consumer gets no job with errors of steps, since it would run those again.
+    knows_step_errors: if False, the consumer gets no job with a failed step, because it would run that step again.
     """
 
     count: Annotated[int, Meta(ge=0, le=limits.DEQUEUE_JOBS_MAX)]
@@ -225,13 +229,13 @@ class Conclusion(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Conclude(Struct, array_like=True, frozen=True, tag=3):
-    """Each job becomes CONCLUDED, or CANCELLED if that was requested. Repeating it after success is allowed."""
+    """Complete leased jobs: each becomes CONCLUDED, or CANCELLED if a client asked for that. Safe to repeat."""
 
     jobs: list[Conclusion]
 
 
 class FailedAttempt(Struct, array_like=True, frozen=True, gc=False):
-    """One failed attempt. retry_in_ms: overrides the backoff; None: use the backoff."""
+    """The report of one failed attempt. `retry_in_ms` is the delay before the retry; with None, the backoff decides."""
 
     id: int
     lease_token: int | None = None
@@ -247,10 +251,12 @@ class Fail(Struct, array_like=True, frozen=True, tag=5):
 
 
 class NewWait(Struct, array_like=True, frozen=True, gc=False):
-    """A wait for the first answer under one of `names`, for `delay_ms` at most. If it has begun before, it goes on.
+    """Asks that a job wait for an outside answer under one of `names`, for at most `delay_ms`.
 
-    answers_seen: how many answers under these names the consumer has used. A further one ends the wait at once.
-    number: a wait with a higher one replaces the wait for the same names that has begun, and has its own end.
+    If the job has already begun a wait for the same names, that wait continues.
+
+    answers_seen: how many answers under these names the consumer has used. A further answer ends the wait at once.
+    number: if higher than that of the running wait for the same names, this wait replaces it, with a new end time.
     """
 
     names: Annotated[tuple[Annotated[str, Meta(min_length=1)], ...], Meta(min_length=1)]
@@ -260,10 +266,10 @@ class NewWait(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Held(Struct, array_like=True, frozen=True, gc=False):
-    """One leased job. delay_ms: how long it waits before it can be handed out again.
+    """One leased job that its consumer gives back. It can be handed out again after `delay_ms`.
 
-    wait_for: a name; with `delay_ms`, it is short for one of `waits`. "": none. waits: the job sleeps until the first
-    of them ends.
+    waits: the job sleeps until the first of these waits ends.
+    wait_for: unless empty, a short form for one more wait, with this name and `delay_ms`.
 
     is_unbegun: no handler has begun the job, so its hand-out is undone; see `transitions.undo_hand_out`. Such a job has
     neither a delay nor waits. Below feature level 6, this is an ordinary release.
@@ -278,18 +284,18 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):
-    """Each job waits again, and the attempt does not count."""
+    """Give leased jobs back to their queues. The attempt does not count towards `max_attempts`."""
 
     jobs: list[Held]
 
     @classmethod
     def of_unbegun(cls, jobs: Iterable[Job]) -> Release:
-        """The release of leased jobs that have not reached a consumer."""
+        """Build the release of leased jobs that never reached a consumer, which undoes their hand-out."""
         return cls([Held(job.id, job.lease_token, is_unbegun=True) for job in jobs])
 
 
 class Extension(Struct, array_like=True, frozen=True, gc=False):
-    """Let the lease of one job end `lease_ms` from now; 0: the lease time of the job."""
+    """One lease to extend: it then ends `lease_ms` from now, or after the job's own lease time if `lease_ms` is 0."""
 
     id: int
     lease_token: int | None = None
@@ -303,7 +309,10 @@ class Extend(Struct, array_like=True, frozen=True, tag=7):
 
 
 class StepError(Struct, array_like=True, frozen=True, gc=False):
-    """The error of a step, as JSON text; None removes it. will_retry: the step runs again after a wait for its name."""
+    """The error of a failed step of a job. `value` is JSON text, or None to remove the stored error.
+
+    will_retry: the step runs again after a wait that has the step's name.
+    """
 
     name: str
     value: bytes | None
@@ -311,9 +320,11 @@ class StepError(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Report(Struct, array_like=True, frozen=True, gc=False):
-    """The progress of one job. percent: 0 to 100. None keeps the previous value. log: lines to add to its log.
+    """A progress report on one job. Where `percent` (0 to 100) or `note` is None, the job keeps the previous value.
 
-    steps: names and values (JSON text) of steps to store. step_errors: None: the consumer never stores any.
+    log: lines to add to the job's log.
+    steps: names and results (JSON text) of steps to store.
+    step_errors: errors of steps to store or remove; None if the consumer never stores such errors.
     """
 
     id: int
@@ -332,12 +343,10 @@ class Progress(Struct, array_like=True, frozen=True, tag=8):
 
 
 class Spawning(Struct, array_like=True, frozen=True, gc=False):
-    """New jobs that the consumer of one job brings.
+    """New jobs that a consumer enqueues atomically with its report on one leased job.
 
-    step: the jobs are children under this step; "": they are independent. offset: how many children come before these.
-    Children that the step has already are not added again.
-
-    conclusion, held: the job is also concluded, or released; with neither, its lease goes on.
+    step: the new jobs become children of the leased job under this step; if empty, they are independent.
+    offset: how many children of the step come before these. Children that the step already has are not added again.
     """
 
     id: int
@@ -350,7 +359,7 @@ class Spawning(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Spawn(Struct, array_like=True, frozen=True, tag=26):
-    """For each leased job, add its new jobs and apply the report, or do neither.
+    """For each leased job, enqueue its new jobs and conclude or release it as requested, or do none of this.
 
     A repeated conclusion adds nothing, and neither does a report that ends the lease of a job which is to be cancelled.
     The caller must be allowed to enqueue the jobs: the state machine does not check that.
@@ -367,13 +376,13 @@ class Spawn(Struct, array_like=True, frozen=True, tag=26):
 
 
 class Cancel(Struct, array_like=True, frozen=True, tag=9):
-    """A waiting job is CANCELLED at once; the consumer of one in progress is asked to stop. Repeating it is allowed."""
+    """Cancel jobs: a waiting job is CANCELLED at once; a leased job's consumer is asked to stop. Safe to repeat."""
 
     ids: list[int]
 
 
 class Redrive(Struct, array_like=True, frozen=True, tag=10):
-    """Start each job again, with all its attempts, that ended without success or that waits for one which ended.
+    """Restart jobs that ended without success, with fresh attempts, and unblock jobs whose parents have ended.
 
     A dead letter that waits goes back to the queue in which it failed. from_step: see `Changes`. Refusals: `not_dead`,
     `unique_key_taken`, `step_not_found`.
@@ -384,14 +393,14 @@ class Redrive(Struct, array_like=True, frozen=True, tag=10):
 
 
 class Purge(Struct, array_like=True, frozen=True, tag=11):
-    """Delete each job. Unknown ids are `gone` or `not_found`. force: also if it is leased; otherwise `in_progress`."""
+    """Delete jobs. Unknown ids are refused as `gone` or `not_found`, leased jobs as `in_progress` unless `force`."""
 
     ids: list[int]
     force: bool = False
 
 
 class EarlyEnd(Struct, array_like=True, frozen=True, gc=False):
-    """Let the lease of one job run out `in_ms` from now, unless it does so earlier; 0: at once."""
+    """One lease to shorten: it expires `in_ms` from now (at once if 0), unless it expires earlier anyway."""
 
     id: int
     lease_token: int | None = None
@@ -433,8 +442,8 @@ class Changes(Struct, array_like=True, frozen=True, gc=False):
 class Update(Struct, array_like=True, frozen=True, tag=19):
     """Change each of these waiting jobs.
 
-    which_wait: the name of the wait whose end a new delay moves. None: the wait for which the job sleeps. "": none, so
-    that a job which sleeps is refused as `asleep`.
+    which_wait: the name of the wait whose end a new delay moves. None selects the wait for which the job sleeps. With
+    "", no wait may move, so a sleeping job is refused as `asleep`.
 
     Other refusals: `in_progress`, `already_finished`, `attempts_used`, `queue_full`, `step_not_found`.
 
@@ -448,9 +457,9 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
 
 
 class Answer(Struct, array_like=True, frozen=True, tag=25):
-    """Store a step of each job, which need not wait for it yet. value: JSON text.
+    """Deliver an outside answer to each job, stored as the step `name` even before the job waits for it.
 
-    Repeating it is allowed. Refusals: `step_exists`, `already_finished`, `steps_full`.
+    `value` is JSON text. Repeating the operation is allowed. Refusals: `step_exists`, `already_finished`, `steps_full`.
     """
 
     ids: list[int]
@@ -459,7 +468,7 @@ class Answer(Struct, array_like=True, frozen=True, tag=25):
 
 
 OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease | Spawn
-"""What consumers report on the jobs that they hold."""
+"""The operations with which consumers report on the jobs that they have leased."""
 PerJob = Answer | OnHeldJob | Cancel | Redrive | Purge | Update
 
 
@@ -469,7 +478,8 @@ PerJob = Answer | OnHeldJob | Cancel | Redrive | Purge | Update
 class Rule(Struct, array_like=True, frozen=True, gc=False):
     """When a schedule runs. Only `cqueue.cron` interprets it, not the state machine.
 
-    every_ms: at each multiple of it since the Unix epoch; 0: as given by `cron`, in the time zone `zone`.
+    every_ms: the schedule runs at each multiple of this interval since the Unix epoch. If it is 0, the schedule follows
+    `cron` in the time zone `zone`.
     """
 
     cron: str = ""
@@ -478,15 +488,16 @@ class Rule(Struct, array_like=True, frozen=True, gc=False):
 
 
 Overlap = Literal["start", "skip", "replace"]
-"""What a slot does while the last job of its schedule is unfinished."""
+"""What a schedule does when it is due while its previous job is still unfinished."""
 
 
 class ScheduleSettings(Struct, array_like=True, frozen=True, gc=False):
     """The settings of a schedule.
 
-    job: enqueued for each slot. missed_max: how many consecutive missed slots are caught up on, counted from the first;
-    0: none. overlap: while the schedule's last job is unfinished, `start` another one, `skip` the slot, or `replace`
-    the last job, which is cancelled once the new one is enqueued.
+    job: the job that is enqueued at each slot, which is a time at which the schedule is due.
+    missed_max: how many consecutive missed slots still get a job, counted from the first; with 0, none does.
+    overlap: while the schedule's last job is unfinished, `start` another job, `skip` the slot, or `replace` the last
+    job, which is cancelled once the new job is enqueued.
     """
 
     rule: Rule
@@ -519,7 +530,7 @@ class ChangeSchedule(Struct, array_like=True, frozen=True, tag=17):
 
 
 class Planned(Struct, array_like=True, frozen=True, gc=False):
-    """Slots to add to a schedule, ascending.
+    """The next run times (slots) to add to one schedule, ascending.
 
     changed_index, after_ms: the state of the schedule for which they were computed; see `schedules.Schedule`.
     """
@@ -531,13 +542,13 @@ class Planned(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Plan(Struct, array_like=True, frozen=True, tag=18):
-    """The leader adds the next slots of schedules. Answer: `Accepted`."""
+    """The leader appends the next run times (slots) to schedules. Answer: `Accepted`."""
 
     plans: list[Planned]
 
 
 class Scoped(Struct, array_like=True, frozen=True, tag=15):
-    """Do `operation` only for jobs in queues that match `reach`; the others are `not_found`.
+    """Apply `operation` only to jobs in the queues that the caller may access (`reach`); other jobs are `not_found`.
 
     Operations that name their queues do not need this: they are authorised before they reach the log. An enqueue needs
     it for dependencies, which name jobs by id, and if it may create queues, of which a caller has a share.
@@ -573,7 +584,7 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
 
     @property
     def weight(self) -> int:
-        """Up to feature level 5, its share of `limits.KEYS_WEIGHT_MAX`: one, plus one for every job it may affect."""
+        """How much this key counts against `limits.KEYS_WEIGHT_MAX` up to feature level 5: 1, plus 1 for each job."""
         operation = self.operation.operation if isinstance(self.operation, Scoped) else self.operation
         if isinstance(operation, Dequeue):
             return 1 + operation.count

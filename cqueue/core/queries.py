@@ -21,7 +21,7 @@ Count = Annotated[int, Meta(ge=1, le=limits.PAGE_JOBS_MAX)]
 class GetJob(Struct, array_like=True, frozen=True, tag=65):
     """One job by id. Answer: `Found`, or `Refusal` not_found or gone.
 
-    until_failed: a wait for its end is over too if it is a dead letter.
+    until_failed: a client that waits for the job to end is also answered when the job becomes a dead letter.
     """
 
     id: int
@@ -35,29 +35,31 @@ class GetStats(Struct, array_like=True, frozen=True, tag=66):
 
 
 class ListJobs(Struct, array_like=True, frozen=True, tag=67):
-    """Jobs by ascending id, above `after` and up to `until` (0: the newest). Answer: `Page`.
+    """List the jobs that match all given filters, by ascending id. Answer: `Page`.
 
-    newest_first: by descending id instead, from `until` down, below `after` (0: no bound). queue,
-    statuses, types, tags: filters; None or empty: any. created_from_ms, created_before_ms: at or
-    after, and before. count: 1 to 1,000.
+    A filter that is None or empty matches every job. A query reads at most `limits.LOOK_JOBS_MAX` ids and searches
+    about `limits.SEARCH_BYTES_MAX`, so a page may be short without being the last one.
 
-    text: in the payload or an error, in upper or lower case. consumer: to which the job was handed
-    out last. tag_value: of any tag. failure: `error_lines.failure_id` of the newest error.
-    dead_letter_source: the queue whose dead letters they are. has_failed: only jobs with a failed attempt.
-    has_died: only DEAD jobs and waiting dead letters; then `queue` also stands for the one that they came from.
-    waiting_for: only unfinished jobs with a wait for this name. unique_key: only jobs with this key.
-    died_from_ms: only DEAD jobs and waiting dead letters that died at this time or later; then `queue` stands for the
-    one in which they died. is_asleep: only jobs that sleep, or wait for an answer. has_failed_parent: only BLOCKED
-    jobs that wait for a job which has ended without success, or was purged.
-
-    is_for_answer: if a job of `queue` holds `unique_key`, only that job, which takes no search. Otherwise `queue` also
-    stands for the one that waiting dead letters came from.
-
-    show: `all`; `summary`: without payload, result and attributes, and with the newest error only;
-    `ids`: nothing else that can be long; `count`: only `Page.matched`.
-
-    A query reads at most `limits.LOOK_JOBS_MAX` ids and searches about `limits.SEARCH_BYTES_MAX`, so
-    that a page may be short without being the last one.
+    after, until: list the ids above `after` and up to `until`. If `until` is 0, list up to the newest job.
+    newest_first: list by descending id instead, from `until` down, and below `after` unless that is 0.
+    count: the most jobs in the page, 1 to 1,000.
+    created_from_ms, created_before_ms: jobs created at or after the first time, and before the second.
+    text: jobs with this text in the payload or in an error, in upper or lower case.
+    consumer: jobs that were last handed out to this consumer.
+    tag_value: jobs that have a tag of any name with this value.
+    failure: jobs whose newest error has this `error_lines.failure_id`.
+    dead_letter_source: dead letters that came from this queue.
+    has_failed: jobs with a failed attempt.
+    has_died: DEAD jobs and waiting dead letters. `queue` then also matches the queue that a dead letter came from.
+    died_from_ms: DEAD jobs and waiting dead letters that died at this time or later, in `queue` if that is given.
+    waiting_for: unfinished jobs that wait for an answer with this name.
+    unique_key: jobs with this unique key.
+    is_asleep: jobs that sleep, or wait for an answer.
+    has_failed_parent: BLOCKED jobs that wait for a job which has ended without success, or was purged.
+    is_for_answer: if a job of `queue` holds `unique_key`, list only that job, without a search. Otherwise `queue` also
+    matches the queue that a waiting dead letter came from.
+    show: `all` returns whole jobs. `summary` omits payload, result, attributes and all errors but the newest. `ids`
+    omits everything that can be long. `count` returns only `Page.matched`.
     """
 
     after: int = 0
@@ -105,7 +107,7 @@ class GetQueue(Struct, array_like=True, frozen=True, tag=70):
 
 
 class ListQueues(Struct, array_like=True, frozen=True, tag=71):
-    """Queues by name, after `after`. count: 1 to 1,000. Answer: `Queues`."""
+    """List up to `count` (1 to 1,000) queues whose names sort after `after`. Answer: `Queues`."""
 
     after: str = ""
     count: Count = 100
@@ -149,7 +151,7 @@ JobQuery = GetJob | GetHistory | Explain | GetParents | GetChildren | GetGraph
 
 
 class ScopedQuery(Struct, array_like=True, frozen=True, tag=72):
-    """Answer `query` with only the queues that match `reach`; a job in another queue is `not_found`.
+    """Answer `query` for a caller that may access only the queues matching `reach`; other jobs are `not_found`.
 
     Parents and children are shown in any queue: the client that named or added them had access to them.
     """
@@ -169,7 +171,7 @@ class GetSchedule(Struct, array_like=True, frozen=True, tag=73):
 
 
 class ListSchedules(Struct, array_like=True, frozen=True, tag=74):
-    """Schedules by name, after `after`. count: 1 to 1,000. Answer: `SchedulesFound`.
+    """List up to `count` (1 to 1,000) schedules whose names sort after `after`. Answer: `SchedulesFound`.
 
     reach: only schedules whose jobs go to these queues; None: all.
     """
@@ -186,9 +188,10 @@ class GetLimit(Struct, array_like=True, frozen=True, tag=78):
 
 
 class ListLimits(Struct, array_like=True, frozen=True, tag=79):
-    """Shared limits by name, after `after`. count: 1 to 1,000. Answer: `Limits`.
+    """List up to `count` (1 to 1,000) shared limits whose names sort after `after`. Answer: `Limits`.
 
-    Also those that do not exist, but that ready or leased jobs name. reach: only in these queues; None: all.
+    The list includes undefined limits that ready or leased jobs name, if those jobs are in queues that the caller may
+    access (`reach`; None allows all queues).
     """
 
     after: str = ""
@@ -197,10 +200,11 @@ class ListLimits(Struct, array_like=True, frozen=True, tag=79):
 
 
 class GetFigures(Struct, array_like=True, frozen=True, tag=84):
-    """What happened to jobs over the last hour or day. Answer: `FiguresFound`.
+    """Get the job counts and durations of the last hour or day. Answer: `FiguresFound`.
 
-    queue, kind: only of this queue and type; None: any. by_series: with the figures of each. reach: queues that the
-    caller may access; None: all.
+    queue, kind: count only jobs of this queue and type; None matches any.
+    by_series: also return the figures of each pair of queue and type.
+    reach: the queues that the caller may access; None allows all.
     """
 
     over: Range = "hour"
@@ -213,9 +217,10 @@ class GetFigures(Struct, array_like=True, frozen=True, tag=84):
 class ListFailures(Struct, array_like=True, frozen=True, tag=85):
     """Failed attempts, grouped by type and error. Answer: `FailuresFound`.
 
-    by_attempts: those with most attempts first, not the most recent. after: continue after this place, as in
-    `FailuresFound.next`. queue, kind: only of this queue and type; None: any. reach: queues that the caller may
-    access; None: all.
+    by_attempts: sort the groups with the most attempts first, instead of the most recent groups.
+    after: the `FailuresFound.next` of the previous page.
+    queue, kind: list only failures of this queue and type; None matches any.
+    reach: the queues that the caller may access; None allows all.
     """
 
     count: Count = 100
@@ -227,15 +232,15 @@ class ListFailures(Struct, array_like=True, frozen=True, tag=85):
 
 
 class CountLeft(Struct, array_like=True, frozen=True, tag=88):
-    """What a consumer leaves that ends after this dequeue has found nothing. Answer: `Left`."""
+    """Count the unfinished jobs in the queues of `dequeue`, for a consumer that exits when idle. Answer: `Left`."""
 
     dequeue: Dequeue
 
 
 class ListConsumers(Struct, array_like=True, frozen=True, tag=86):
-    """The consumers, those that hold jobs first. Answer: `ConsumersFound`.
+    """List the consumers, starting with those that hold jobs. Answer: `ConsumersFound`.
 
-    reach: only what they do in these queues; None: all.
+    reach: count only activity in the queues that match these patterns; None counts all queues.
     """
 
     reach: Reach | None = None

@@ -1,6 +1,6 @@
 """Applies rate and concurrency limits: of queues, of limit keys, and those that jobs of several queues share.
 
-`structures.limiters` computes what a limit lets through. Here the queues follow it, and the next change is scheduled.
+`structures.limiters` computes what a limit lets through. This module applies that to the queues, and sets the timers.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def plan_key_refill(state: State, queue: Queue, limiter: KeyLimiter) -> None:
 
 
 def take(state: State, queue: Queue, group_keys: GroupKeys) -> None:
-    """Record that a job is leased, before it leaves the ready ones."""
+    """Charge a job that is being leased to its limit key or shared limit. Call this before it leaves the ready jobs."""
     if group_keys.shared:
         limit = state.shared_limits[group_keys.shared]
         if limit.bucket is not None:
@@ -63,7 +63,7 @@ def take(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 
 
 def refund(state: State, queue: Queue, group_keys: GroupKeys | None) -> None:
-    """Give back what a job that is still leased has used of all rate limits, up to their bursts."""
+    """Return the tokens that a still leased job took from each of its rate limits, up to the burst of each limit."""
     if queue.bucket is not None:
         queue.bucket.refund(1, state.now_ms)
         plan_refill(state, queue)
@@ -77,7 +77,7 @@ def refund(state: State, queue: Queue, group_keys: GroupKeys | None) -> None:
 
 
 def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
-    """Record a leased job without charging the rate limit."""
+    """Count a leased job from a snapshot against its concurrency limit, without charging the rate limit."""
     if group_keys.shared:
         _use(state, state.shared_limits[group_keys.shared], group_keys.weight)
     elif group_keys.limit:
@@ -85,7 +85,7 @@ def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 
 
 def release(state: State, queue: Queue, group_keys: GroupKeys) -> None:
-    """Record that a job is no longer leased."""
+    """Free the share of a job whose lease has ended in the concurrency limit of its limit key or shared limit."""
     if group_keys.shared:
         _use(state, state.shared_limits[group_keys.shared], -group_keys.weight)
         leave(state, queue, group_keys)
@@ -94,7 +94,7 @@ def release(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 
 
 def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
-    """Count a job with a shared limit that is about to become ready, or to be restored as leased."""
+    """Register a job with its shared limit, before the job becomes ready or is restored as leased."""
     limit = state.shared_limits.of(group_keys.shared)
     limiter = limit.enter(group_keys.weight, queue.name)
     if limiter is not None:
@@ -104,7 +104,7 @@ def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 
 
 def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
-    """Remove a job from the count that is neither ready nor leased any more."""
+    """Unregister a job from its shared limit, once the job is neither ready nor leased."""
     limit = state.shared_limits[group_keys.shared]
     if limit.leave(group_keys.weight, queue.name):
         queue.as_fair().keys.limiters.remove(shared_key(group_keys.shared, group_keys.weight))
@@ -114,7 +114,7 @@ def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 
 
 def room_for(state: State, job: Job) -> int:
-    """About how many jobs like this one, which is next, may be handed out now; at least 1."""
+    """Estimate how many jobs like `job`, the next in line, its shared limit allows now. The result is at least 1."""
     group_keys = job.group_keys
     limit = state.shared_limits[group_keys.shared] if group_keys is not None and group_keys.shared else None
     return 1 if group_keys is None or limit is None else limit.jobs_max(group_keys.weight, state.now_ms)
@@ -126,7 +126,7 @@ def _use(state: State, limit: SharedLimit, units: int) -> None:
 
 
 def update_limit(state: State, limit: SharedLimit) -> None:
-    """Apply the current time and any change to a limit, and let its limiters in all queues follow.
+    """Recompute what a shared limit allows now, and open or close its limiters in all queues accordingly.
 
     That is cheap, unless consumers wait for jobs that may run now, and have to be woken.
     """
@@ -146,7 +146,7 @@ def _open(limiter: KeyLimiter) -> None:
 
 
 def change_limit(state: State, name: str, settings: LimitSettings | None) -> SharedLimit:
-    """Define a limit, or replace or delete (None) its settings."""
+    """Define a shared limit or replace its settings. If `settings` is None, delete them."""
     limit = state.shared_limits.change(name, settings, state.now_ms)
     update_limit(state, limit)
     state.shared_limits.forget_unused(limit)

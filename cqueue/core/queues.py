@@ -24,9 +24,9 @@ DEFAULTS = QueueSettings()
 COUNTED = ("enqueue", *get_args(Event))
 """The keys of `totals`: the events of `cqueue.core.jobs`, and enqueue."""
 Switch = Literal["ageing", "expiry"]
-"""See `cqueue.core.switches`."""
+"""A queue setting whose switching on or off must be applied to every ready job; see `cqueue.core.switches`."""
 _LATER = frozenset((SCHEDULED, BLOCKED))
-"""Waiting, but not ready."""
+"""The statuses of jobs that wait but cannot be handed out yet."""
 _CHANGEABLE = [name for name in QueueSettings.__struct_fields__ if name in SetQueue.__struct_fields__]
 _GONE_MIN: Final = 1_000
 """Compact a `Finished` when ids removed from the middle outnumber the present ones by more than this."""
@@ -35,8 +35,9 @@ _GONE_MIN: Final = 1_000
 class QueueRecord(Struct, array_like=True, frozen=True):
     """A queue in a snapshot, without what can be derived from its jobs.
 
-    finished: ids, in the order in which they finished. bucket: `limiters.content_of` it. turns: of its fairness and
-    limit keys, if any. push: state of its push target, if reported. The others: see `Queue`.
+    finished: the ids of finished jobs, in the order in which they finished.
+    bucket: the content of the rate limit's token bucket; see `limiters.content_of`.
+    turns: the state of the fairness keys and limit keys, if any. `Queue` describes the other fields.
     """
 
     name: str
@@ -63,20 +64,21 @@ class Queue:
         totals: {event: how often it happened} since the queue was created.
         _totals_before, _totals_before_that: `totals` before the current minute of log time, and
             before the previous one.
-        ready_times: how many of these became ready at each time.
+        ready_times: how many of the ready jobs became ready at each time.
         with_step_errors: how many of the ready jobs have errors of steps.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
-        spared: instead, the successes and the failures on which a job depends that can be redriven.
-        retention_due_ms: when to check them next; 0: no check is scheduled.
+        spared: the successes and the failures that are kept outside `finished`, because a redrivable job depends on
+            them.
+        retention_due_ms: when to check next for finished jobs to delete; 0 if no check is scheduled.
         bucket: token bucket, if there is a rate limit.
         refill_due_ms: when the rate limit allows the next job; 0: now, or there is none.
         push: state of the push target; None: not reported.
         pauses: beginnings and ends of the pauses that matter to its waiting jobs; the last end is 0 while it is paused.
-        first_waits: ready jobs that the queue's expiry applies to, by the time since which they are; None: it has none.
-        first_waiting: their number.
-        expiry_due_ms: when the first of them expires; 0: there is none, or the queue is paused.
+        first_waits: the ready jobs that the queue's expiry applies to, by ready time; None if the queue has no expiry.
+        first_waiting: the number of jobs in `first_waits`.
+        expiry_due_ms: when the first job of `first_waits` expires; 0 if there is none, or the queue is paused.
         expired_ms: when a job last expired; 0: never.
-        unreached: {switch: the ids of the jobs that it has yet to reach}.
+        unreached: {setting that was switched on or off: ids of the jobs to which the change is not applied yet}.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
@@ -108,11 +110,11 @@ class Queue:
         return self.counts["QUEUED"] + self.counts["SCHEDULED"] + self.counts["BLOCKED"]
 
     def depth_of(self, kind: str) -> int:
-        """The same for the jobs of one type."""
+        """Number of jobs of the type `kind` that wait to be handed out, now or later."""
         return self.ready.size_of(kind) + self.ready.size_of(kind + WITH_ERRORS) + self._later.of(kind)
 
     def count_step_errors(self, job: Job, sign: int) -> None:
-        """Count a job that joins the ready ones (sign 1) or leaves them (-1), if it has errors of steps."""
+        """Update `with_step_errors` for a job that becomes ready (`sign` 1) or stops being ready (`sign` -1)."""
         if job.details is not None and job.details.has_step_errors:
             self.with_step_errors += sign
 
@@ -124,12 +126,15 @@ class Queue:
 
     @property
     def kept(self) -> int:
-        """Number of jobs in `finished`."""
+        """Number of finished jobs that count against the queue's retention limit."""
         return sum(map(len, self.finished))
 
     @property
     def by_importance(self) -> tuple[Finished, ...]:
-        """The finished jobs in the order in which they make room. Spared failures go only after their children."""
+        """The lists of finished jobs, in the order in which they are deleted to free memory.
+
+        Failed jobs on which a redrivable job depends are left out: they are deleted only after those dependents.
+        """
         return self.finished[0], self.spared[0], *self.finished[1:]
 
     def finished_ids(self) -> list[int]:
@@ -137,7 +142,7 @@ class Queue:
         return [job_id for line in (*self.finished, *self.spared) for job_id in line]
 
     def attempts_max(self, job: Job) -> int:
-        """How often one of its jobs may be handed out."""
+        """How often `job` may be handed out: its own `max_attempts`, or else the queue's."""
         return job.max_attempts or self.settings.max_attempts
 
     def lease_ms(self, job: Job) -> int:
@@ -145,13 +150,13 @@ class Queue:
         return job.lease_ms or self.settings.lease_ms
 
     def ahead_of(self, job: Job) -> int:
-        """Number of ready jobs of its type and with the same keys that have a better priority, or a lower id."""
+        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id."""
         if not isinstance(self.ready, FairQueue):
             return self.ready.ahead_of(job)
         return self.ready.ahead_of(job, has_late_jobs=self.settings.ageing_ms > 0 or "ageing" in self.unreached)
 
     def expiry_applies_to(self, job: Job) -> bool:
-        """Whether the queue decides how long one of its jobs may wait."""
+        """Whether the queue's `expires_in_ms` limits how long `job` may wait for its first consumer."""
         return job.awaits_first_consumer and job.id not in self.unreached.get("expiry", ())
 
     def has_overdue(self, now_ms: int) -> bool:
@@ -174,19 +179,19 @@ class Queue:
         return self.bucket is not None or self.settings.max_in_progress > 0
 
     def room(self, now_ms: int) -> int:
-        """How many jobs the limits of the queue allow now. Call this only if `is_limited`."""
+        """How many jobs the queue's rate and concurrency limits let out now. Call this only if `is_limited`."""
         held_max = self.settings.max_in_progress
         room = max(held_max - self.counts["IN_PROGRESS"], 0) if held_max else ROOM_MAX
         return room if self.bucket is None else min(room, self.bucket.room(now_ms))
 
     def as_fair(self) -> FairQueue:
-        """Its ready jobs as a `FairQueue`, converted if none of them had a key so far."""
+        """Return the ready jobs as a `FairQueue`, which supports fairness and limit keys; convert them if necessary."""
         if not isinstance(self.ready, FairQueue):
             self.ready = FairQueue(self.ready, self.settings)
         return self.ready
 
     def turn_minutes(self, minutes: int) -> None:
-        """Record that `minutes` of log time have passed."""
+        """Advance the window of `recent` event counts after `minutes` of log time have passed."""
         totals = dict(self.totals)
         self._totals_before_that = self._totals_before if minutes == 1 else totals
         self._totals_before = totals
@@ -250,7 +255,7 @@ class Finished:
     Attributes:
         _order: the ids, including those removed from the middle; the first one is always present.
         _gone: {id: number of its entries in `_order` that are removed}, counted from the front.
-        _gone_places: the sum of these.
+        _gone_places: the sum of the values of `_gone`.
     """
 
     __slots__ = ("_gone", "_gone_places", "_order")

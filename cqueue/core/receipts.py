@@ -36,22 +36,22 @@ LEASE_BYTES: Final = 200
 """The memory of each job in the receipt of a dequeue."""
 OUTCOME_BYTES: Final = 60
 REFUSAL_BYTES: Final = 220
-"""The memory of each job in the receipt of an operation on jobs by id, if it succeeded, and if it was refused."""
+"""The bytes counted for each job in the receipt of an operation by id: `OUTCOME_BYTES` if done, this if refused."""
 
 _NO_DETAILS: Final = Details()
 
 
 class Added(Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """An enqueue that added all its jobs: `count` of them, from id `first` on."""
+    """The receipt of an enqueue that added all its jobs: `count` jobs, with the ids from `first` on."""
 
     first: int
     count: int
 
 
 class HandedOut(Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """A dequeue: (id, attempt, lease token, end of lease in ms) of each job, and its consumer.
+    """The receipt of a dequeue: (id, attempt, lease token, end of lease in ms) of each job, and the consumer.
 
-    receives_before: see `jobs.Details`, of each job; empty if all are 0.
+    receives_before: `Details.receives_before` of each job; empty if all values are 0.
     """
 
     jobs: list[tuple[int, int, int, int]]
@@ -62,14 +62,14 @@ class HandedOut(Struct, array_like=True, frozen=True, gc=False, tag=2):
 
 
 class SettledJobs(Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """An operation on jobs by id, with its outcomes. job_id: the job included in the answer; 0: none."""
+    """The receipt of an operation on jobs by id. `job_id` is the job that the answer included, or 0 if it had none."""
 
     outcomes: list[Outcome]
     job_id: int
 
 
 class AddedSome(Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """An enqueue for which some unique keys were taken."""
+    """The receipt of an enqueue that skipped some jobs because their unique keys were taken."""
 
     ids: list[int]
     duplicates: list[int]
@@ -77,19 +77,19 @@ class AddedSome(Struct, array_like=True, frozen=True, gc=False, tag=4):
 
 
 class Changed(Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """An operation on a queue, whose current state is the answer; "": an operation without a result."""
+    """The receipt of a change of a queue; a retry gets the queue's current state, or `Accepted` if `queue` is empty."""
 
     queue: str
 
 
 class Rescheduled(Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """An operation on a schedule, whose current state is the answer."""
+    """The receipt of a change of a schedule; a retry gets the schedule's current state."""
 
     schedule: str
 
 
 class ChangedLimit(Struct, array_like=True, frozen=True, gc=False, tag=7):
-    """An operation on a shared limit, whose current state is the answer."""
+    """The receipt of a change of a shared limit; a retry gets the limit's current state."""
 
     limit: str
 

@@ -1,4 +1,4 @@
-"""Which jobs concern each other: parents and children, and jobs of a queue with the same order key or unique key.
+"""Indexes of related jobs: parents and the jobs that depend on them (children), order keys, and unique keys.
 
 These are indexes: `cqueue.core.handlers.blocking` decides what follows for jobs that wait for others.
 """
@@ -32,8 +32,9 @@ from cqueue.core.structures.containers import (
 class Ended(Struct, array_like=True, frozen=True, gc=False):
     """A job that has ended or was redriven, and whose children have not all been notified.
 
-    status: how it ended; None: it was purged while unfinished; QUEUED: it was redriven. last: the
-    newest child to notify. notified: the newest child notified so far.
+    status: how the job ended; None if it was purged while unfinished, QUEUED if it was redriven.
+    last: the id of the newest child to notify.
+    notified: the id of the newest child notified so far.
     """
 
     job_id: int
@@ -43,7 +44,7 @@ class Ended(Struct, array_like=True, frozen=True, gc=False):
 
 
 class _Children(Struct, gc=False):
-    """The jobs that depend on one job. unfinished, redrivable: how many are not finished, and ended without success."""
+    """The ids of the jobs that depend on one job, and how many of them are unfinished or ended without success."""
 
     ids: Ids
     unfinished: int = 0
@@ -66,7 +67,7 @@ def _last(ids: Ids) -> int:
 
 
 class Dependencies:
-    """The children of each job; they follow from `jobs.Parents`, so that snapshots leave them out.
+    """For each job, the jobs that depend on it (its children). Rebuilt from `jobs.Parents`, so not in snapshots.
 
     ended: jobs whose children are to be notified, in order.
     """
@@ -85,7 +86,7 @@ class Dependencies:
                 self.count(parent_id, job.status not in FINISHED, job.status in REDRIVABLE)
 
     def add(self, job_id: int, parents: Parents) -> None:
-        """Register a job with its parents. Jobs must be added in order of id, and then be counted."""
+        """Register a job with its parents. Add jobs in order of id, and call `count` for each parent afterwards."""
         for parent_id in parents.ids:
             children = self._children.get(parent_id)
             if children is None:
@@ -110,7 +111,7 @@ class Dependencies:
         children.redrivable += redrivable
 
     def is_needed(self, job_id: int) -> bool:
-        """Whether an unfinished job depends on it."""
+        """Whether an unfinished job depends on the job `job_id`."""
         children = self._children.get(job_id)
         return children is not None and children.unfinished > 0
 
@@ -120,7 +121,7 @@ class Dependencies:
         return 0 if children is None else children.redrivable
 
     def with_redrivable(self) -> set[int]:
-        """The ids of all jobs that have such children."""
+        """The ids of all jobs that have a dependent which ended without success and can be redriven."""
         return {job_id for job_id, children in self._children if children.redrivable}
 
     def children(self, job_id: int) -> list[int]:
@@ -149,14 +150,14 @@ class Dependencies:
 
 
 class _Line(Struct, gc=False):
-    """One order key. first: the job whose turn it is; 0: it has ended. others: those behind it; None: none."""
+    """The unfinished jobs with one order key: `first` may run (0 once it has ended), and the `others` wait."""
 
     first: int
     others: Ids | None = None
 
 
 class OrderKeys:
-    """The unfinished jobs in line, by queue and order key: the first may be handed out, the others are BLOCKED.
+    """For each queue and order key, the line of unfinished jobs: the first may run, and the others are BLOCKED.
 
     A line is ordered by job id, also when a redriven job returns to it.
 
@@ -171,7 +172,7 @@ class OrderKeys:
         self.ended: list[str] = []
 
     def enter(self, job: Job) -> bool:
-        """Add an unfinished job to its line. Returns whether it is its turn."""
+        """Add an unfinished job to the line of its order key. Returns whether the job is first, and so may run."""
         name = name_of(job.queue, job.order_key)
         line = self._lines.get(name)
         if line is None:
@@ -182,7 +183,7 @@ class OrderKeys:
         return False
 
     def overtake(self, job: Job) -> None:
-        """Make a job behind the first one the first."""
+        """Move a job to the front of its line. The job that was first waits again."""
         line = self._lines[name_of(job.queue, job.order_key)]
         line.others = with_id(without_id(line.others, job.id), line.first)
         line.first = job.id
@@ -210,7 +211,7 @@ class OrderKeys:
         return job_id
 
     def first(self, job: Job) -> int:
-        """The id of the job whose turn it is in the line of an unfinished job."""
+        """The id of the first job in the line that the unfinished `job` is in."""
         return self._lines[name_of(job.queue, job.order_key)].first
 
     def is_held_back(self, job: Job) -> bool:
@@ -218,11 +219,11 @@ class OrderKeys:
         return bool(job.order_key) and self.first(job) != job.id
 
     def dump(self) -> list[int]:
-        """The first job of each line with several, for a snapshot."""
+        """For a snapshot, the id of the first job of each line in which other jobs wait."""
         return sorted(line.first for _, line in self._lines.items() if line.others is not None)
 
     def load(self, jobs: Iterable[Job], firsts: list[int]) -> None:
-        """Restore from a snapshot, which has these jobs."""
+        """Rebuild the lines from the jobs of a snapshot. `firsts` is the result of `dump`."""
         ordered = [job for job in jobs if job.order_key and job.status not in FINISHED]
         known = frozenset(firsts)
         for job in sorted(ordered, key=lambda job: job.id not in known):
@@ -230,7 +231,11 @@ class OrderKeys:
 
 
 class Taken(Struct, array_like=True, frozen=True, gc=False):
-    """One taken key. until_ms: end of its window; 0: it has none. is_left: its job was deleted, or has moved away."""
+    """A unique key of a queue, and the job that holds it.
+
+    until_ms: the end of the key's time window; 0 if the key has no window.
+    is_left: the job was deleted or has moved to another queue, but the key stays taken.
+    """
 
     queue: str
     key: str
@@ -240,12 +245,12 @@ class Taken(Struct, array_like=True, frozen=True, gc=False):
 
 
 class UniqueKeys:
-    """The taken keys, and the job that holds each: at most one job per key and queue.
+    """The unique keys that are taken, and the job that holds each: at most one job per key and queue.
 
     The scope of a key (`jobs.Unique`) determines how long it is taken. A key with a window can outlive its job.
 
     _taken: {queue and key, see `name_of`: entry}. windows: when the windows end, by the same names.
-    _left: names of the keys that a job has left in its queues, by its id.
+    _left: {job id: names of the keys that stay taken although the job was deleted or has moved away}.
     _leased: {name: ids of the jobs in progress}, for keys that only waiting jobs hold.
     """
 
@@ -291,7 +296,8 @@ class UniqueKeys:
     def follow(self, job: Job, queue: str, now_ms: int, *, returns: bool = True) -> None:
         """Let a job take its key in the queue to which it is about to move, unless another job has it there.
 
-        A window goes on until its end, in both queues. returns: take it also where the job itself has left it earlier.
+        A key's time window continues until its end, in both queues. With `returns`, the job also takes the key in a
+        queue where the key is still taken from the job's own earlier stay.
         """
         unique = job.details and job.details.unique
         if not unique:
@@ -310,13 +316,13 @@ class UniqueKeys:
             self.take(job.queue, unique.key, job.id, 0)
 
     def other_holder(self, job: Job, now_ms: int) -> int | None:
-        """The other job that holds the key of this one, or None."""
+        """The id of another job that holds the unique key of `job`; None if the key is free or `job` holds it."""
         unique = job.details and job.details.unique
         holder = self.holder(job.queue, unique.key, now_ms) if unique else None
         return None if holder == job.id else holder
 
     def release(self, job: Job, *, in_window: bool = False) -> None:
-        """Free the key of a job if the job holds it. in_window: even if the key has a window."""
+        """Free a job's unique key if the job holds it. A key with a time window is freed only if `in_window` is set."""
         unique = job.details and job.details.unique
         if not unique or (unique.scope == "window" and not in_window):
             return
@@ -330,7 +336,7 @@ class UniqueKeys:
             self._remove(name)
 
     def lease(self, job: Job, unique: Unique) -> None:
-        """Record a job in progress, whose key another one may take."""
+        """Record that a job is leased, if its unique key has the scope `queued` and so is free for a newer job."""
         if unique.scope == "queued":
             add_id(self._leased, name_of(job.queue, unique.key), job.id)
 
@@ -340,11 +346,11 @@ class UniqueKeys:
             discard_id(self._leased, name_of(job.queue, unique.key), job.id)
 
     def leased(self, queue: str, key: str) -> tuple[int, ...]:
-        """The jobs in progress that would hold a key if they were waiting."""
+        """The ids of the leased jobs with this unique key in the scope `queued`, which frees it during a lease."""
         return ids_of(self._leased.get(name_of(queue, key)))
 
     def leave(self, queue: str, key: str, job_id: int) -> None:
-        """Record that a job was deleted or has moved away, which may still hold its key."""
+        """Mark a unique key as left behind if the job, which was deleted or has moved away, still holds it."""
         name = name_of(queue, key)
         taken = self._taken.get(name)
         if taken is not None and taken.job_id == job_id and not taken.is_left:
@@ -352,11 +358,11 @@ class UniqueKeys:
             self._left.put(job_id, (*(self._left.get(job_id) or ()), name))
 
     def left_by(self, job_id: int) -> list[Taken]:
-        """The keys that a job has left."""
+        """The unique keys that a job still holds in queues from which it was deleted or has moved away."""
         return [self._taken[name] for name in self._left.get(job_id) or ()]
 
     def left_in(self, queue: str) -> list[Taken]:
-        """All such keys of a queue."""
+        """The unique keys of a queue that are still taken although their jobs were deleted or have moved away."""
         names = (name for _, names in self._left for name in names if name.startswith(name_of(queue, "")))
         return [self._taken[name] for name in sorted(names)]
 
@@ -402,12 +408,12 @@ class DeadDebounced:
         self._ids: Sharded[str, Ids] = Sharded()
 
     def add(self, job: Job) -> None:
-        """Add a job if it is such a job now."""
+        """Add a job to the index if it is debounced, and is DEAD or a dead letter."""
         if name := self._name_of(job):
             self._ids.put(name, with_id(self._ids.get(name), job.id))
 
     def discard(self, job: Job) -> None:
-        """Undo `add`, before the job is deleted or changes in a way that matters here."""
+        """Remove a job from the index. Call this before the job is deleted, revived or moved."""
         if name := self._name_of(job):
             left = without_id(self._ids[name], job.id)
             if left is None:
@@ -416,7 +422,7 @@ class DeadDebounced:
                 self._ids.put(name, left)
 
     def newer_than(self, job: Job) -> int | None:
-        """The id of the newest job with the key of this one, if that is another job."""
+        """The id of the newest dead debounced job with the same key as `job`; None if none is newer than `job`."""
         newest = _last(self._ids[name]) if (name := self._name_of(job)) else job.id
         return None if newest == job.id else newest
 
@@ -430,5 +436,5 @@ class DeadDebounced:
 
 
 def name_of(queue: str, key: str) -> str:
-    """A name for a unique key or an order key of a queue. None of these contain control characters."""
+    """Join a queue name and a unique or order key into one index key. Neither part contains control characters."""
     return f"{queue}\0{key}"

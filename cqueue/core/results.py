@@ -26,10 +26,11 @@ class Refusal(Struct, array_like=True, frozen=True, tag=1):
 
 
 class Enqueued(Struct, array_like=True, frozen=True, tag=2):
-    """The job ids, in the order of the request.
+    """The answer to an enqueue: the job ids, in the order of the request.
 
-    duplicates: positions (from 0) of jobs that were not added because their unique key was taken;
-    their ids are those of the jobs that hold it. replaced: those of them whose payload and delay these jobs got.
+    duplicates: positions (from 0) of jobs that were not added because their unique key was taken. At these positions,
+    `ids` has the job that holds the key.
+    replaced: positions of the duplicates whose payload and options were given to the job that holds the key.
     """
 
     ids: list[int]
@@ -44,10 +45,11 @@ class Dequeued(Struct, array_like=True, frozen=True, tag=3):
 
 
 class Done(Struct, array_like=True, frozen=True, tag=2):
-    """The status of one job after an operation. cancel_requested: its consumer should stop.
+    """The status of one job after a successful operation on it.
 
-    dependents: how many other jobs are CANCELLED because this one was. enqueued: the ids of the jobs that a
-    report has brought, in the order of the request.
+    cancel_requested: a client asked to cancel the job, so its consumer should stop.
+    dependents: how many other jobs are CANCELLED because this job was.
+    enqueued: the ids of the new jobs that the consumer sent with its report, in the order of the request.
     """
 
     status: Status
@@ -60,7 +62,7 @@ Outcome = Done | Refusal
 
 
 class Settled(Struct, array_like=True, frozen=True, tag=4):
-    """One outcome per job, in the order of the request.
+    """The answer to an operation on jobs by id, such as conclude or cancel: one outcome per job, in request order.
 
     job: the job itself if the request named exactly one, it succeeded and the job is still stored.
     """
@@ -90,13 +92,13 @@ class Stats(Struct, array_like=True, frozen=True, tag=6):
 
 
 class Page(Struct, array_like=True, frozen=True, tag=7):
-    """Some jobs of a list.
+    """One page of a list of jobs, limited in size by `limits.DEQUEUE_PAYLOAD_BYTES_MAX`.
 
-    next: continue `after` this id; None: this is the last page. newest: the newest id given so far.
-    The size of a page is limited like that of a dequeue answer
-    (`limits.DEQUEUE_PAYLOAD_BYTES_MAX`). matched: number of jobs, if only that was asked for. gone: in a list of
-    parents, the ids of all that are no longer kept; in a list of children, those among the ids of this page.
-    unfinished: in a list of children, how many of them all are still to end.
+    next: the id to pass as `after` for the next page; None on the last page.
+    newest: the newest job id given so far.
+    matched: the number of matching jobs, if the query asked only for a count.
+    gone: the ids of deleted jobs: all deleted parents in a list of parents, those of this page in a list of children.
+    unfinished: in a list of children, how many children of all pages are unfinished.
     """
 
     jobs: list[Job]
@@ -115,7 +117,7 @@ class History(Struct, array_like=True, frozen=True, tag=8):
 
 
 class Tally(Struct, array_like=True, frozen=True):
-    """How the children of a job stand. Those that are no longer kept count only for `total`.
+    """The number of a job's children, by outcome. Children that were deleted count only in `total`.
 
     first_failed: the lowest ids of the failed children.
     """
@@ -130,10 +132,13 @@ class Tally(Struct, array_like=True, frozen=True):
 class Explanation(Struct, array_like=True, frozen=True, tag=9):
     """Explains why a job is not running.
 
-    reasons: codes listed in docs/api/jobs.md. until_ms: when the last of them ends by itself; 0:
-    none does. ahead: number of jobs in its queue, of its type and with its keys, that are earlier.
-    waits_for: ids of the jobs that block it. unset_limit: the shared limit that it names, if that does not exist.
-    attended_ms: for a QUEUED job, until when a consumer may have had jobs of its queue. children: None: it has none.
+    reasons: codes listed in docs/api/jobs.md.
+    until_ms: when the last of the reasons ends by itself; 0 if none ends by itself.
+    ahead: the number of earlier jobs in the same queue with the same type and keys.
+    waits_for: ids of the jobs that block this job.
+    unset_limit: the shared limit that the job names, if that limit does not exist.
+    attended_ms: for a QUEUED job, the latest time at which a consumer may have held jobs of its queue.
+    children: the job's children by outcome; None if it has no children.
     """
 
     status: Status
@@ -149,11 +154,13 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
 class QueueState(Struct, array_like=True, frozen=True, tag=10):
     """The settings and statistics of a queue.
 
-    totals: number of events since the queue was created, by name. recent: the same for the last
-    `recent_ms`, which cover the current minute and the one before. oldest_ms: creation time of the
-    oldest QUEUED job; 0: none. now_ms: the log's time now. push: state of the push target; None: no target,
-    or nothing reported yet. ready_ms: since when that job is ready which became so first; 0: none.
-    expired_ms: when a job last expired; 0: never.
+    totals: the number of events since the queue was created, by name.
+    recent: the number of events in the last `recent_ms`, which cover the current minute and the one before.
+    oldest_ms: the creation time of the oldest QUEUED job; 0 if no job is QUEUED.
+    now_ms: the current log time.
+    push: the state of the push target; None without a target, or before the first report.
+    ready_ms: the earliest time at which one of the QUEUED jobs became ready; 0 if no job is QUEUED.
+    expired_ms: when a job last expired; 0 if none ever did.
     """
 
     queue: str
@@ -170,24 +177,29 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):
-    """Some queues, by name. next: continue `after` this name; None: this is the last page."""
+    """One page of queues, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
 
     queues: list[QueueState]
     next: str | None
 
 
 class NamesInUse(Struct, array_like=True, frozen=True, tag=27):
-    """names: of queues with ready jobs, and of schedules. later: of other queues with jobs that may still run."""
+    """The names of the queues and schedules that are in use in this cluster.
+
+    names: the queues with ready jobs, and all schedules.
+    later: the other queues with jobs that may still run.
+    """
 
     names: list[str]
     later: list[str]
 
 
 class LimitState(Struct, array_like=True, frozen=True, tag=20):
-    """A limit that jobs of several queues share.
+    """The settings and current use of a rate or concurrency limit that jobs of several queues share.
 
-    in_use: units of the leased jobs. until_ms: when its rate allows the next unit; 0: now, or it has no rate. is_set:
-    False: jobs name it, but it does not exist.
+    in_use: the sum of the weights (units) of the leased jobs.
+    until_ms: when the rate allows the next unit; 0 if it does so now, or if the limit has no rate.
+    is_set: False if jobs name the limit although it was not defined.
     """
 
     limit: str
@@ -198,7 +210,7 @@ class LimitState(Struct, array_like=True, frozen=True, tag=20):
 
 
 class Limits(Struct, array_like=True, frozen=True, tag=21):
-    """Some shared limits, by name. next: continue `after` this name; None: this is the last page."""
+    """One page of shared limits, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
 
     limits: list[LimitState]
     next: str | None
@@ -209,7 +221,7 @@ class Accepted(Struct, array_like=True, frozen=True, tag=12):
 
 
 class Node(Struct, array_like=True, frozen=True):
-    """One job of a graph.
+    """One job in a graph of jobs that are connected by dependencies or as parent and child.
 
     depends_on: the ids of the jobs that it depends on. parent_id: the job whose child it is; 0: none. Some of these
     jobs may not be in the graph.
@@ -238,7 +250,7 @@ class ScheduleFound(Struct, array_like=True, frozen=True, tag=16):
 
 
 class SchedulesFound(Struct, array_like=True, frozen=True, tag=17):
-    """Some schedules, by name. next: continue `after` this name; None: this is the last page."""
+    """One page of schedules, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
 
     schedules: list[Schedule]
     next: str | None
@@ -259,18 +271,19 @@ class FailureGroup(Struct, array_like=True, frozen=True):
 
 
 class FailuresFound(Struct, array_like=True, frozen=True, tag=25):
-    """Some groups of failures. next: continue `after` this place; None: this is the last page."""
+    """One page of failure groups. Pass `next` as `after` to get the next page; it is None on the last page."""
 
     failures: list[FailureGroup]
     next: tuple[int, str] | None
 
 
 class ConsumerState(Struct, array_like=True, frozen=True):
-    """One consumer; the one without a name stands for all that give none.
+    """The activity of one consumer. All consumers that give no name are counted together, with `name` None.
 
-    in_progress: number of jobs that it holds. since_ms: when it got the first of them; 0: it holds none. concluded,
-    failed: number of jobs and of failed attempts since it is known. seen_ms: when it last got, extended, concluded or
-    failed a job. Times are exact to the second.
+    in_progress: the number of jobs that the consumer holds.
+    since_ms: when the consumer got the first of these jobs; 0 if it holds none. Times are exact to the second.
+    concluded, failed: the number of concluded jobs and of failed attempts since the consumer is known.
+    seen_ms: when the consumer last got, extended, concluded or failed a job.
     """
 
     name: str | None
@@ -283,13 +296,13 @@ class ConsumerState(Struct, array_like=True, frozen=True):
 
 
 class ConsumersFound(Struct, array_like=True, frozen=True, tag=26):
-    """The consumers."""
+    """The answer to `ListConsumers`: the activity of each known consumer."""
 
     consumers: list[ConsumerState]
 
 
 class Left(Struct, array_like=True, frozen=True, tag=28):
-    """The unfinished jobs in the queues of a dequeue.
+    """The number of unfinished jobs that remain in the queues that a dequeue names, by status.
 
     ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
     queues. The other numbers are those of all jobs in the queues.
@@ -326,7 +339,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Room:
-    """The room for items in one answer, of `limits.DEQUEUE_PAYLOAD_BYTES_MAX`."""
+    """Tracks how many bytes are left in one answer, which may have `limits.DEQUEUE_PAYLOAD_BYTES_MAX`."""
 
     __slots__ = ("_is_empty", "_left")
 
@@ -335,7 +348,7 @@ class Room:
         self._is_empty = True
 
     def admits(self, item_bytes: int) -> bool:
-        """Take the room for one more item. False: there is not enough. The first item always fits."""
+        """Subtract the bytes of one more item, and return whether the item fits. The first item always fits."""
         self._left -= item_bytes
         fits = self._left >= 0 or self._is_empty
         self._is_empty = False

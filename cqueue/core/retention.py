@@ -1,4 +1,4 @@
-"""Whether there is room for jobs, and which finished ones are deleted.
+"""Checks the capacity for new jobs, and deletes finished jobs by age, by number or to free memory.
 
 A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
 because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
@@ -34,11 +34,11 @@ from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 
 _LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD: 2}
-"""What succeeded is deleted first, and what failed last."""
+"""The retention list of each final status. Lower lists are deleted first: successes first, DEAD jobs last."""
 
 
 def _line_of(state: State, job: Job) -> Finished:
-    """The list in which a finished job stands, unless an unfinished job depends on it."""
+    """The retention list of its queue to which a finished job belongs, unless an unfinished job depends on the job."""
     queue = state.queues[job.queue]
     if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
         return queue.spared[job.status != CONCLUDED]
@@ -46,34 +46,34 @@ def _line_of(state: State, job: Job) -> Finished:
 
 
 def make_deletable(state: State, job: Job) -> None:
-    """Subject a finished job to retention, after all others. From now on, change the job only while `resized`."""
+    """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
     _line_of(state, job).add([job.id])
     state.deletable_bytes += memory_of([job])
 
 
 def apply_to(state: State, job: Job) -> None:
-    """Make a job deletable that has just finished, or was just kept for another job, unless it is still needed."""
+    """Let retention delete a finished job from now on, unless another job needs it, and enforce `retention_jobs`."""
     if is_listed(state, job):
         make_deletable(state, job)
         keep_newest(state, state.queues[job.queue], 1)
 
 
 def exempt(state: State, job: Job) -> None:
-    """Undo `make_deletable`."""
+    """Remove a finished job from its retention list, so that retention does not delete it."""
     _line_of(state, job).discard(job.id)
     state.deletable_bytes -= memory_of([job])
 
 
 @contextmanager
 def resized(state: State, job: Job) -> Iterator[None]:
-    """While the size of a job changes, which may be a deletable one."""
+    """Wrap a change of a job's size, to keep `State.deletable_bytes` correct if the job is deletable."""
     before_bytes = memory_of([job])
     yield
     state.deletable_bytes += memory_of([job]) - before_bytes if is_listed(state, job) else 0
 
 
 def load_finished(state: State, job_ids: list[int]) -> None:
-    """Add finished jobs of a queue, in the order in which they finished."""
+    """Append these finished jobs to their retention lists. `job_ids` must be in the order in which they finished."""
     for job in state.jobs.some(job_ids):
         make_deletable(state, job)
 
@@ -105,7 +105,7 @@ def check(state: State, queue: Queue) -> None:
 
 
 def keep_newest(state: State, queue: Queue, added: int) -> None:
-    """After `added` jobs finished, delete up to as many of the first while the queue exceeds `retention_jobs`."""
+    """After `added` jobs finished, delete at most that many finished jobs while the queue exceeds `retention_jobs`."""
     over = 0
     if sum(queue.counts.values()) > queue.settings.retention_jobs:
         over = min(queue.kept - queue.settings.retention_jobs, added)
@@ -119,11 +119,11 @@ def keep_newest(state: State, queue: Queue, added: int) -> None:
 
 
 def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
-    """Delete finished jobs until `added_bytes` fit: the least important first, of the queue that has most of them.
+    """Delete finished jobs until `added_bytes` fit in memory: successes first, from the queue that has the most.
 
     Returns whether they fit. Gives up after about `limits.ROOM_JOBS_MAX` jobs.
 
-    only_concluded: for results and errors, which are worth less than a job that can be redriven.
+    only_concluded: delete only CONCLUDED jobs. Room for a result or an error is not worth a job that can be redriven.
     """
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return True
@@ -134,7 +134,7 @@ def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -
     while state.taken_bytes + added_bytes > state.max_bytes and deleted < limits.ROOM_JOBS_MAX and fullest:
         at, length, name = fullest.pop()
         if name not in state.queues or len(line := state.queues[name].by_importance[-at]) != length:
-            continue  # The list has changed, and has got another place.
+            continue  # The list has changed, and is in `fullest` again under its new length.
         jobs = state.jobs.some(list(islice(line, limits.SWEEP_JOBS_MAX)))
         parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
         for job in jobs:
@@ -150,12 +150,12 @@ def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -
 
 
 def _places(queue: Queue, lines: int | None) -> list[tuple[int, int, str]]:
-    """The sort keys of the first `lines` lists of a queue; None: of all. The list with the highest key goes first."""
+    """Sort keys for a queue's first `lines` retention lists (all if None). The highest key is emptied first."""
     return [(-at, len(line), queue.name) for at, line in enumerate(queue.by_importance[:lines]) if line]
 
 
 def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False) -> None:
-    """Exempt the parents of an unfinished job from retention. was_redrivable: the job had ended without success."""
+    """Exempt an unfinished job's parents from retention. `was_redrivable` is True if the job is being redriven."""
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         if parent is not None and is_listed(state, parent):
@@ -175,7 +175,7 @@ def release_parents(state: State, job: Job) -> None:
 
 
 def _stop_sparing(state: State, parents: Parents) -> None:
-    """After a redrivable job was deleted, let retention have the parents that were spared only for that job."""
+    """After a redrivable job was deleted, return to normal retention the parents that were kept only for that job."""
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         is_last = state.rules >= V0_6 and state.dependencies.redrivable(parent_id) == 1
@@ -190,7 +190,7 @@ def _stop_sparing(state: State, parents: Parents) -> None:
 
 
 def spare_parents(state: State) -> None:
-    """With the first entry of feature level 6, begin to spare the parents of the jobs that can be redriven."""
+    """On the upgrade to feature level 6, exempt the parents of redrivable jobs from deletion by age and number."""
     parents = state.dependencies.with_redrivable()
     for queue in state.queues.values() if parents else ():
         for line in queue.finished:
@@ -200,7 +200,7 @@ def spare_parents(state: State) -> None:
 
 
 def is_listed(state: State, job: Job) -> bool:
-    """Whether a job stands in one of the lists of `_line_of`."""
+    """Whether a job is in a retention list: it is finished, and neither its parent nor a dependent still needs it."""
     details = job.details
     if details is None or job.status not in FINISHED:
         return job.status in FINISHED
@@ -208,7 +208,7 @@ def is_listed(state: State, job: Job) -> bool:
 
 
 def delete_job(state: State, job: Job) -> None:
-    """Delete a finished job, or one that `transitions.purge` ended, and its queue if that is no longer of use."""
+    """Delete a finished or purged job, and also its queue if that is left without jobs and has default settings."""
     queue = state.queues[job.queue]
     if is_listed(state, job):
         exempt(state, job)
@@ -267,11 +267,13 @@ def check_capacity(
     *,
     ignores_depth: bool = False,
 ) -> Refusal | None:
-    """The refusal if there are too many jobs, queues or keys, or None.
+    """Return a refusal if the new jobs would exceed a limit on jobs, queues or unique keys; otherwise None.
 
-    keys: how many of the jobs take a unique key. replaced: a job that leaves its queue for the new ones. reach: queues
-    that the caller may access; None: all, or those of few jobs. ignores_depth: `max_depth` does not
-    apply, as for children and the jobs that these bring. Otherwise jobs that wait for them could fill a queue for good.
+    keys: how many of the new jobs take a unique key.
+    replaced: a job that leaves its queue, and so makes room for the new jobs.
+    reach: the queues that the caller may access. With None, the caller's share of all queues is not checked.
+    ignores_depth: skip `max_depth`, as for children and the jobs that they enqueue. Otherwise the jobs that wait for
+    them could fill a queue for good.
     """
     leaves = replaced.queue if replaced is not None and replaced.status in WAITING else None
     if state.live - (leaves is not None) + len(news) > state.max_jobs:
@@ -291,7 +293,7 @@ def check_capacity(
 
 
 def check_queues(state: State, names: list[str], reach: Reach | None) -> Refusal | None:
-    """The refusal if these new queues would be too many, or None. reach: see `check_capacity`."""
+    """Return a refusal if creating these queues would exceed the cluster's limit or the caller's share; else None."""
     most, few = limits.QUEUES_MAX, limits.QUEUES_MAX // limits.SHARE
     queues = len(state.queues) + len(names)
     if queues > most:

@@ -1,4 +1,4 @@
-"""The schedules, and when each of them is due. `cqueue.core.handlers.schedules` processes their slots.
+"""Schedules and their run times, called slots. `cqueue.core.handlers.schedules` enqueues a job for each due slot.
 
 Slots are the times at which a schedule enqueues its job. They are computed outside of the state machine, which knows
 neither time zones nor cron, and are logged in advance, a few at a time (`operations.Plan`).
@@ -16,8 +16,11 @@ from cqueue.core.operations import ScheduleSettings
 from cqueue.core.structures.containers import TimerWheel
 
 Outcome = Literal["enqueued", "duplicate", "missed", "overlap", "refused"]
-"""What happened to a due slot. duplicate: the unique key of its job was taken. refused: there was
-no capacity; the slot is retried."""
+"""What happened when a schedule was due.
+
+`duplicate` means that the job's unique key was taken. `refused` means that there was no capacity, so the run is
+retried.
+"""
 
 
 class Schedule(Struct, array_like=True, frozen=True, gc=False):
@@ -49,7 +52,7 @@ class Schedule(Struct, array_like=True, frozen=True, gc=False):
     skipped: Literal["", "missed", "overlap", "duplicate"] = ""
 
     def missed_before(self, slot_ms: int) -> int:
-        """Number of consecutive slots missed just before the one at `slot_ms`."""
+        """Number of consecutive runs (slots) that the schedule missed just before the run at `slot_ms`."""
         return self.missed if slot_ms <= self.came_up_ms else 0
 
 

@@ -13,14 +13,17 @@ COUNT_MAX: Final = 1_000_000_000
 """The highest number of jobs in a setting: more than any cluster holds."""
 RATE_MAX: Final = 1_000_000
 Burst = Annotated[int, Meta(ge=0, le=2**32)]
-"""The limit keeps the token bucket, which counts in fractions of a job, within the 64 bits of a snapshot's integers."""
+"""The size of a token bucket. The bound keeps its content, in fractions of a job, within a snapshot's 64 bits."""
 Weight = Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)]
 PushState = Literal["taking", "failing", "backing_off", "refused"]
 """State of a push target: it accepted the last job, failed, asked for a pause, or the node may not call its address."""
 
 
 def about(text: str, high: float = COUNT_MAX, *, low: int = 0) -> Meta:
-    """Describe a setting. low, high: the range that clients may set, in their unit; stored values are not checked."""
+    """Annotate a setting with its description, and with the range that clients may set, in the unit of the HTTP API.
+
+    Stored values are not checked against the range.
+    """
     return Meta(description=text, extra={"low": low, "high": high})
 
 
@@ -90,15 +93,15 @@ class QueueSettings(Struct, array_like=True, frozen=True):
         bool, about("Whether a job can be concluded after its lease, until it is handed out again.")
     ] = False
     is_explicit: bool = False
-    """Whether a client created the queue, or changed its settings: it stays when it is empty. No client sets this."""
+    """Whether a client created the queue or changed its settings, so that it stays when empty. No client sets this."""
     dead_letter_queue: Annotated[str, about("The queue that gets the jobs that would be DEAD here; empty: none.")] = ""
     labels: Annotated[dict[str, str], about("Texts about the queue, for people and programs.")] = {}
 
 
 class LimitSettings(Struct, array_like=True, frozen=True):
-    """The settings of a limit that jobs of several queues share, in units; 0: no limit.
+    """The settings of a limit that jobs of several queues share. A rate or maximum of 0 sets no limit.
 
-    max_in_progress, rate_milli, rate_burst: see `QueueSettings`.
+    The fields are as in `QueueSettings`, but count units: each job uses as many units as its weight.
     """
 
     max_in_progress: Amount = 0
@@ -107,9 +110,10 @@ class LimitSettings(Struct, array_like=True, frozen=True):
 
 
 class PushNote(Struct, array_like=True, frozen=True):
-    """State of a queue's push target. until_ms: when pushing continues, in ms since the Unix epoch; 0: now.
+    """The last reported state of the URL to which a queue pushes its jobs.
 
-    error: the last error, at error_ms; None: none so far.
+    until_ms: when pushing continues, in ms since the Unix epoch; 0 if it continues now.
+    error, error_ms: the last error and its time; `error` is None if there was none.
     """
 
     state: PushState

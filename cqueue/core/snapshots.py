@@ -40,9 +40,9 @@ RESTORE_SKIPS: Final = 10**12
 between the backup and the loss of the cluster: at 100,000 a second, this many take 115 days. JSON
 numbers are exact up to 2**53, which leaves room for 9,000 restores."""
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The most that is encoded of a block of jobs at once; the jobs of a larger block are encoded one by one."""
+"""The size of the buffer for encoding one block of jobs. The jobs of a larger block are encoded one by one."""
 _ITEMS_AT_A_TIME: Final = 256
-"""Items of other lists that are encoded at once. Schedules are the largest ones, with up to 64 KiB."""
+"""How many items of a list other than the jobs are encoded at once. The largest are schedules, of up to 64 KiB."""
 _JOBS_AT_A_TIME: Final = 4_096
 """Jobs that are decoded at once."""
 _NO_JOB: Final = Raw(b"\xc0")
@@ -58,7 +58,7 @@ class UnreadableSnapshot(Exception):
 class Snapshot(Struct, array_like=True):
     """The contents of a snapshot. jobs: an array of `Job`, ordered by id. firsts: see `OrderKeys.dump`.
 
-    rules: see `State`; older versions did not need it.
+    rules: the feature level in force; see `State`. Snapshots of older versions lack it.
     """
 
     format: int
@@ -242,7 +242,7 @@ def _decode_jobs(encoded: Raw) -> Iterator[list[Job]]:
 
 
 def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
-    """Add the jobs to all indexes. The queues must exist already. finished: see `QueueRecord`, of each queue."""
+    """Decode the jobs and add them to all indexes. The queues must exist; `finished` has each queue's finished ids."""
     ready: dict[tuple[str, str, int], list[int]] = {}
     for jobs in _decode_jobs(encoded):
         for _, consecutive in grouped([job.id - at for at, job in enumerate(jobs)], jobs):

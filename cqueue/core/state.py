@@ -30,8 +30,11 @@ from cqueue.core.structures.containers import Jobs, TimerWheel
 from cqueue.core.structures.limiters import SharedLimits
 
 Ready = tuple[str, str | tuple[str | None, tuple[str, str]] | None]
-"""What became ready in a queue: (queue, job type), (queue, (job type, tag)) for each tag of the job,
-or (queue, None) for anything. With a tag, the type None stands for any type."""
+"""What became ready in a queue, so that waiting consumers can be woken.
+
+It is (queue, job type), (queue, (job type, tag)) for each tag of the job, or (queue, None) for any job. With a tag, the
+type None stands for any type.
+"""
 
 _TYPE_NAMES_MAX: Final = 10_000
 _READY_MAX: Final = 1_000
@@ -39,7 +42,7 @@ _READY_MAX: Final = 1_000
 
 @dataclass(slots=True, eq=False, repr=False)  # CPython 3.11 is slower with 30 attributes or more in a dictionary
 class State:
-    """The jobs, queues and schedules.
+    """The whole replicated state of jobs, queues and schedules, and the bookkeeping of the log entry being applied.
 
     Attributes:
         index, now_ms: index and log time of the entry being applied, in ms since the Unix epoch.
@@ -56,13 +59,13 @@ class State:
         retention: when to check the finished jobs of a queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
-        switching: names of the queues in which a switch has jobs left to reach.
+        switching: names of the queues in which a change of ageing or expiry has not been applied to all jobs yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
         statistics: what happened lately; None until the first entry of feature level 3.
         feed: records changes if enabled; not part of a snapshot.
 
-    Of the entry being applied:
+    These attributes describe only the entry being applied:
         entry_token: the first lease token that it can give.
         shown: ids of jobs contained in one of its results, besides those that it handed out.
         ready_now: what it made ready.
@@ -152,7 +155,7 @@ class State:
         return Refusal("not_found", f"there is no job {job_id}")
 
     def writable(self, job: Job) -> Job:
-        """The job to modify: a copy that replaces it if an earlier result of this entry refers to the original."""
+        """Return the job to modify: a stored copy if an earlier result of this log entry refers to the original."""
         if job.lease_token < self.entry_token and job.id not in self.shown:
             return job
         job = replace(job, details=job.details and replace(job.details))
@@ -186,12 +189,12 @@ class State:
 
     @property
     def due_max(self) -> int:
-        """How many due items of each kind, and dependents of ended jobs, an entry processes."""
+        """The most due items of each kind, and the most dependents of ended jobs, that one log entry processes."""
         return limits.SWEEP_JOBS_MAX if self.rules < V0_4 else min(limits.DUE_JOBS_MAX, limits.SWEEP_JOBS_MAX)
 
     @property
     def is_behind(self) -> bool:
-        """Whether earlier entries have left work to the next one."""
+        """Whether earlier log entries left work for the next entry: dependents, children or ready jobs to update."""
         return bool(self.dependencies.ended or self.switching or self.children.sweeps)
 
     @property
@@ -212,7 +215,7 @@ class State:
         self.emit(event, [job], error)
 
     def mark_ready(self, job: Job) -> None:
-        """Record in `ready_now` that a job became ready; only its queue once there are many records."""
+        """Record in `ready_now` that a job became ready. Beyond 1,000 records, record only the job's queue."""
         if len(self.ready_now) > _READY_MAX:
             self.ready_now.add((job.queue, None))
             return
@@ -221,7 +224,7 @@ class State:
             self.ready_now.add((job.queue, (job.type, tag)))
 
     def mark_open(self, queue: Queue) -> None:
-        """Record in `ready_now` that jobs of `queue` may be handed out now which were held back before."""
+        """Record in `ready_now` that a limit or pause of `queue` may have lifted, to wake waiting consumers."""
         if len(queue.ready):
             self.ready_now.add((queue.name, None))
 

@@ -67,7 +67,7 @@ def _scoped_each(state: State, operations: list[ops.Scoped]) -> Sequence[Result]
 
 
 def _follow_up(state: State) -> None:
-    """Apply the end of jobs to those that wait for them."""
+    """Update the jobs that waited for jobs which have just ended: dependents, and the next job of each order key."""
     notify_dependents(state)
     start_next(state)
 
@@ -95,8 +95,10 @@ _BATCH_HANDLERS: Final[dict[type, Callable[[State, Any], Sequence[Result] | None
     ops.Conclude: conclude_each,
     ops.Scoped: _scoped_each,
 }
-"""Batch versions for several consecutive operations of one type. They give the same results as
-applying the operations one by one, or return None, without any change, if that is required."""
+"""Handlers that apply several consecutive operations of one type at once.
+
+Each gives the same results as applying the operations one by one, or else changes nothing and returns None.
+"""
 
 
 class StateMachine:
@@ -126,7 +128,7 @@ class StateMachine:
         return self.state.now_ms
 
     def keep_feed(self, changes_max: int) -> None:
-        """Start to record changes for the change feed, keeping at least the newest `changes_max`; 0: record none."""
+        """Start the change feed, which keeps at least the newest `changes_max` changes. With 0, turn the feed off."""
         self.state.feed = Feed(changes_max, self.state.index) if changes_max else None
 
     def available(self, operation: ops.Dequeue, count_max: int) -> int:
@@ -139,7 +141,7 @@ class StateMachine:
         return is_plain and self.due_from_ms() > now_ms and self.available(operation, 1) == 0
 
     def makes_ready_soon(self, queues: tuple[str, ...]) -> bool:
-        """Whether due jobs of these queues wait for the next entries, since each makes only so many ready."""
+        """Whether these queues may have overdue SCHEDULED jobs, as each log entry makes only a limited number ready."""
         state = self.state
         if state.due.from_ms > state.now_ms or (state.due.next_ms() or NEVER_MS) > state.now_ms:
             return False
@@ -154,7 +156,7 @@ class StateMachine:
         return not (settings.paused or settings.delay_ms or known.is_limited or isinstance(known.ready, FairQueue))
 
     def next_due_ms(self) -> int | None:
-        """Log time of the next change caused by time alone, possibly in the past; None: nothing is due."""
+        """The log time at which the next timer fires, possibly in the past; None if no timer is set."""
         times_ms = [due_ms for timer in self.state.timers if (due_ms := timer.next_ms()) is not None]
         if self.state.is_behind:
             times_ms.append(self.state.now_ms)
@@ -233,7 +235,7 @@ class StateMachine:
         return result
 
     def query(self, query: Query, now_ms: int = 0) -> Result:
-        """Answer from the current state, without changing it. now_ms: the log's time, if no entry has it yet."""
+        """Answer a query without changing the state. `now_ms` is the log time, if later than the last entry's."""
         return queries.as_of(now_ms, queries.answer(self.state, query))
 
     def snapshot_pieces(self) -> Iterator[snapshots.Piece]:
@@ -241,7 +243,7 @@ class StateMachine:
         return snapshots.dump(self.state, self.sessions, self.keys)
 
     def snapshot(self) -> bytes:
-        """The same in one piece, to compare small states."""
+        """The whole state as one bytes object, to compare small states."""
         return b"".join(self.snapshot_pieces())
 
     @classmethod
@@ -257,7 +259,7 @@ class StateMachine:
 
 
 def run_due(state: State) -> None:
-    """Process what is due by now, at most `State.due_max` items of each kind."""
+    """Process the leases, delays, expiries and other timers that are due, at most `State.due_max` of each kind."""
     now_ms, count_max = state.now_ms, state.due_max
     if state.switching:
         switches.go_on(state)
@@ -265,7 +267,7 @@ def run_due(state: State) -> None:
         job = state.jobs[job_id]
         if job.status == IN_PROGRESS:
             expire_lease(state, job)
-        elif job.status == SCHEDULED:  # one of those before it may be an older job with its order key, and hold it back
+        elif job.status == SCHEDULED:  # an older job with its order key may just have made it BLOCKED
             requeue(state, job, "become_due")
     for job_id in state.expiries.take_due(now_ms, count_max):
         finish(state, state.jobs[job_id], "expire")

@@ -1,4 +1,4 @@
-"""What happened to jobs lately: replicated figures in bounded memory, which decide nothing.
+"""Statistics of recent jobs, failures and consumers. They are replicated and bounded, and affect no job.
 
 `transitions` reports to `Statistics`. The history has figures by queue and type for an hour and a day; failed attempts
 are grouped by their error, and leased jobs by their consumer.
@@ -23,10 +23,13 @@ from cqueue.error_lines import failure_id, last_line
 _LOST: Final = frozenset(("lose_lease", "lose_last_lease"))
 _MAKE_READY: Final = frozenset(event for (_, event), status in TRANSITIONS.items() if status == QUEUED)
 _COUNTED_MIN: Final = 50
-"""Concluded jobs that are counted at once."""
+"""Concluded jobs are collected, and added to the statistics once there are this many."""
 _SAMPLE_BITS: Final = 5
-"""The times of the first 32 jobs that a series concludes in a minute are recorded, then of 16 whenever their number has
-doubled. Each counts for all up to the next."""
+"""Controls the sampling of durations within a minute, for each queue and type.
+
+The first 32 concluded jobs are all recorded, then 16 jobs each time that their number doubles. Each sample also counts
+for the jobs up to the next sample.
+"""
 
 
 class Series(Struct, array_like=True, gc=False):
@@ -82,7 +85,7 @@ class History:
         self._half_hours: deque[Period] = deque()
 
     def now(self, queue: str, kind: str) -> Figures:
-        """The figures of a queue and type in the current minute, to be changed."""
+        """The mutable figures of a queue and type in the current minute. Their series is created if there is room."""
         try:
             return self.series[queue][kind].now
         except KeyError:
@@ -105,7 +108,7 @@ class History:
         return (series for by_type in self.series.values() for series in by_type.values())
 
     def turn(self, minute: int, queues: dict[str, Queue]) -> None:
-        """End the current minute. `minute` is the next one in which something happens."""
+        """Close the current minute, and begin `minute`, which is the next minute with a log entry."""
         current = self._current(queues)
         self._minutes.append(Period.of(self.minute, [(series.number, figures) for series, figures in current]))
         for series, figures in current:
@@ -139,7 +142,7 @@ class History:
         return [(self._others, self._others.now.condensed(others)), *current]
 
     def _drop_least_used(self) -> None:
-        """Keep the most used series. The rows of the dropped ones count as others from now on."""
+        """Drop the least used series beyond the limit. Their figures count for the catch-all series from now on."""
         by_use = sorted([(series.use, -series.number, series) for series in self], key=lambda row: row[:2])
         for _, _, series in by_use[: self._size - limits.HISTORY_SERIES_MAX]:
             self._others.half_hour.add(series.half_hour)
@@ -180,14 +183,14 @@ class History:
 
 
 def _forget(periods: deque[Period], until: int) -> None:
-    """Delete the periods up to a number, except the last one: its depth is that of the time after it."""
+    """Delete the periods up to number `until`, except the last of them: its depth still holds for the time after it."""
     while len(periods) > 1 and periods[1].number <= until:
         periods.popleft()
 
 
 JOBS_KEPT: Final = 5
 _READ_MAX: Final = 100
-"""Errors read in each second of log time. Of those that follow one of `_READ_EVERY` is."""
+"""How many errors in a second of log time are parsed to find their group. After that, one in `_READ_EVERY` is."""
 _READ_EVERY: Final = 64
 
 
@@ -222,7 +225,7 @@ class FailuresRecord(Struct, array_like=True, frozen=True):
 
 
 class Failures:
-    """The most recent groups.
+    """The most recent groups of failed attempts. A group has the equal errors of one queue and job type.
 
     They are part of the replicated state: `error_lines` must give the same id on all nodes, for as long as nodes of
     both versions may apply the same entry.
@@ -245,9 +248,9 @@ class Failures:
         return iter(self._by_id.values())
 
     def add(self, job: Job, error: str | None, now_ms: int, *, has_share: bool) -> None:
-        """Record a failed attempt, right after it. error: the whole text; None: there is none.
+        """Count an attempt that has just failed. `error` is the whole error text, or None if there is none.
 
-        has_share: whether a queue with few groups keeps them while others have more.
+        has_share: when a group must be dropped, prefer the queues that have more than their share of the groups.
         """
         failure = self._group_of(job, error, now_ms)
         failure.attempts += 1
@@ -261,15 +264,15 @@ class Failures:
                 del self._newest[oldest.queue, oldest.type]
 
     def _first_of_many(self) -> tuple[str, str]:
-        """The least recent group of a queue that has more than its share, or of any."""
+        """The key of the group to drop: the oldest of a queue with more than its share, or else the oldest of all."""
         counts, most = Counter([queue for _, queue in self._by_id]), limits.FAILURES_MAX // limits.SHARE
         return next((key for key in self._by_id if counts[key[1]] > most), next(iter(self._by_id)))
 
     def _group_of(self, job: Job, error: str | None, now_ms: int) -> Failure:
-        """The group of a failed attempt, without those that follow it.
+        """Find or create the group of a failed attempt, and take it out of the index until the caller puts it back.
 
-        Reading an error takes longer than failing a job. When thousands fail in a second, most are counted with the
-        previous one of their queue and type.
+        Parsing an error takes longer than failing a job. So when thousands fail in a second, most are counted in the
+        most recent group of their queue and type.
         """
         newest = self._newest.get((job.queue, job.type))
         if error and not self._is_read(now_ms) and newest is not None:
@@ -305,7 +308,7 @@ class Failures:
 
 SECOND_MS: Final = 1_000
 _IDLE_SECONDS: Final = 86_400
-"""A consumer without jobs is forgotten after this time."""
+"""A consumer that holds no jobs is forgotten when it was not seen for this many seconds."""
 
 
 class Consumer(Struct, array_like=True, gc=False):
@@ -315,8 +318,8 @@ class Consumer(Struct, array_like=True, gc=False):
         name: None: all consumers that give no name.
         seen: when it last got, extended, concluded or failed a job.
         concluded, failed: number of jobs that it concluded, and of its attempts that failed or whose lease ended.
-        held: {second: number of jobs that it got then and still holds}. Negative: some of them ended that it got before
-            it was known.
+        held: {second: number of jobs that the consumer got in that second and still holds}. A number is negative if
+            leases ended that began before the consumer was known.
     """
 
     queue: str
@@ -327,7 +330,7 @@ class Consumer(Struct, array_like=True, gc=False):
     held: dict[int, int] = {}
 
     def hold(self, second: int, jobs: int) -> None:
-        """Add jobs that it got in a second, or subtract them (negative)."""
+        """Add `jobs` to the number of held jobs that the consumer got in `second`. A negative number subtracts."""
         if jobs := jobs + self.held.get(second, 0):
             self.held[second] = jobs
         else:
@@ -335,7 +338,7 @@ class Consumer(Struct, array_like=True, gc=False):
 
 
 class Consumers:
-    """The most recent consumers. One that becomes known again is shown without the jobs that it got before.
+    """The recently seen consumers. A consumer that was forgotten and returns is shown without its earlier jobs.
 
     by_queue: {queue: {name: consumer}}.
     """
@@ -359,7 +362,7 @@ class Consumers:
         self._size += 1
 
     def of(self, queue: str, name: str | None) -> Consumer:
-        """A consumer of a queue. What is recorded of one that is not known has no effect."""
+        """The record of a consumer of a queue. For an unknown consumer, a throwaway record that is not stored."""
         return self.by_queue.get(queue, {}).get(name) or Consumer(queue, name)
 
     def add(self, queue: str, name: str | None) -> None:
@@ -368,7 +371,7 @@ class Consumers:
             self._put(Consumer(queue, name))
 
     def forget(self, second: int) -> None:
-        """Keep the most recent consumers, first those that hold jobs."""
+        """Forget consumers idle for a day, and the least recent beyond the limit, first those without jobs."""
         known: list[Consumer] = []
         for consumer in self:
             consumer.held = {second: jobs for second, jobs in consumer.held.items() if jobs > 0}
@@ -381,7 +384,7 @@ class Consumers:
             self._replace(known)
 
     def dump(self) -> list[Consumer]:
-        """The consumers for a snapshot, with nothing that depends on when concluded jobs were counted."""
+        """The consumers for a snapshot, in a form that does not depend on when concluded jobs were counted."""
         for consumer in self:
             consumer.held = {second: jobs for second, jobs in sorted(consumer.held.items()) if jobs}
         return list(self)
@@ -400,7 +403,7 @@ _decode: Final = msgspec.msgpack.Decoder(StatisticsRecord).decode
 
 
 class Statistics:
-    """All statistics. They start with feature level 3, so that all nodes have the same.
+    """The history, failures and consumers of the cluster. They start with feature level 3, so that all nodes agree.
 
     Concluded jobs change no more, so they are counted later, many at once. When that happens makes no difference: sums
     do not depend on the order, and a new series or consumer is only added after all jobs before it are counted.
@@ -433,7 +436,7 @@ class Statistics:
             self.history.now(queue, kind).enqueued += jobs
 
     def handed_out(self, queue: str, consumer: str | None, jobs: int, now_ms: int) -> None:
-        """Record who gets jobs of a queue."""
+        """Record that `consumer` has leased `jobs` jobs of a queue."""
         second = now_ms // SECOND_MS
         try:
             self.consumers.by_queue[queue][consumer].held[second] += jobs
@@ -446,7 +449,7 @@ class Statistics:
             known.hold(second, jobs)
 
     def lease_ended(self, job: Job) -> None:
-        """Record that the lease of a job is over, unless it is concluded."""
+        """Record that a consumer no longer holds a job. For a conclusion, call `concluded` instead."""
         self.consumers.of(job.queue, job.consumer).hold(job.started_ms // SECOND_MS, -1)
 
     def concluded(self, jobs: list[Job], *, are_alike: bool) -> None:
@@ -461,13 +464,13 @@ class Statistics:
             self.count()
 
     def concluded_one(self, job: Job, *, was_leased: bool) -> None:
-        """Record a concluded job. was_leased: its lease was not over before."""
+        """Record one concluded job. `was_leased` is False for a late conclusion, after the lease had expired."""
         if not was_leased:
             self.consumers.of(job.queue, job.consumer).hold(job.started_ms // SECOND_MS, 1)
         self.concluded([job], are_alike=True)
 
     def failed(self, job: Job, event: Event, error: str | None, now_ms: int, *, has_share: bool) -> None:
-        """Record a failed attempt, right after it. has_share: see `Failures.add`."""
+        """Record an attempt that has just failed, in the history, the failure groups and the consumer's record."""
         self.count()
         figures = self.history.now(job.queue, job.type)
         figures.failed += 1
@@ -484,7 +487,7 @@ class Statistics:
         self.consumers.of(job.queue, job.consumer).seen = now_ms // SECOND_MS
 
     def count(self) -> None:
-        """Count all jobs that were concluded so far."""
+        """Add the collected concluded jobs to the statistics. Call this before reading the statistics."""
         if not self._concluded:
             return
         jobs, self._concluded = self._concluded, []
@@ -542,7 +545,7 @@ class Statistics:
 
 
 def _ready_ms(job: Job) -> int:
-    """When a job became ready that was handed out then, or is now."""
+    """When a job last became ready before its latest lease."""
     if job.details is None:
         return job.created_ms
     before = [change for change in job.details.changes if change.lease_token != job.lease_token]

@@ -1,4 +1,4 @@
-"""Reads the steps and waits of a job, and ends the waits whose time is over. `handlers.steps` has the operations.
+"""Helpers for a job's steps (named checkpoints) and its waits for answers. `handlers.steps` has the operations.
 
 A name can be waited for several times. Each wait that ends leaves one step, its outcome: an answer or a timeout. The
 first outcome has the name itself, and later ones have a number: `approval`, `approval#2`, `approval#3`.
@@ -17,7 +17,7 @@ from cqueue.core.jobs import Details, Job, Step, Wait
 from cqueue.core.state import State
 
 NULL: Final = b"null"
-"""The value of a timeout."""
+"""The JSON value of the step that is stored when a wait times out."""
 
 Steps = Mapping[str, Step]
 
@@ -28,12 +28,15 @@ def steps_of(job: Job) -> Steps:
 
 
 def numbered(name: str, number: int) -> str:
-    """The name of an outcome of `name`. number: from 1."""
+    """The step name for the n-th answer or timeout of a wait: `name` for `number` 1, then `name#2` and so on."""
     return name if number == 1 else f"{name}#{number}"
 
 
 def outcomes_of(steps: Steps, name: str) -> list[str]:
-    """The names of the outcomes of `name`, oldest first. An error is no outcome, because a value can replace it."""
+    """The names of the stored steps `name`, `name#2` and so on, up to the first that is missing or is an error.
+
+    An error does not count as an outcome, because a value can replace it.
+    """
     names = (numbered(name, number) for number in count(1))
     return list(takewhile(lambda each: each in steps and not steps[each].is_error, names))
 
@@ -44,7 +47,7 @@ def next_outcome(steps: Steps, name: str) -> str:
 
 
 def errors_name(name: str) -> str:
-    """The name under which a step that has a result keeps the error of its earlier calls."""
+    """The name under which the error of a step's earlier calls is kept, once the step has a result."""
     return f"{name}#errors"[-limits.STEP_CHARS_MAX :]
 
 
@@ -62,7 +65,7 @@ def awaited_names(job: Job) -> set[str]:
 
 
 def with_step(steps: Steps, name: str, step: Step) -> dict[str, Step]:
-    """The steps with one more as the newest, which replaces an error of that name."""
+    """A copy of `steps` with `step` added as the newest. It replaces a stored error of the same name."""
     others = dict(steps)
     others.pop(name, None)
     return others | {name: step}

@@ -1,7 +1,7 @@
-"""Switching the ageing or the expiry of a queue on or off, which changes every job that is ready.
+"""Applies a switch, which turns the ageing or the expiry of a queue on or off, to every ready job of the queue.
 
-One log entry must not take long, however many jobs wait. So a switch reaches the ready jobs in the order of their ids,
-`limits.SWEEP_JOBS_MAX` with each entry. Up to feature level 5, it reaches all of them at once.
+One log entry must not take long, however many jobs wait. So a switch is applied to the ready jobs in the order of their
+ids, `limits.SWEEP_JOBS_MAX` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cqueue.core.state import State
 
 
 def begin(state: State, queue: Queue, before: QueueSettings) -> None:
-    """Begin the switches that the settings of a queue have made. before: its former settings."""
+    """Start to update the ready jobs if ageing or expiry was turned on or off since the settings `before`."""
     if bool(queue.settings.expires_in_ms) != bool(before.expires_in_ms):
         expiry.start_over(state, queue)
         queue.unreached.pop("expiry", None)
@@ -29,7 +29,7 @@ def begin(state: State, queue: Queue, before: QueueSettings) -> None:
 
 
 def go_on(state: State) -> None:
-    """Let one switch reach the next jobs, in the queue with the first name."""
+    """Apply one unfinished switch to its next batch of jobs, in the queue whose name sorts first."""
     queue = state.queues[min(state.switching)]
     switch = min(queue.unreached)
     _reach(state, queue, switch, queue.unreached[switch])
@@ -50,7 +50,7 @@ def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
     for job in jobs:
         if job.ready_ms != job.created_ms:
             with unindexed(state, job, is_ready=True):
-                """Its age counts from when it became ready."""
+                """Putting the job back among the ready jobs makes its age count from when it became ready."""
 
 
 def _remember(state: State, queue: Queue) -> None:

@@ -88,7 +88,7 @@ def _collect(ready: _ReadyIds, like: Job, ids: list[int]) -> None:
 
 
 def _add_ready(state: State, ready: _ReadyIds) -> None:
-    """Move the collected ids to the ready jobs of their queues."""
+    """Add the collected ids of new jobs to the ready jobs of their queues, and empty `ready`."""
     for (name, kind, priority), ids in ready.items():
         queue = state.queues[name]
         queue.ready.append(kind, priority, ids)
@@ -147,7 +147,7 @@ def make_ready(state: State, queue: Queue, job: Job) -> None:
 
 
 def _set_late(state: State, queue: Queue, job: Job) -> None:
-    """Let the priority of a job improve only from when it became ready for its first consumer."""
+    """Set the job's `late_ms`, so that ageing improves its priority from its first ready time, not its creation."""
     group_keys = job.group_keys or _NO_KEYS
     late_ms = job.ready_ms - job.created_ms if queue.settings.ageing_ms else 0
     if late_ms != group_keys.late_ms and not (late_ms and job.with_details().is_taken):
@@ -169,7 +169,7 @@ def take_out(state: State, queue: Queue, job: Job) -> None:
 
 
 def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consumer: str | None) -> None:
-    """Lease jobs that were already taken out of the ready jobs. lease_ms 0: the lease time of each job."""
+    """Lease jobs that were already removed from the ready jobs. If `lease_ms` is 0, each gets its own lease time."""
     status = TRANSITIONS[QUEUED, "hand_out"]
     now_ms, index = state.now_ms, state.index
     allowed, ends_ms = queue.settings.max_attempts, now_ms + (lease_ms or queue.settings.lease_ms)
@@ -223,7 +223,7 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
 def undo_hand_out(state: State, job: Job) -> None:
     """Release a job that no handler has begun, so that the job has used up nothing.
 
-    Its rate limits get back what it took, and its wait for a first consumer goes on from the original start.
+    The job's rate limits get their tokens back, and its wait for a first consumer continues from the original start.
     """
     queue_limits.refund(state, state.queues[job.queue], job.group_keys)
     if job.cancel_requested:
@@ -263,7 +263,7 @@ def requeue(
 
 
 def _is_superseded(state: State, job: Job, details: Details) -> bool:
-    """Whether a newer request does the work of a job that starts again, and no other job needs this one."""
+    """Whether a job that returns from its lease is redundant: a newer job took its unique key, and no job needs it."""
     newer = state.jobs.get(details.superseded_by)
     is_done = newer is not None and newer.status not in {CANCELLED, EXPIRED}
     return is_done and state.rules >= V0_5 and not (job.has_steps or state.dependencies.is_needed(job.id))
@@ -279,7 +279,7 @@ def reopen(state: State, job: Job) -> None:
     if job.cancel_requested:
         job.with_details().cancel_requested_ms = 0
     job.with_details().waits_for = ""
-    if job.result is not None:  # of a consumer that concluded it in spite of that request
+    if job.result is not None:  # stored by a consumer that concluded the job despite a request to cancel
         state.bytes -= len(job.result)
         job.result = None
     state.live += 1
@@ -348,7 +348,7 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
 def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bool:
     """Set the fields of concluded jobs. Returns whether these have the same queue and type and were leased together.
 
-    False may be wrong: such jobs share the objects that are compared, but equal objects are not always shared.
+    The check compares by identity for speed, so it may return False for jobs whose values are equal.
     """
     status = TRANSITIONS[IN_PROGRESS, "conclude"]
     now_ms, index, first = state.now_ms, state.index, jobs[0]
@@ -392,7 +392,7 @@ def purge(state: State, job: Job) -> None:
 
 
 def _count_finished(state: State, job: Job) -> None:
-    """Update what depends on the end of a job. It was purged unfinished if its status is not a finished one."""
+    """Update counts, keys, parents and dependents after a job has finished, or was purged while unfinished."""
     state.live -= 1
     state.finished_now.append(job.id)
     if job.details is not None:
@@ -406,7 +406,7 @@ def _count_finished(state: State, job: Job) -> None:
 
 
 def change_status(state: State, job: Job, event: Event, error: str | None = None) -> Queue:
-    """Give a job its new status and record that, without the indexes of the new status."""
+    """Change a job's status and record the change in its history. The caller adds it to the new status's indexes."""
     if job.status == IN_PROGRESS:
         state.bytes += add_lease(job, state.usage, state.rules)
     queue = _move(state, job, event)
@@ -441,7 +441,7 @@ def _move(state: State, job: Job, event: Event) -> Queue:
 
 
 def _release_limits(state: State, queue: Queue, job: Job) -> None:
-    """Let other jobs have the place of a leased one in the limits of its queue and keys."""
+    """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
     if job.details is not None and job.details.unique is not None:
         state.uniques.end_lease(job, job.details.unique)
     if job.group_keys is not None:

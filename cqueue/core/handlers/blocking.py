@@ -8,7 +8,7 @@ parent has failed too or their unique key was taken since.
 Dependents are notified in batches, over several log entries, and the parent may be redriven before all of them are.
 Jobs that depended on the parent when it ended are still notified of that end; jobs added later are not.
 
-A dead letter has failed, also if it is CONCLUDED in the dead-letter queue. It returns when it moves to another queue.
+A dead letter counts as failed, even if it is CONCLUDED in the dead-letter queue. Moving it out counts as a redrive.
 
 Jobs of a queue with the same order key are handed out one at a time.
 """
@@ -32,9 +32,9 @@ from cqueue.core.transitions import finish, reopen, requeue
 
 
 def hold_back_new(state: State, added: list[Job], parents: dict[int, Parents]) -> None:
-    """Make new jobs BLOCKED that have parents, or whose order key has an earlier unfinished job, before they are added.
+    """Before new jobs are stored, make those BLOCKED that have parents or must wait for their order key.
 
-    parents: by job. Even those with nothing to wait for are BLOCKED.
+    `parents` maps job ids to their parents. A job with parents is BLOCKED even if all of them have already finished.
     """
     for job in added:
         if job.id in parents:
@@ -54,11 +54,11 @@ def redrive(state: State, job: Job, change: JobChange) -> None:
 
 
 def join_line(state: State, job: Job) -> None:
-    """Let a job that returns take its place in the line of its order key, before newer ones that have not begun."""
+    """Put a redriven or moved job in line for its order key, ahead of a newer job that has not begun or is BLOCKED."""
     if not job.order_key or state.order_keys.enter(job):
         return
     first = state.jobs.get(state.order_keys.first(job))
-    # One that is BLOCKED may depend on the older job: neither would ever run.
+    # A BLOCKED first job may depend on the older job; if it stayed first, neither would ever run.
     has_begun = first is not None and (first.attempt > 0 or first.has_steps or state.rules < V0_4)
     gives_way = first is not None and (first.status == BLOCKED or not has_begun)
     if first is not None and job.id < first.id and gives_way:
@@ -73,7 +73,7 @@ def join_line(state: State, job: Job) -> None:
 
 
 def start_next(state: State) -> None:
-    """Let the next job of each order key go on whose first job has ended."""
+    """Unblock the next job of each order key whose first job has ended."""
     ended, state.order_keys.ended = state.order_keys.ended, []
     for name in ended:
         job_id = state.order_keys.advance(name)
@@ -130,7 +130,7 @@ def register_parents(state: State, parents: dict[int, Parents]) -> None:
 
 
 def _ended(state: State, parents: Parents) -> dict[int, Status | None]:
-    """How those parents ended that a job waits for. A dead letter is DEAD; None: it was deleted."""
+    """The status of each awaited parent that has ended: DEAD for a dead letter, and None for a deleted parent."""
     ended: dict[int, Status | None] = {}
     for parent_id in parents.waits_for:
         parent = state.jobs.get(parent_id)
@@ -156,7 +156,7 @@ def _evaluate(state: State, job: Job, parents: Parents, ended: dict[int, Status 
 
 
 def _wait_no_longer(job: Job, parents: Parents, over: Collection[int]) -> None:
-    """Let a job wait only for the other ones of its parents."""
+    """Remove the ids in `over` from the parents that a job waits for."""
     waits_for = tuple([parent_id for parent_id in parents.waits_for if parent_id not in over])
     job.with_details().parents = replace(parents, waits_for=waits_for)
 
@@ -164,7 +164,7 @@ def _wait_no_longer(job: Job, parents: Parents, over: Collection[int]) -> None:
 def notify_dependents(state: State) -> None:
     """Apply the end of jobs to their dependents, at most `State.due_max` of them for each log entry.
 
-    Those that it does not affect cost less, so that `limits.LOOK_JOBS_MAX` are examined.
+    Dependents that the end does not affect cost less, so up to `limits.LOOK_JOBS_MAX` dependents are examined.
     """
     pending = state.dependencies.ended
     while pending:
@@ -200,14 +200,14 @@ def _restore(state: State, child: Job, parents: Parents) -> None:
 
 
 def may_restart(state: State, job: Job) -> bool:
-    """Whether a job ended without success, or waits for jobs that have ended."""
+    """Whether a job can be redriven: it ended without success, or is BLOCKED by a parent that has ended."""
     if job.status in FINISHED:
         return job.status != CONCLUDED
     return job.status == BLOCKED and job.parents is not None and bool(_ended(state, job.parents))
 
 
 def restart(state: State, job: Job) -> None:
-    """Start such a job again. It no longer waits for jobs that have ended."""
+    """Redrive a job for which `may_restart` is true. The job no longer waits for parents that have ended."""
     parents = job.parents
     ended = _ended(state, parents) if parents else {}
     if job.status in FINISHED:
@@ -219,7 +219,10 @@ def restart(state: State, job: Job) -> None:
 
 
 def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
-    """How many jobs are cancelled next because this one was, besides those in `counted`, where they are added."""
+    """Count the direct and indirect dependents that cancelling a job will cancel, except those in `counted`.
+
+    Their ids are added to `counted`.
+    """
     pending, before = [job_id], len(counted)
     while pending and len(counted) < limits.LOOK_JOBS_MAX:
         parent_id = pending.pop()

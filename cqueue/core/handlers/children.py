@@ -1,4 +1,4 @@
-"""At the end of each log entry, children follow their parent, and parents wake whose children have all ended.
+"""After each log entry, applies changes of parent jobs to their children, and wakes parents whose children all ended.
 
     the parent                                  its children
     is cancelled, or expires                    are cancelled, if they are unfinished
@@ -6,7 +6,7 @@
     is concluded                                are no longer kept for it
     is deleted, or forgets their step           are cancelled, and no longer kept for it
 
-An entry reaches at most `State.due_max` children. The next entries go on with the others.
+An entry updates at most `State.due_max` children. The next entries update the remaining children.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cqueue.core.steps import steps_of, waits_of
 
 
 def sweep_children(state: State) -> None:
-    """Apply the next planned actions."""
+    """Apply pending actions of parents, such as cancel or redrive, to at most `State.due_max` children."""
     for _ in range(state.due_max):
         if not state.children.sweeps:
             break
@@ -54,7 +54,7 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
 
 
 def wake_parents(state: State) -> None:
-    """End the waits for groups of children that have all ended."""
+    """End each wait of a parent for a group of children that have all ended, and wake the parent if it sleeps."""
     parent_ids, state.children.parents_to_wake = sorted(state.children.parents_to_wake), set()
     for job in filter(None, state.jobs.find(parent_ids)):
         left = tuple([wait for wait in waits_of(job) if not has_gathered(state, job, wait.names)])

@@ -3,8 +3,8 @@
 Queues are used in the consumer's order or by weight. Within a queue the best job comes first, by priority and id;
 fairness keys take turns.
 
-Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. Its number, beside the last one under
-the same name:
+Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. The effect depends on the key's number,
+compared with the last number under the same name:
 
     higher      the jobs of answers that the client has not seen are released, as jobs that no handler has begun
     the same    it belongs to the same stream, and earlier answers may be on their way
@@ -43,7 +43,7 @@ _GOLDEN: Final = 0x9E3779B97F4A7C15
 
 
 def deliver(state: State, operation: Dequeue) -> Dequeued | Refusal:
-    """Lease up to `count` jobs."""
+    """Lease up to `count` jobs. With a `DequeueKey`, first release the jobs of answers that the client never got."""
     key = operation.key
     if key is None:
         return dequeue(state, operation)
@@ -60,7 +60,7 @@ def deliver(state: State, operation: Dequeue) -> Dequeued | Refusal:
 
 
 def deliver_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | None:
-    """Handle several operations as one; None: they must be applied one by one."""
+    """Apply several dequeues as one batch. Returns None, without a change, if they must be applied one by one."""
     keys = [operation.key for operation in operations if operation.key is not None]
     if not keys:
         return dequeue_each(state, operations)
@@ -101,7 +101,7 @@ def dequeue(state: State, operation: Dequeue) -> Dequeued:
 
 
 def dequeue_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | None:
-    """Handle several operations, identical single-job ones as one batch; None: they must be applied one by one."""
+    """Apply several dequeues, merging identical single-job ones. Returns None if they must be applied one by one."""
     if min(state.expiries.from_ms, state.queue_expiries.from_ms) <= state.now_ms:
         # A job that expires can unblock its dependents, which the next operation may then lease.
         return None
@@ -168,7 +168,7 @@ class _Answer:
         return len(jobs) == count
 
     def _fitting(self, ready: ReadyJobs, jobs: list[Job]) -> list[Job]:
-        """The jobs that fit into the answer; the others return to `ready`."""
+        """Return the jobs that fit into the answer's byte limit, and put the remaining jobs back into `ready`."""
         sizes = carried_by_ready(jobs)
         left = self._room - sum(sizes)
         if left >= 0:
@@ -183,7 +183,10 @@ class _Answer:
         return jobs
 
     def _take_by_turns(self, queue: Queue, count: int) -> list[Job]:
-        """Take up to `count` jobs that fit in from a queue with keys, in batches where that gives the same result."""
+        """Take up to `count` jobs that fit into the answer from a queue with fairness or limit keys, in fair order.
+
+        Jobs are taken in batches where that gives the same result.
+        """
         state, operation = self._state, self._operation
         fair = queue.as_fair()
         taken: list[Job] = []
@@ -271,7 +274,7 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
 
 
 def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | None, search: Search | None) -> int:
-    """Approximate number of jobs of these types, or that the search finds; 0 only if there is none.
+    """Estimate how many jobs of these types, or found by `search`, may be handed out; 0 only if there is none.
 
     `first` also registers closed limit keys, so that a waiting dequeue is woken when they open again.
     """

@@ -32,16 +32,15 @@ def enqueue(
     origin: Origin | None = None,
     ignores_depth: bool = False,
 ) -> Enqueued | Refusal:
-    """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds it.
+    """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds the key.
 
-    With `debounce_ms` that job gets the options of the new one.
+    With `debounce_ms`, the job that holds the key gets the options of the new job.
 
-    reach: queues of the jobs that they may depend on; None: all.
-
-    replaced: an unfinished job that the caller cancels or concludes afterwards. Its unique key, and its place in
-    the queue if it waits, are available to the new jobs.
-
-    origin: the new jobs are children with this origin. ignores_depth: see `check_capacity`.
+    reach: the queues in which the new jobs may have parents; None allows all.
+    replaced: an unfinished job that the caller cancels or concludes afterwards. Its unique key, and its share of the
+    queue's depth if it waits, are available to the new jobs.
+    origin: makes the new jobs children of this parent.
+    ignores_depth: the queue's `max_depth` does not apply; see `check_capacity`.
     """
     requested = _with_default_times(state, operation.jobs) if state.default_times else operation.jobs
     options = [new.options for new in requested if new.options is not None]
@@ -79,7 +78,7 @@ def enqueue(
 
 
 def enqueue_each(state: State, operations: list[Enqueue]) -> list[Enqueued] | None:
-    """Handle several operations as one; None: they must be applied one by one, and nothing was changed."""
+    """Apply several enqueues as one batch. Returns None, without a change, if they must be applied one by one."""
     news = [new for operation in operations for new in operation.jobs]
     # Each also takes memory while it waits for its first consumer, if its queue has an expiry.
     taken_bytes = state.taken_bytes + needed(state, news) + len(news) * TIME_BYTES
@@ -123,7 +122,7 @@ def _check_debounce(
 
 
 def _debounce(state: State, news: list[NewJob], ids: list[int], debounced: dict[int, Options]) -> list[int]:
-    """Give waiting jobs the options of new ones with their unique key. Returns the positions of those."""
+    """Give each waiting job the options of the new job with its unique key. Returns the positions of those new jobs."""
     replaced: list[int] = []
     for position, options in debounced.items():
         new, job = news[position], _waiting(state, ids[position], news[position])
@@ -135,7 +134,7 @@ def _debounce(state: State, news: list[NewJob], ids: list[int], debounced: dict[
 
 
 def _waiting(state: State, holder: int, new: NewJob) -> Job | None:
-    """The holder of the unique key of a new job, if it can be replaced: it waits, without steps, in the same queue."""
+    """The job `holder` if `new` may debounce it: it waits in the same queue and has no steps. Otherwise None."""
     job = state.jobs.get(holder)
     is_waiting = job is not None and job.status in WAITING and not job.has_steps
     return job if is_waiting and job is not None and job.queue == new.queue else None
@@ -173,7 +172,7 @@ def _new_jobs(state: State, ids: list[int], news: list[NewJob], origin: Origin |
 
 
 def _spread(state: State, jobs: list[Job]) -> None:
-    """Let some of very many jobs become ready in the next log entries, as it takes long to index their keys and tags.
+    """Defer the jobs of a large enqueue beyond `limits.INDEX_JOBS_MAX` to later log entries: indexing keys is slow.
 
     Jobs with the same tags as the one before are indexed together.
     """
@@ -238,7 +237,10 @@ def _find_duplicates(state: State, news: list[NewJob], replaced: Job | None) -> 
 
 
 def _has_begun(state: State, holder: int) -> bool:
-    """Whether the holder of a key for waiting jobs has steps: it may have read before what the new job is about."""
+    """Whether the job that holds a unique key of scope `queued` has steps, so that a new job is no duplicate of it.
+
+    The holder may already have read the data whose change caused the new job.
+    """
     job = state.jobs.get(holder)
     unique = job.details.unique if job is not None and job.has_steps and job.details is not None else None
     return unique is not None and unique.scope == "queued"

@@ -83,7 +83,7 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
 
 
 def _counted(state: State, query: ListJobs, reach: Reach | None) -> int:
-    """The number of jobs by queue and status, which needs no job to be read."""
+    """Count the jobs with the query's queue and statuses from the counters of the queues, without reading any job."""
     queues = [each for each in state.queues.values() if query.queue is None or each.name == query.queue]
     counts = [each.counts for each in queues if reaches(reach, each.name)]
     return sum([each[status] for each in counts for status in query.statuses or STATUSES])
@@ -100,7 +100,7 @@ def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
 
 
 def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> list[Job]:
-    """Those of `jobs` that fit, except for a search. The first checks take a tenth of the time of the others."""
+    """The jobs that pass the query's filters, except its content search. The first filters are ten times cheaper."""
     found = [job for job in jobs if job is not None]
     if query.died_from_ms is not None:
         found = [job for job in found if (job.status == DEAD or _source_of(job)) and _has_died(job, query)]
@@ -149,7 +149,7 @@ def _has_died(job: Job, query: ListJobs) -> bool:
 
 
 def _source_of(job: Job) -> str | None:
-    """The queue from which a waiting dead letter came; None: it is none."""
+    """The queue from which a waiting dead letter came; None if the job is not a waiting dead letter."""
     return job.details.dead_letter_source or None if job.details is not None and job.status in WAITING else None
 
 
@@ -164,7 +164,7 @@ def _shown(job: Job, query: ListJobs) -> Job:
 
 
 def history_of(job: Job) -> History:
-    """Its stored changes, with those that its own fields record."""
+    """The full history of a job: its stored changes, plus the enqueue, last lease and conclusion from its fields."""
     details = job.details
     first: Status = SCHEDULED if details and details.run_at_ms and not details.is_postponed else QUEUED
     if job.parents:
@@ -219,7 +219,10 @@ def explain(state: State, job: Job) -> Explanation:
 
 
 def _attended_ms(state: State, queue: Queue) -> int:
-    """Until when a consumer may have had jobs of the queue, at the latest."""
+    """The latest time at which a consumer may have held jobs of the queue.
+
+    It is `NEVER_MS` if a consumer holds a job now, or if the queue pushes its jobs.
+    """
     if queue.counts[IN_PROGRESS] or queue.settings.push_url:
         return NEVER_MS
     recent = queue.recent()
@@ -229,7 +232,7 @@ def _attended_ms(state: State, queue: Queue) -> int:
 
 
 def _limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, int]]:
-    """Limits that hold back a ready job, with the time at which each ends; 0: when another job is no longer leased."""
+    """Yield (reason, end time) for each limit that holds back a ready job. The time is 0 if a lease must end first."""
     if 0 < queue.settings.max_in_progress <= queue.counts[IN_PROGRESS]:
         yield "in_progress_limit", 0
     if queue.bucket is not None and not queue.bucket.room(state.now_ms):
@@ -260,7 +263,7 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
 
 
 def _why_later(job: Job) -> str:
-    """Why a job waits for a time."""
+    """The reason code for a job that is not due yet: `children`, `asleep`, `backing_off` or `delayed`."""
     if job.details is not None and job.details.waits_for:
         return "children" if job.details.waits_for in groups_of(job) else "asleep"
     return "backing_off" if is_backing_off(job) else "delayed"
@@ -335,9 +338,9 @@ def _parent_ids(job: Job) -> tuple[int, ...]:
 
 _JOB_COST: Final = 1_000
 _FAILURE_COST: Final = 15_000
-"""Measured in bytes searched in the same time: for every job, and to find the group of an error."""
+"""The cost of checking a job and of grouping an error, as the number of bytes that could be searched in that time."""
 _TOKEN: Final = re.compile(rb"[ \t\r\n]*([][{}:,])[ \t\r\n]*")
-"""Between these and other tokens JSON may have white space."""
+"""Matches a JSON punctuation character with the white space that may surround it."""
 _SPACE: Final = rb"[ \t\r\n]*+"
 _ESCAPED_BY_GO: Final = str.maketrans({each: f"\\u{ord(each):04x}" for each in "<>&"})
 
@@ -348,7 +351,8 @@ class ContentSearch:
     Payloads are searched as the JSON that the producer sent. The same text may be written there in several ways: `é`
     also as `\u00e9`, `/` as `\/`, and with or without white space between tokens.
 
-    text: see `queries.ListJobs`; "": any. failure: an id; "": any.
+    text: the text to find; see `queries.ListJobs`. If empty, every job matches.
+    failure: the id of a group of errors. If empty, every job matches.
 
     Attributes:
         left: number of bytes that may still be searched; the job that exceeds it is searched, too.
@@ -364,7 +368,7 @@ class ContentSearch:
         self._has_case = any(form != form.upper() for form in self._forms)
 
     def finds(self, job: Job) -> bool:
-        """Whether the job meets the conditions."""
+        """Whether the job has the wanted text and error group. The cost of the check is subtracted from `left`."""
         self.left -= _JOB_COST
         return (not self._failure or self._is_in_group(job)) and (not self._forms or self._has_text(job))
 
@@ -395,7 +399,7 @@ class ContentSearch:
 
 
 def _forms_of(text: str) -> Iterator[bytes]:
-    """How JSON may contain the text, with ASCII letters in lower case."""
+    """Yield the spellings that `text` may have inside JSON, with ASCII letters in lower case."""
     # Lowering bytes changes only ASCII letters, so there are several forms of the others.
     for cased in (text.lower(), text.upper(), text.title()):
         quoted, ascii_only = dumps(cased, ensure_ascii=False)[1:-1], dumps(cased)[1:-1]
@@ -410,7 +414,7 @@ def _forms_of(text: str) -> Iterator[bytes]:
 
 
 def _spaced(form: bytes) -> re.Pattern[bytes]:
-    """Finds the form with any white space between its tokens, in time proportional to the length of the text."""
+    """Compile a pattern that finds `form` with any white space between its JSON tokens, and runs in linear time."""
     # Without white space at its start, no run of white space is read more than once.
     parts = [re.escape(part) for part in _TOKEN.split(form.strip())]
     pattern = b"".join(_SPACE + part + _SPACE if at % 2 else part for at, part in enumerate(parts))

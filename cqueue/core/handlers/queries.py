@@ -62,7 +62,7 @@ def _stats(state: State, query: asked.GetStats, reach: Reach | None = None) -> r
 
 
 def _sums(names: tuple[K, ...], counts: list[dict[K, int]]) -> dict[K, int]:
-    """The sums of counts with these names, in their order."""
+    """Sum each counter over the dicts in `counts`, whose keys must be `names` in the same order."""
     sums = map(sum, zip(*[each.values() for each in counts], strict=True))
     return dict.fromkeys(names, 0) | dict(zip(names, sums, strict=False))
 
@@ -116,7 +116,7 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
 
 
 def as_of(now_ms: int, result: Result) -> Result:
-    """Let the jobs of queues grow older and their rates fall, as time in the state advances only with new entries."""
+    """Advance the queue states in a result to `now_ms`, since the state's own time advances only with log entries."""
     if isinstance(result, results.Queues):
         return replace(result, queues=[_aged(now_ms, queue) for queue in result.queues])
     return _aged(now_ms, result) if isinstance(result, results.QueueState) else result
@@ -144,7 +144,7 @@ def _limits(state: State, query: asked.ListLimits) -> results.Limits:
 
 
 def _is_unset(state: State, limit: SharedLimit, reach: Reach | None) -> bool:
-    """Whether the limit does not exist, although jobs in queues that match `reach` name it."""
+    """Whether a shared limit is undefined, although jobs in queues that the caller may access (`reach`) name it."""
     is_set = limit.name in state.shared_limits.defined
     return not is_set and (reach is None or any(reaches(reach, queue) for _, queue, _ in limit.places))
 
@@ -156,12 +156,12 @@ def limit_state(state: State, limit: SharedLimit) -> results.LimitState:
 
 
 def is_accessible(schedule: Schedule, reach: Reach | None) -> bool:
-    """Whether the jobs of a schedule go to a queue that matches `reach`; None: any."""
+    """Whether the caller may access the queue of a schedule's jobs. If `reach` is None, it may access every queue."""
     return reaches(reach, schedule.settings.job.queue)
 
 
 def find_schedule(state: State, name: str, reach: Reach | None) -> Schedule | Refusal:
-    """The schedule `name`, or a refusal if it does not exist or `reach` does not cover it."""
+    """The schedule `name`, or a refusal if it does not exist or the caller may not access its queue (`reach`)."""
     schedule = state.schedules.get(name)
     if schedule is None or not is_accessible(schedule, reach):
         return Refusal("schedule_not_found", f"there is no schedule {name}")
@@ -215,7 +215,7 @@ def _failures(state: State, query: asked.ListFailures) -> results.FailuresFound:
 
 
 def _group_of(failures: list[Failure]) -> results.FailureGroup:
-    """The failures of one id in several queues, the most recent first, as one."""
+    """Merge the records of one error from several queues into one group. `failures` has the most recent first."""
     newest = failures[0]
     jobs = list(dict.fromkeys([job_id for each in failures for job_id in each.jobs]))
     return results.FailureGroup(
@@ -245,7 +245,7 @@ def _consumers(state: State, query: asked.ListConsumers) -> results.ConsumersFou
 
 
 def _consumer_of(name: str | None, parts: list[Consumer]) -> results.ConsumerState:
-    """A consumer, with what it does in each queue."""
+    """Sum up one consumer's activity from `parts`, which has its record for each queue."""
     held = [(second, jobs) for part in parts for second, jobs in part.held.items() if jobs > 0]
     return results.ConsumerState(
         name,

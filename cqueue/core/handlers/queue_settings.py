@@ -55,7 +55,7 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
 
 
 def _apply_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
-    """Apply the limits of limit keys to the ready jobs."""
+    """Apply the queue's per-key rate and concurrency limits to its limit keys, if these settings have changed."""
     if isinstance(queue.ready, FairQueue) and (
         state.rules < V0_3 or _key_limits(before) != _key_limits(queue.settings)
     ):
@@ -81,7 +81,7 @@ def _check_circle(state: State, name: str, target: str) -> Refusal | None:
 
 
 def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[str, str] | Refusal:
-    """All labels of a queue with these, whose memory is counted from now on."""
+    """Merge `added` into a queue's labels and count their memory. Returns all labels, or a refusal beyond a limit."""
     known = state.queues[name].settings.labels if name in state.queues else {}
     labels = {label: value for label, value in {**known, **added}.items() if value is not None}
     if len(labels) > limits.LABELS_MAX or tags_chars(labels) > limits.LABELS_CHARS_MAX:

@@ -1,4 +1,4 @@
-"""Handles operations on schedules, and enqueues their jobs when a slot is due.
+"""Handles operations on schedules, and enqueues a schedule's job when one of its run times (slots) is due.
 
 The slots are in the log, and the entry that finds one due enqueues its job. So each slot is processed once, whichever
 node leads. A slot processed more than `limits.SLOT_LATE_MS` late counts as missed.
@@ -72,7 +72,7 @@ def plan(state: State, operation: Plan) -> Accepted:
             slots = schedule.slots + planned.slots
             due_ms = schedule.due_ms or slots[0]
             schedules.put(replace(schedule, slots=slots, due_ms=due_ms, planned_ms=slots[-1]))
-            # Even if there are few slots, the rule has no more.
+            # Even if the plan has few slots, stop planning: the schedule's rule gives no more.
             schedules.unplanned.pop(planned.name, None)
     return Accepted()
 
@@ -125,7 +125,10 @@ def _run(state: State, schedule: Schedule) -> Enqueued | Refusal:
 
 
 def _start(state: State, schedule: Schedule, slot_ms: int) -> Enqueued | Refusal:
-    """Enqueue the schedule's job for a slot (0: none). A replaced job is cancelled only after the new one was added."""
+    """Enqueue the schedule's job for the slot at `slot_ms`, or for a manual run if that is 0.
+
+    With the overlap `replace`, the previous job is cancelled only after the new job was added.
+    """
     replaces = schedule.settings.overlap == "replace" and _has_unfinished(state, schedule)
     if replaces and state.rules < V0_3:
         settle(state, Cancel([schedule.last_id]))
@@ -140,7 +143,7 @@ def _start(state: State, schedule: Schedule, slot_ms: int) -> Enqueued | Refusal
 
 
 def _has_unfinished(state: State, schedule: Schedule) -> bool:
-    """Whether the last job is unfinished, and was not moved away: the owner of the schedule may not access it there."""
+    """Whether the schedule's last job is unfinished. A moved job does not count: the owner may have no access to it."""
     last = state.jobs.get(schedule.last_id)
     if last is None or last.status in FINISHED or last.is_dead_letter:
         return False

@@ -1,4 +1,4 @@
-"""Handles operations on jobs by id: those of the consumers that hold them, and those of operators.
+"""Handles operations on jobs by id ("settling"), such as conclude, fail, release, cancel, redrive and purge.
 
 Each job has its own outcome: a refusal for one does not affect the others.
 """
@@ -41,7 +41,7 @@ from cqueue.core.structures.containers import follow_each_other
 _ById = ops.Answer | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
 """Operations whose items are ids."""
 _OfLease = ops.Conclusion | ops.FailedAttempt | ops.Held | ops.Extension | ops.EarlyEnd | ops.Report | ops.Spawning
-"""Items of the other operations."""
+"""The items that name one leased job each, in the operations of consumers."""
 _CONCLUDED: Final = Done(CONCLUDED)
 _BY_ITSELF: Final = frozenset(("dead_letter", "hold_back", "unblock"))
 """Events after the end of a lease that no client caused."""
@@ -71,7 +71,7 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
 
 
 def _redrive_all(state: State, operation: ops.Redrive, reach: Reach | None) -> list[Outcome]:
-    """Redrive jobs in the order of their ids: one that returns after its parents waits for them again."""
+    """Redrive jobs in the order of their ids, so that a job redriven with its parents waits for them again."""
     positions = sorted(range(len(operation.ids)), key=operation.ids.__getitem__)
     outcomes = {position: settle_one(state, operation, operation.ids[position], reach) for position in positions}
     return [outcome for _, outcome in sorted(outcomes.items())]
@@ -89,7 +89,7 @@ def _with_dependents(state: State, ids: list[int], outcomes: list[Outcome]) -> l
 
 
 def reaches_all(state: State, reach: Reach, operation: ops.Conclude) -> bool:
-    """Whether all existing jobs of `operation` are in queues that match `reach`."""
+    """Whether the caller may access the queues of all stored jobs of `operation`, by the patterns in `reach`."""
     jobs = state.jobs.find([item.id for item in operation.jobs])
     return all(job is None or reaches(reach, job.queue) for job in jobs)
 
@@ -100,7 +100,7 @@ def _id(item: Any) -> int:
 
 
 def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | None) -> Outcome:
-    """Apply `operation` to the job that `item` names, which is an id or one of its `jobs`."""
+    """Apply `operation` to one job. `item` is the job's id, or the element of `operation.jobs` that names the job."""
     job_id = _id(item)
     job = state.jobs.get(job_id)
     if job is None:
@@ -175,7 +175,7 @@ def _may_conclude(state: State, job: Job, token: int | None) -> bool:
 
 
 def _lost_in(job: Job) -> str | None:
-    """The queue in which the lease of a job expired; None if a client has changed the job since."""
+    """The queue in which a job's last lease expired; None if it did not expire, or a client changed the job since."""
     changes = job.details.changes if job.details else ()
     event = next((change.event for change in reversed(changes) if change.event not in _BY_ITSELF), None)
     if event == "lose_last_lease" and job.details and job.status != DEAD:
@@ -201,7 +201,7 @@ def _conclude_all(state: State, operation: ops.Conclude, reach: Reach | None) ->
 
 
 def conclude_each(state: State, operations: list[ops.Conclude]) -> list[Settled] | None:
-    """Handle several operations as one; None: they must be applied one by one, and nothing was changed."""
+    """Apply several concludes as one batch. Returns None, without a change, if they must be applied one by one."""
     items = [item for operation in operations for item in operation.jobs]
     jobs, are_plain = _find_plain(state, items)
     if not items or not all(are_plain):
@@ -236,7 +236,7 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
 
 
 def expire_lease(state: State, job: Job) -> None:
-    """Handle the end of a lease: the job is CANCELLED, QUEUED again, or has no attempts left."""
+    """Handle an expired lease: cancel the job if requested, else requeue it, or let it die if no attempts are left."""
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
     elif job.counted_attempts >= state.queues[job.queue].attempts_max(job):
@@ -248,7 +248,7 @@ def expire_lease(state: State, job: Job) -> None:
 def end_attempts(state: State, job: Job, event: Event, error: str | None = None) -> None:
     """Make a leased job DEAD, or move it to the dead-letter queue of its queue, if that can be created.
 
-    No limit of that queue refuses it. For the jobs that depend on it, it has failed either way.
+    The limits of the dead-letter queue never refuse the job. For its dependents, the job has failed either way.
     """
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
@@ -277,7 +277,7 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
 
 
 def _undo_failure(state: State, job: Job) -> None:
-    """Undo that a job failed as its lease expired: a late conclusion counts as if it had come in time."""
+    """Undo the failure that an expired lease caused, so that a late conclusion counts as if it had come in time."""
     if job.status == DEAD:
         transitions.reopen(state, job)
         if job.order_key:
@@ -377,7 +377,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
 
 
 def _answer(state: State, job: Job, operation: ops.Answer) -> Refusal | None:
-    """Store a step that no consumer of the job stores. If the job sleeps until it has that, it is ready now."""
+    """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer."""
     if is_repeated(state, job, operation):
         return None
     may_go_on = store_answer(state, job, operation)
@@ -407,7 +407,7 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
     elif job.was_cancelled_by_parent and state.rules >= V0_5:
         with resized(state, job):
-            state.record(job, "cancel")  # It does not return with its parent.
+            state.record(job, "cancel")  # Redriving the parent no longer revives the job.
     return None
 
 
@@ -439,7 +439,7 @@ def _check_restart(state: State, job: Job) -> Refusal | None:
 
 
 def _returns_to_source(state: State, job: Job) -> bool:
-    """Whether a redrive lets a job go back to the queue in which it has failed."""
+    """Whether the job is a waiting dead letter, which a redrive moves back to the queue in which it failed."""
     return state.rules >= V0_5 and job.is_dead_letter and job.status in WAITING
 
 

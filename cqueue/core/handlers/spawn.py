@@ -1,4 +1,4 @@
-"""Adds the jobs that the consumer of a job brings with a report. `cqueue.core.handlers.settle` does the rest."""
+"""Enqueues the new jobs that a consumer sends with a report on its leased job. `handlers.settle` applies the report."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from cqueue.core.steps import NULL, replace_steps, steps_of
 
 
 def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
-    """Add the jobs of a report on a leased job, and return their ids. Unless this refuses, the report will succeed.
+    """Enqueue the new jobs of a report, and return their ids. Unless this refuses, the rest of the report succeeds.
 
     The stored job may be a copy of `job` afterwards.
     """
@@ -34,7 +34,7 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
 
 
 def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
-    """Add children under a step, or find those that the same report has added before."""
+    """Enqueue children under a step and return their ids. A repeated report gets the ids of the existing children."""
     step = steps_of(job).get(item.step)
     ranges = ranges_of(step)
     count, end = count_in(ranges), item.offset + len(item.jobs)
@@ -84,7 +84,7 @@ def _check_children(news: list[NewJob], count: int) -> Refusal | None:
 
 
 def _check_depth(state: State, news: list[NewJob]) -> Refusal | None:
-    """Refuse for good what would not even fit into an empty queue. After `queue_full`, a worker would try for ever."""
+    """Refuse for good more jobs than even an empty queue holds, as a worker would retry `queue_full` for ever."""
     for name, count in Counter([new.queue for new in news]).items():
         if name in state.queues and 0 < (most := state.queues[name].settings.max_depth) < count:
             return Refusal(
@@ -94,7 +94,7 @@ def _check_depth(state: State, news: list[NewJob]) -> Refusal | None:
 
 
 def _check_steps(job: Job, item: Spawning, values: list[bytes]) -> Refusal | None:
-    """The refusal if the job has no room for these values and for a timeout of each of its waits, or None."""
+    """Return a refusal if the job's step limits leave no room for `values` and a timeout for each wait; else None."""
     wanted = () if item.held is None else wanted_waits(item.held)
     names = [wait.names for wait in wanted] + [wait.names for wait in job.with_details().waits if wanted]
     timeouts = [NULL] * sum(map(len, names))

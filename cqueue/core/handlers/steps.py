@@ -1,4 +1,4 @@
-"""The steps of a job: named values with which its next consumer goes on from where the last one was.
+"""Stores the steps of a job: named checkpoints, such as results and answers, from which its next attempt resumes.
 
     result     stored by a consumer with its progress; the first value of a name stays
     error      of a step whose consumer went on without a result; it keeps the place of the step's first error
@@ -46,7 +46,7 @@ from cqueue.core.steps import (
 
 
 def store_report(state: State, job: Job, report: Report) -> Refusal | None:
-    """Store the results and errors of a report, or none of them.
+    """Store the step results and step errors of a progress report, or refuse the report and store none of them.
 
     They are stored even if there is no memory left, as the results of jobs are: only jobs that end make room again.
     """
@@ -74,7 +74,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
 
 
 def _kept_beside(stored: Steps, new: Steps, removed: set[str]) -> Steps:
-    """The steps that stay with a report. removed: names whose errors it removes.
+    """The stored steps that remain after a report adds the steps `new` and removes the errors named in `removed`.
 
     The error of a step that gets a result stays in its place, under another name. So a job that starts again from a
     later step does not repeat the calls that had failed before that step.
@@ -90,7 +90,7 @@ def _kept_beside(stored: Steps, new: Steps, removed: set[str]) -> Steps:
 
 
 def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refusal:
-    """What a report adds to the steps of a job."""
+    """The steps that a report adds to a job, or a refusal if one of them conflicts with a stored value."""
     stored = steps_of(job)
     new: dict[str, Step] = {}
     for error in report.step_errors or ():
@@ -108,18 +108,18 @@ def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refu
 
 
 def wanted_waits(held: Held) -> tuple[NewWait, ...]:
-    """All waits of a release."""
+    """All waits that a release asks for: `held.waits`, and the wait that `held.wait_for` abbreviates."""
     return (NewWait((held.wait_for,), held.delay_ms), *held.waits) if held.wait_for else held.waits
 
 
 def has_gathered(state: State, job: Job, names: tuple[str, ...]) -> bool:
-    """Whether one of these steps has children, of which none is still to end."""
+    """Whether one of the named steps has child jobs, and all of those children have ended."""
     groups = [ranges_of(steps_of(job).get(name)) for name in names]
     return any(ranges and not state.children.unfinished(ranges) for ranges in groups)
 
 
 def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Refusal:
-    """Let a leased job wait. Returns how long it sleeps, in ms: until the first of its waits ends."""
+    """Begin the waits of a leased job. Returns the ms until its first wait ends, or 0 if one is already answered."""
     steps, details = steps_of(job), job.with_details()
     waits = {wait.names: wait for wait in details.waits}
     is_answered = False
@@ -155,7 +155,7 @@ def is_repeated(state: State, job: Job, answer: Answer) -> bool:
 
 
 def store_answer(state: State, job: Job, answer: Answer) -> bool | Refusal:
-    """Store an answer that is not repeated. Returns whether it has ended a wait, or replaced an error."""
+    """Store an outside client's new answer as a step. Returns whether it ended a wait or replaced a step's error."""
     if job.status == CONCLUDED or (job.status in FINISHED and state.rules < V0_6):
         return Refusal("already_finished", f"job {job.id} is {job.status}")
     steps = steps_of(job)
@@ -177,14 +177,14 @@ def store_answer(state: State, job: Job, answer: Answer) -> bool | Refusal:
 
 
 def check_step(job: Job, name: str) -> Refusal | None:
-    """The refusal if a job neither has the step `name` nor waits for it, or None. "": no step."""
+    """Return a refusal if a job neither has the step `name` nor waits for it. An empty name is always accepted."""
     if not name or name in steps_of(job) or name in awaited_names(job):
         return None
     return Refusal("step_not_found", f"job {job.id} has no step {name}")
 
 
 def forget_steps(state: State, job: Job, first: str) -> None:
-    """Let a job that is not leased forget the step `first`, the later steps that are no answers, and its waits.
+    """Rewind an unleased job: delete the step `first`, all later steps except outside answers, and all waits.
 
     Answers stay, because their senders would not repeat them. They move up to the numbers of forgotten outcomes.
     """
@@ -212,9 +212,9 @@ def end_waits_of_dead_letter(state: State, job: Job) -> None:
 
 
 def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
-    """Give the wait with this name another end; None: the wait for which the job sleeps.
+    """Set the end of the wait `name`, or of the wait for which the job sleeps if `name` is None.
 
-    Returns when the job is due then: if it sleeps, at the end of its first wait.
+    Returns the job's new due time: the end of its earliest wait if it sleeps, otherwise `ends_ms`.
     """
     details = job.with_details()
     name = name or details.waits_for
@@ -227,7 +227,7 @@ def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
 
 
 def change_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
-    """Replace the steps and waits of a job in any status. Without its errors, a ready job goes to more consumers."""
+    """Replace the steps and waits of a job in any status, and reindex it: step errors restrict who may dequeue it."""
     with resized(state, job), unindexed(state, job, is_ready=job.with_details().has_step_errors) as details:
         set_steps(details, steps, waits)
 
@@ -248,7 +248,7 @@ def step_exists(job: Job, name: str) -> Refusal:
 
 
 def check_room(job: Job, kept: Steps, new: list[bytes]) -> Refusal | None:
-    """The refusal if a job would have too many steps with those that it keeps and some new values, or None."""
+    """Return a refusal if the `kept` steps and the `new` values exceed a job's limits on steps; otherwise None."""
     if new and len(kept) + len(new) > limits.STEPS_MAX:
         return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")
     values = [*(step.value for step in kept.values()), *new] if new else []

@@ -1,4 +1,4 @@
-"""Changes waiting jobs: their options, also by enqueues that debounce one, and their queue."""
+"""Changes the options of waiting jobs, by an update or a debouncing enqueue, and moves jobs to other queues."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ from cqueue.core.state import State
 from cqueue.core.transitions import make_ready, requeue, take_out
 
 _FIELDS: Final = ("payload", "priority", "tags", "backoff", "max_attempts", "lease_ms")
-"""The fields of `Changes` that a job has, too."""
+"""The fields of `Changes` that are copied to the job's field of the same name."""
 
 
 def update(state: State, job: Job, operation: Update) -> Refusal | None:
-    """Change a job, or refuse it: only waiting jobs can be changed. Another queue may refuse it like a new one."""
+    """Change a waiting job, or return a refusal. A move to another queue must pass that queue's limits on new jobs."""
     changes, name = operation.changes, operation.changes.queue or job.queue
     if job.status == IN_PROGRESS:
         return Refusal("in_progress", f"job {job.id} is held by a consumer")
@@ -145,9 +145,9 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
 
 
 def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
-    """Give a waiting job the options of a new one, which is not added because this one holds its unique key.
+    """Give the waiting `job` the options of `new`, which is not enqueued because `job` holds its unique key.
 
-    debounce_ms: its delay ends at most this long after its creation; 0: no limit.
+    debounce_ms: the delay of `job` ends at most this long after its creation; 0 sets no limit.
     """
     replaced, queue = RULES_OF[state.rules]["debounce"].of_request, state.queues[job.queue]
     given = options_of(new, replaced)
@@ -176,7 +176,7 @@ def _set(
     *,
     event: ChangeEvent = "update",
 ) -> None:
-    """Set options of a waiting job, when it becomes ready, and when it expires. None: that does not change."""
+    """Set the `given` options of a waiting job, its ready time and its expiry. A time that is None stays unchanged."""
     group_keys = given.get("group_keys", job.group_keys)
     keeps_turn = (group_keys.fairness if group_keys else "") == job.fairness_key
     with unindexed(state, job, is_ready="priority" in given or "tags" in given, keeps_turn=keeps_turn) as details:
@@ -202,7 +202,7 @@ def _set(
 
 
 def _reschedule(state: State, job: Job, run_at_ms: int) -> None:
-    """Let a job that waits for no other become ready at this time, or now."""
+    """Make a job that is not BLOCKED ready at `run_at_ms`, or now if that time has passed."""
     wait_ms = run_at_ms - state.now_ms
     if job.status == SCHEDULED and wait_ms > 0:
         job.due_ms = state.due.move(job.id, job.due_ms, run_at_ms)
@@ -215,8 +215,8 @@ def _reschedule(state: State, job: Job, run_at_ms: int) -> None:
 def change_queue(state: State, job: Job, name: str) -> None:
     """Move a job that is not leased to another queue, which is created if necessary.
 
-    It takes part in nothing of its old queue any more, except that a unique key with a window stays taken. In the new
-    one its key stays free if another job holds it.
+    The job leaves all indexes of its old queue, except that a unique key with a time window stays taken there. In the
+    new queue, the job does not take its unique key if another job holds that key.
 
     The caller records the move, and then lets the job join the line of its order key (`blocking.join_line`).
     """

@@ -27,7 +27,7 @@ _IN_BLOCK: Final = (1 << _BLOCK_BITS) - 1
 _PART_KEYS: Final = 1_024
 """Average number of keys in a part of `Sharded`; splitting one takes a millisecond."""
 _RUN_MIN: Final = 8
-"""Fewer jobs than this are found faster one by one."""
+"""The fewest consecutive ids for which a lookup by slices is faster than one lookup for each id."""
 
 
 class Jobs:
@@ -65,7 +65,7 @@ class Jobs:
         return block[at] if at < len(block) else None
 
     def find(self, ids: list[int]) -> list[Job | None]:
-        """Each of these jobs, or None if absent. Consecutive ids cost a tenth."""
+        """The job for each id, or None where there is no such job. Consecutive ids take a tenth of the time."""
         if follow_each_other(ids):
             return self.find_run(ids)
         blocks = self._blocks
@@ -75,7 +75,7 @@ class Jobs:
             return [self.get(job_id) for job_id in ids]
 
     def find_run(self, ids: list[int]) -> list[Job | None]:
-        """The same for ids that `follow_each_other`."""
+        """The job for each id, or None where there is no such job. The ids must be consecutive."""
         found: list[Job | None] = []
         for number, start, end in _parts(ids[0], len(ids)):
             part = self._blocks.get(number, [])[start:end]
@@ -84,7 +84,7 @@ class Jobs:
         return found
 
     def some(self, ids: list[int]) -> list[Job]:
-        """These jobs, which must be present."""
+        """The jobs with these ids, all of which must be present."""
         return self.find(ids)  # type: ignore[return-value]
 
     def append(self, ids: list[int], jobs: list[Job]) -> None:
@@ -139,7 +139,7 @@ class Jobs:
 
 
 def follow_each_other(ids: list[int]) -> bool:
-    """Whether the ids are consecutive, and enough to benefit from it."""
+    """Whether the ids are consecutive, and numerous enough that a lookup by slices is faster."""
     return len(ids) >= _RUN_MIN and ids[-1] - ids[0] == len(ids) - 1 and ids == list(range(ids[0], ids[-1] + 1))
 
 
@@ -291,16 +291,16 @@ class Sharded(Generic[K, V]):
 
 
 class Counts(Sharded[K, int]):
-    """How many there are of each key; none of them 0."""
+    """A map from keys to counts. A key whose count reaches 0 is removed."""
 
     __slots__ = ()
 
     def of(self, key: K) -> int:
-        """The number for a key."""
+        """The count of `key`, or 0 if the key is absent."""
         return self.get(key) or 0
 
     def change(self, key: K, by: int) -> None:
-        """Count more of a key, or fewer (negative)."""
+        """Add `by`, which may be negative, to the count of `key`."""
         if left := by + (self.get(key) or 0):
             self.put(key, left)
         else:
@@ -354,7 +354,7 @@ class SortedList(Generic[T]):
         return self._parts[-1][-1]  # type: ignore[no-any-return]
 
     def front(self, count: int) -> list[T]:
-        """Up to `count` of the first items, without removing them; at least two if there are as many."""
+        """Up to `count` items from the front, not removed. It may return fewer, but at least two if it can."""
         parts = self._parts
         front = parts[0][:count] if parts else []
         return [*front, parts[1][0]] if len(front) == 1 < min(count, len(parts)) else front
@@ -447,8 +447,10 @@ class SortedList(Generic[T]):
 # stored as an int, and a few ids as a tuple in a struct that the collector ignores.
 
 FEW_MAX = 32
-"""Maximum size of such a set. The memory accounting for `--max-bytes` depends on it, so it is part
-of the log format, like the constants in `limits`."""
+"""The most ids in a small set (`Few`).
+
+The memory accounting for `--max-bytes` depends on this value, so it is part of the log format, like `limits`.
+"""
 OWN_MAX = 16
 """Number of job types in a queue that get a structure of their own even with few jobs."""
 
@@ -463,12 +465,12 @@ Few = int | Several
 
 
 def few_of(ids: tuple[int, ...]) -> Few:
-    """A set of these ids, at least one."""
+    """Build the compact form of a small set of ids, which must not be empty."""
     return Several(ids) if len(ids) > 1 else ids[0]
 
 
 def ids_of(few: Few | None) -> tuple[int, ...]:
-    """The ids of a set; None: the empty set."""
+    """The ids of a small set as a tuple. None stands for the empty set."""
     if few is None:
         return ()
     return few.ids if isinstance(few, Several) else (few,)
@@ -495,16 +497,16 @@ def discard_id(sets: Sharded[K, Few], key: K, job_id: int) -> None:
 
 
 Ids = Few | SortedList[int]
-"""Any number of ids, ascending."""
+"""A set of any number of job ids, ascending: compact while small, a `SortedList` when large."""
 
 
 def each_of(ids: Ids | None) -> Iterable[int]:
-    """The ids of a set of any size; None: the empty set."""
+    """The ids of a set of any size. None stands for the empty set."""
     return ids if isinstance(ids, SortedList) else ids_of(ids)
 
 
 def with_id(ids: Ids | None, job_id: int) -> Ids:
-    """The set with one more id. A large one is changed."""
+    """Return the set with `job_id` added. A large set is changed in place."""
     if isinstance(ids, SortedList):
         ids.add(job_id)
         return ids
@@ -517,7 +519,7 @@ def with_id(ids: Ids | None, job_id: int) -> Ids:
 
 
 def without_id(ids: Ids | None, job_id: int) -> Ids | None:
-    """The set without an id, which must be present; None if that leaves it empty. A large one is changed."""
+    """Return the set without `job_id`, which must be in it; None if it is then empty. Large sets change in place."""
     if isinstance(ids, SortedList):
         ids.remove(job_id)
         return ids or None
@@ -596,7 +598,7 @@ class TimerWheel(Generic[Timed]):
             del slot[key]
 
     def move(self, key: Timed, before_ms: int, due_ms: int) -> int:
-        """Change when a key is due, and return that. 0: it was not, or is not any more."""
+        """Move a key's timer from `before_ms` to `due_ms`, and return `due_ms`. A time of 0 stands for no timer."""
         self.discard(before_ms, key)
         if due_ms:
             self.add(due_ms, [key])
@@ -661,7 +663,7 @@ class TimeCounts:
         self._spans: dict[int, dict[int, int]] = {}
 
     def add(self, at_ms: int, jobs: int) -> None:
-        """Count more jobs of a time."""
+        """Add `jobs` to the count for the time `at_ms`."""
         span = self._spans.get(at_ms >> _SPAN_BITS)
         if span is None:
             self._spans[at_ms >> _SPAN_BITS] = {at_ms: jobs}
@@ -669,7 +671,7 @@ class TimeCounts:
             span[at_ms] = span.get(at_ms, 0) + jobs
 
     def remove(self, at_ms: int, jobs: int) -> None:
-        """Count fewer jobs of a time, which must be present."""
+        """Subtract `jobs` from the count for the time `at_ms`, which must be present."""
         span = self._spans[at_ms >> _SPAN_BITS]
         left = span[at_ms] - jobs
         if left:
@@ -681,5 +683,5 @@ class TimeCounts:
 
     @property
     def first(self) -> int:
-        """The earliest time with jobs; 0: there are none."""
+        """The earliest time that has jobs, or 0 if there are no jobs."""
         return min(self._spans[min(self._spans)]) if self._spans else 0

@@ -28,7 +28,7 @@ _NO_KEYS: Final = GroupKeys()
 
 
 class FairQueue:
-    """Like `ReadyJobs`, with fairness and limit keys.
+    """The ready jobs of a queue, served in turns by fairness key, and held back while their limit key is at its limit.
 
     Attributes:
         plain: the jobs without keys.
@@ -40,7 +40,8 @@ class FairQueue:
         _ranking: all `TypeQueue`s of types, ordered by their best job.
         tags: the jobs with keys by tag.
         _unlimited: number of jobs with a fairness key only.
-        _ids: those of the jobs with keys, to find the oldest. _size: their number.
+        _ids: the ids of the jobs with keys, to find the oldest.
+        _size: the number of jobs with keys.
     """
 
     def __init__(self, plain: ReadyJobs, settings: QueueSettings) -> None:
@@ -64,7 +65,7 @@ class FairQueue:
 
     @property
     def is_plain(self) -> bool:
-        """Whether `plain` alone would behave the same from now on."""
+        """Whether no key or ageing affects the order any more, so that the simpler `plain` can replace this object."""
         flow = self.keys.flows.get("")
         is_new = flow is None or flow.turn == self.keys.now + ROUND
         return is_new and not self._size and not len(self.keys.limiters) and not self.order.ageing_ms
@@ -79,7 +80,7 @@ class FairQueue:
         self.plain.append_tags(like, job_ids)
 
     def put_back(self, job: Job) -> None:
-        """Add any other job, new or not."""
+        """Add one job, new or returning, with or without keys."""
         flow = self.keys.arrive(job.fairness_key, 1)
         if job.group_keys is None:
             self.plain.put_back(job)
@@ -127,7 +128,7 @@ class FairQueue:
             self._unlimited -= 1
 
     def hand_out(self, job: Job) -> None:
-        """Remove a job whose turn it is, and move its fairness key to the end of the round."""
+        """Remove the job that is next, and move its fairness key to the end of the rotation."""
         flow = self.keys.flows[job.fairness_key]
         self.keys.now = max(self.keys.now, flow.turn)
         self.discard(job)
@@ -145,9 +146,10 @@ class FairQueue:
         return is_requested and not self.keys.settings.fairness_weights and not self.order.ageing_ms
 
     def hand_out_run(self, count: int, room: int, now_ms: int) -> tuple[list[Job], int]:
-        """If `is_simple`, remove up to `count` jobs in order. Returns them and the rest of `room`, in bytes.
+        """Remove up to `count` jobs in fair order, within `room` bytes. Returns the jobs and the bytes left.
 
-        It stops at the first job that does not fit, has expired or is not next in order; use `first` for that one.
+        Call this only if `is_simple`. It stops at the first job that does not fit, has expired or is not next in order;
+        use `first` for that job.
         """
         taken: list[Job] = []
         if self._ranking.first() is None:
@@ -174,7 +176,10 @@ class FairQueue:
     def _serve(
         self, alike: TypeQueue, rows: list[tuple[Rank, KeyedJobs]], taken: list[Job], room: int, now_ms: int
     ) -> int:
-        """Take the best job of each of these rows, which are next, up to the first that needs a check by `first`."""
+        """Move the best job of each front row (jobs with equal keys) to `taken`, and return the bytes left of `room`.
+
+        It stops at the first job that does not fit, has expired or has an outdated rank: `first` must check that job.
+        """
         served, requeued, keys = len(taken), [], self.keys
         joined, now = keys.joined, keys.now
         for (rank, row), job in zip(rows, self._jobs.find([rank[3] for rank, _ in rows]), strict=True):
@@ -205,7 +210,7 @@ class FairQueue:
         return room
 
     def _queue_for(self, job: Job) -> TypeQueue:
-        """The `TypeQueue` for one more job of its type."""
+        """The `TypeQueue` for adding `job`: that of its type, or the one that types with few jobs share."""
         alike = self.types.get(job.ready_type)
         if alike is not None:
             return alike
@@ -228,7 +233,7 @@ class FairQueue:
         return alike
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
-        """The rank of the next job of these types (None: all), or None if none may be handed out."""
+        """The sort key of the next job of `types` (of any type if None), or None if no job may be handed out."""
         if types is None:
             best = self._ranking.first()
         else:
@@ -242,7 +247,7 @@ class FairQueue:
         return rank if best is None else min(rank, best)
 
     def first_found(self, search: Search) -> Rank | None:
-        """The same for the jobs that a search finds."""
+        """The sort key (rank) of the next job that `search` finds, or None if no such job may be handed out."""
         plain = next(self.plain.found_by(search, self.order.rank if self.order.ageing_ms else None), None)
         ranks = self.tags.found_by(search).first(), plain and self.turn_of(plain)
         return min([rank for rank in ranks if rank is not None], default=None)
@@ -253,14 +258,14 @@ class FairQueue:
         return min(self.plain.firsts(types), key=self.order.rank, default=None)
 
     def turn_of(self, job: Rank) -> Rank:
-        """The rank of a job without keys, given its `(priority, id)`."""
+        """Convert the `(priority, id)` of a job without keys into a rank that compares with those of jobs with keys."""
         flow = self.keys.flows[""]
         return (flow.turn, flow.since, *self.order.rank(job))
 
     def count(self, types: tuple[str, ...] | None) -> int:
-        """Approximate number of jobs of these types that may be handed out, without those with a shared limit.
+        """Estimate how many jobs of `types` (all if None) may be handed out, ignoring jobs with a shared limit.
 
-        0 only if there are no others.
+        The result is 0 only if no job without a shared limit may be handed out.
         """
         if types is None:
             return self.plain.count(None) + self._unlimited + self.keys.passing
@@ -282,7 +287,10 @@ class FairQueue:
         return passing + sum([not self._jobs[job_id].limiter_key for job_id in ids_of(self._few.get(kind))])
 
     def ahead_of(self, job: Job, *, has_late_jobs: bool = False) -> int:
-        """See `Queue.ahead_of`. has_late_jobs: the keys of some jobs may differ only in `late_ms`."""
+        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id.
+
+        has_late_jobs: ageing is in use, so the keys of some jobs may differ only in `late_ms`.
+        """
         keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.ready_type)
         plain = self.plain.ahead_of(job) if keys == _NO_KEYS else 0
         if alike is None:
@@ -326,21 +334,21 @@ class FairQueue:
         return limiter, [what for what, _ in held_back]
 
     def change(self, settings: QueueSettings) -> None:
-        """Apply new settings. Scheduled turns stay; the caller updates the limiters with `update_limiter`."""
+        """Apply new queue settings, keeping the order of fairness keys. The caller then calls `update_limiter`."""
         self.keys.settings = settings
         if settings.ageing_ms != self.order.ageing_ms:
             self.order.change(settings.ageing_ms)
 
 
 def _own(group_keys: GroupKeys | None) -> GroupKeys:
-    """The keys that a client has set."""
+    """The keys of a job as its client set them, without the `late_ms` that ageing adds."""
     return replace(group_keys, late_ms=0) if group_keys is not None and group_keys.late_ms else group_keys or _NO_KEYS
 
 
 class TagIndex:
-    """The jobs with keys by tag, in the order of their turns; only ids if there are few.
+    """An index by tag of the ready jobs with fairness or limit keys, in fair order. Rare tags store only ids.
 
-    searches: the jobs that they find.
+    searches: the cached jobs of each recent search.
     """
 
     __slots__ = ("_by_tag", "_jobs", "_keys", "_order", "_usage", "searches")
@@ -419,5 +427,5 @@ class TagIndex:
 
 
 def _row_bytes(tagged: TypeQueue) -> int:
-    """The memory counted for the rows of a tag: none for few jobs, whether or not they have a `TypeQueue`."""
+    """The bytes counted for a tag's groups of jobs with equal keys (rows); 0 if the tag has only a few jobs."""
     return len(tagged.rows) * TAG_ROW_BYTES if tagged.size > containers.FEW_MAX else 0

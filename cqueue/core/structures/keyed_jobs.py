@@ -42,10 +42,11 @@ class Turns(Struct, array_like=True, frozen=True):
 
 
 class Flow(Struct, eq=False, gc=False):
-    """A fairness key with ready jobs.
+    """A fairness key with ready jobs, and its position in the rotation of keys.
 
-    ready: number of jobs. turn: virtual time of its next turn. since: order of keys with the same
-    turn; the lowest has waited longest.
+    ready: the number of the key's ready jobs.
+    turn: the virtual time at which the key is served next.
+    since: orders keys with the same `turn`; the key with the lowest value has waited longest.
     """
 
     key: str
@@ -55,17 +56,18 @@ class Flow(Struct, eq=False, gc=False):
 
 
 class QueueKeys:
-    """The keys of a queue.
+    """The rotation of a queue's fairness keys, and the limiters of its limit keys.
 
     Attributes:
-        settings: of the queue. limits: its settings when the limits for each key last changed.
+        settings: the queue's settings.
+        limits: the queue's settings when the per-key limits last changed.
         now: the virtual time, which is the turn served last.
         joined: how often a fairness key has joined a round.
         flows: {fairness key: its turn}, for keys with ready jobs.
         limiters: {limit key: limiter}, for keys that have ready or leased jobs or a token bucket that is not full; and
             those of shared limits, which `cqueue.core.queue_limits` adds and deletes.
         passing: number of ready jobs with a limit key that may be handed out now.
-        passing_by_type: the same by job type.
+        passing_by_type: `passing` for each job type.
         _busy: the limit keys whose limiters are not idle.
     """
 
@@ -92,7 +94,7 @@ class QueueKeys:
         self._busy: dict[str, None] = {}
 
     def of(self, job: Job) -> tuple[Flow, KeyLimiter | None]:
-        """The fairness key of a ready job, and its limiter, if any."""
+        """The `Flow` of a ready job's fairness key, and the job's limiter, or None if no limit key or limit applies."""
         key = job.limiter_key
         return self.flows[job.fairness_key], self.limiter(key) if key else None
 
@@ -117,7 +119,7 @@ class QueueKeys:
         self._usage.bytes += bool(flow.key) * FAIRNESS_KEY_BYTES
 
     def keep(self, flow: Flow) -> None:
-        """Keep the turn of a key whose only ready job was taken out and is about to return."""
+        """Restore a fairness key at its old position, as its only ready job was taken out and will return."""
         if not flow.ready:
             self._add(flow)
 
@@ -135,7 +137,7 @@ class QueueKeys:
         return limiter
 
     def update(self, limiter: KeyLimiter, change: Callable[[KeyLimiter], None]) -> None:
-        """Apply `change` to a limiter."""
+        """Apply `change` to a limiter, and keep the totals of memory and of jobs that may be handed out correct."""
         self._account(limiter, -1)
         if limiter.settings is not self.limits and limiter.is_idle:
             limiter.bucket = None  # it was full, and may have another size now
@@ -148,12 +150,12 @@ class QueueKeys:
         self._account(limiter, 1)
 
     def change_limits(self) -> list[str]:
-        """Apply new limits for each key. Returns the keys to refresh now; the others follow when they are next used."""
+        """Adopt the per-key limits of `settings`. Returns the keys to refresh now; idle keys adopt them on next use."""
         self.limits = self.settings
         return list(self._busy)
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
-        """Record that ready jobs of a type were added, or removed (negative)."""
+        """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
         self._account(limiter, -1)
         limiter.ready[kind] = limiter.ready.get(kind, 0) + jobs
         if not limiter.ready[kind]:
@@ -191,14 +193,16 @@ What = str | Tag | Search | None
 """What the jobs of a `TypeQueue` have in common: type, tag or search; None: several types with few jobs each."""
 
 _FEW: Final = 10_000
-"""Jobs of one priority that are kept in a plain list. More jobs, or several priorities, use `Lines`."""
+"""The most jobs of one priority that `KeyedJobs` keeps in a plain list. More jobs or priorities use `Lines`."""
 _SERVED_MAX: Final = 32
-"""Number of served entries at the front of such a list that are deleted together."""
+"""How many served ids collect at the front of the list in `KeyedJobs` before they are deleted together."""
 _RANK_MAX: Final = 1 << 50
-"""More than the time at which a job was created, plus the longest ageing period for each priority, in ms."""
+"""An upper bound in ms for a rank with ageing: a creation time plus the longest ageing period for each priority."""
 _NEAR_MAX: Final = 16
-"""Rows of one limit key that are grouped by their fairness key. Further ones share a group, so that
-opening a limit key with thousands of fairness keys stays cheap."""
+"""The most rows (jobs with equal keys) of one limit key that are grouped by their fairness key.
+
+Further rows share one group, so that opening a limit key with thousands of fairness keys stays cheap.
+"""
 
 
 class Ageing:
@@ -218,12 +222,12 @@ class Ageing:
         self._worse_by = 0
 
     def change(self, ageing_ms: int) -> None:
-        """Change the order. All ranks get worse than before, so that each `Ranking` finds out by itself."""
+        """Set a new ageing period. All ranks become worse than before, so each `Ranking` re-sorts its items lazily."""
         self.ageing_ms = ageing_ms
         self._worse_by += _RANK_MAX
 
     def rank(self, job: Rank) -> Rank:
-        """The rank of a job, given its `(priority, id)`."""
+        """The sort key (rank) of a job with ageing applied, given its `(priority, id)`. Lower is served first."""
         if not self._worse_by and not self.ageing_ms:
             return job
         priority, job_id = job
@@ -234,7 +238,7 @@ class Ageing:
 
 
 class KeyedJobs(Struct, eq=False, gc=False):
-    """A row: the ready jobs that share both keys and a type or tag.
+    """A row: the ready jobs of one type or tag that have the same fairness key and the same limit key.
 
     Attributes:
         what: the type or tag of its `TypeQueue`.
@@ -317,7 +321,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         return min(map(order.rank, many.firsts())) if order.ageing_ms else order.rank(many.first())
 
     def ahead_of(self, priority: int, job_id: int) -> int:
-        """Number of jobs better than this one."""
+        """Number of jobs in this row that come before the job with this priority and id."""
         if self.many is not None:
             return self.many.ahead_of((priority, job_id))
         if priority != self.priority:
@@ -325,7 +329,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         return bisect_left(self._list(), job_id, self.at) - self.at
 
     def rank(self) -> Rank | None:
-        """Its current rank in its group or `TypeQueue`; None if its limit key is closed."""
+        """The row's current sort key; None if its limit key is at its limit, which then notes it as held back."""
         if self.group is self.limiter:  # in a TypeQueue, or in the group of a limit key
             return (self.flow.turn, self.flow.since, *self.best())
         if self.limiter is None or self.limiter.room:
@@ -344,7 +348,7 @@ KeyedJobs.__delattr__ = Flow.__delattr__ = object.__delattr__  # type: ignore[me
 
 
 class Group(Ranking[KeyedJobs]):
-    """Rows with limit keys that are ranked together: those of one fairness key, or of one limit key with many of them.
+    """Rows (jobs with equal keys) that are ranked together, because they share a fairness key or a limit key.
 
     what: the type or tag of its `TypeQueue`. key: the common fairness key or limiter. rows: number of rows.
     """
@@ -357,7 +361,7 @@ class Group(Ranking[KeyedJobs]):
         self.rows = 0
 
     def rank(self) -> Rank | None:
-        """The turn of its fairness key, then the best job; None if its limit key is closed."""
+        """The group's sort key: its fairness key's turn, then its best job. None if limits hold back all its jobs."""
         if isinstance(self.key, Flow):
             first = self.first()
             return first and (self.key.turn, self.key.since, *first)
@@ -368,7 +372,7 @@ class Group(Ranking[KeyedJobs]):
 
 
 class TypeQueue(Ranking[KeyedJobs | Group]):
-    """The jobs with keys of one type or tag, ordered by turn.
+    """The ready jobs of one type or tag that have fairness or limit keys, in the order in which they are served.
 
     Attributes:
         what: the type or tag; None: jobs of several types, with few jobs each.
@@ -390,7 +394,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         self._near: Counts[KeyLimiter] = Counts()
 
     def rank(self) -> Rank | None:
-        """The rank of its best job."""
+        """The sort key (rank) of the next job, or None if no job may be handed out."""
         return self.first()
 
     def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank:
@@ -421,25 +425,25 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         return self.size
 
     def front_rows(self, count: int) -> list[tuple[Rank, KeyedJobs]]:
-        """Up to `count` rows from the front with their ranks. Call this only if no job has a limit key."""
+        """Up to `count` of the first rows (jobs with equal keys), with their ranks. Only valid without limit keys."""
         return self._places.front(count)  # type: ignore[return-value]
 
     def serve(self, count: int, requeued: list[tuple[Rank, KeyedJobs]]) -> None:
-        """Remove the first `count` rows, which were served; append `requeued`, those of them that have jobs left."""
+        """Remove the first `count` rows, which each gave one job, and append `requeued`: those with jobs left."""
         self._places.take(count)
         self._places.extend(requeued)  # type: ignore[arg-type]
         self.size -= count
         self.free -= count
 
     def wake(self, limiter: KeyLimiter, group_keys: GroupKeys | None) -> None:
-        """Return a row that a closed limit key had removed. group_keys None: the group of the limit key."""
+        """Rank the jobs with `group_keys` again as their limit key reopens; with None, the limiter's whole group."""
         group = self._groups[limiter if group_keys is None else self.rows[group_keys].group or limiter]
         if group_keys is not None:
             group.enter(self.rows[group_keys], UNKNOWN)
         self.enter(group, UNKNOWN)
 
     def _offer(self, row: KeyedJobs) -> Rank:
-        """Update the position of a row whose rank improved. Returns its rank in this `TypeQueue`."""
+        """Move a row (jobs with equal keys) forward after its rank has improved, and return its new rank."""
         best = row.best()
         turn = (row.flow.turn, row.flow.since, *best)
         if row.group is None:
@@ -451,7 +455,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         return turn
 
     def _join_group(self, flow: Flow, limiter: KeyLimiter) -> Flow | KeyLimiter:
-        """Choose the group of a new row, created if necessary. Returns its key."""
+        """Assign a new row of jobs to the group of its fairness key or of its limiter, and return that group's key."""
         key: Flow | KeyLimiter = limiter
         if self._near.of(limiter) < _NEAR_MAX:
             key = flow

@@ -1,4 +1,4 @@
-"""What rate and concurrency limits let through: of a limit key, and of limits that jobs of several queues share.
+"""Token buckets and concurrency limits: for queues, for limit keys, and shared by the jobs of several queues.
 
 Nothing here refers to a queue or to the state, so that there are no reference cycles. `cqueue.core.queue_limits`
 applies the limits.
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from cqueue.core.structures.ready_queue import Search, Tag
 
     HeldBack = tuple[str | Tag | Search | None, GroupKeys | None]
-    """What a closed limit key holds back: (type or tag, keys of the row); no keys: the whole group of the limit key."""
+    """Jobs held back by a limit key at its limit: (type or tag, their keys, or None for the key's whole group)."""
 
 PARTS: Final = 1_000_000
-"""Parts in one job. At a rate of n jobs in 1,000 s, each ms of log time adds n parts."""
+"""Token buckets count in parts, this many for one job. At n jobs in 1,000 s, each ms of log time adds n parts."""
 
 
 class TokenBucket:
@@ -64,27 +64,27 @@ class TokenBucket:
         return self._parts_at(now_ms) // PARTS
 
     def spend(self, count: int, now_ms: int) -> None:
-        """Take `count` jobs out; 0 only updates the content, which may fall below zero."""
+        """Refill the bucket up to `now_ms`, and take the tokens for `count` jobs. The content may fall below zero."""
         self.parts = self._parts_at(now_ms) - count * PARTS
         self.at_ms = now_ms
 
     def refund(self, count: int, now_ms: int) -> None:
-        """Put `count` jobs back, as far as the bucket has room for them."""
+        """Return the tokens of `count` jobs to the bucket, up to its capacity."""
         self.spend(-count, now_ms)
         self.parts = min(self.parts, self._capacity)
 
     def next_ms(self) -> int:
-        """When there is room for a job, if none is handed out before; 0: there was at `at_ms`."""
+        """When the bucket has a token for the next job, if none is spent before; 0 if it already had one at `at_ms`."""
         missing = PARTS - self.parts
         return self.at_ms + -(-missing // self._rate_milli) if missing > 0 else 0
 
     def has_ms(self, count: int) -> int:
-        """When there is room for `count` jobs, or the bucket is full, if none is handed out before; 0: at `at_ms`."""
+        """When the bucket has `count` tokens or is full, if none is spent before; 0 if that was so at `at_ms`."""
         missing = min(count * PARTS, self._capacity) - self.parts
         return self.at_ms + -(-missing // self._rate_milli) if missing > 0 else 0
 
     def full_ms(self, now_ms: int) -> int:
-        """When the bucket is full, if no job is handed out before; 0: it is full."""
+        """When the bucket will be full, if no token is spent before; 0 if it is full now."""
         missing = self._capacity - self._parts_at(now_ms)
         return now_ms + -(-missing // self._rate_milli) if missing else 0
 
@@ -98,7 +98,7 @@ def content_of(bucket: TokenBucket | None) -> tuple[int, int] | None:
 
 
 def bucket_for(settings: QueueSettings | LimitSettings, before: TokenBucket | None, now_ms: int) -> TokenBucket | None:
-    """The bucket of a queue or a shared limit that has these settings now; None: no rate limit."""
+    """The token bucket for these settings, with the content of `before` or else full; None without a rate limit."""
     if not settings.rate_milli:
         return None
     if before is None:
@@ -107,7 +107,7 @@ def bucket_for(settings: QueueSettings | LimitSettings, before: TokenBucket | No
 
 
 ROOM_MAX: Final = 1 << 60
-"""Stands for no limit: more than any queue has."""
+"""The number of allowed jobs that stands for "no limit": more jobs than any queue has."""
 
 
 class KeyLimiter:
@@ -125,7 +125,7 @@ class KeyLimiter:
             is full, or there is no rate limit.
         planned_ms: the time for which the next `refresh` is scheduled.
         held_back: what was held back since the key closed.
-        settings: those that it follows. An idle key gets newer ones when it is next used; see `QueueKeys.update`.
+        settings: the queue settings in use. An idle key gets newer settings on its next use; see `QueueKeys.update`.
 
     Args:
         bucket: parts and at_ms of a token bucket that is not full.
@@ -153,7 +153,7 @@ class KeyLimiter:
 
     @property
     def is_forgettable(self) -> bool:
-        """Whether a new limiter would be in the same state."""
+        """Whether the limiter can be deleted without loss: it has no jobs, and its token bucket is full."""
         return not self.ready and self.is_idle
 
     @property
@@ -168,7 +168,7 @@ class KeyLimiter:
         self.hold()
 
     def refund(self, now_ms: int) -> None:
-        """Give back to the rate limit what a leased job has used."""
+        """Return the token that one leased job took from the rate limit."""
         if self.bucket is not None:
             self.bucket.refund(1, now_ms)
         self._update()
@@ -233,7 +233,7 @@ class WeightLimiter(KeyLimiter):
 
     @property
     def is_forgettable(self) -> bool:
-        """False: `cqueue.core.queue_limits` deletes it."""
+        """Always False, because `cqueue.core.queue_limits` deletes this limiter explicitly."""
         return False
 
     def _update(self) -> None:
@@ -247,8 +247,8 @@ class SharedLimit:
         bucket: token bucket, if there is a rate limit; its content may be below zero.
         in_use: units of the IN_PROGRESS jobs.
         room: the greatest weight with which a job may be handed out, as of the last `update`.
-        _affordable: the same, as far as the token bucket decides it.
-        places: (weight, queue, limiter) of all queues with ready or leased jobs, ascending.
+        _affordable: the greatest weight that the token bucket alone allows.
+        places: (weight, queue, limiter) for each weight and queue with ready or leased jobs, ascending.
         planned_ms: when `update` is due next; 0: never.
     """
 
@@ -268,7 +268,7 @@ class SharedLimit:
         self.bucket = bucket_for(settings, self.bucket, now_ms)
 
     def update(self, now_ms: int) -> None:
-        """Determine `room`."""
+        """Recompute `room`, the greatest weight that a job may have to be handed out now."""
         self._affordable = ROOM_MAX
         if self.bucket is not None and self.bucket.full_ms(now_ms):  # a full one has enough for every job
             self._affordable = max(self.bucket.room(now_ms), 0)
@@ -279,16 +279,16 @@ class SharedLimit:
 
     @property
     def due_ms(self) -> int:
-        """When the token bucket has enough for the lightest of the jobs for which it has not; 0: there are none."""
+        """When the token bucket can pay for the lightest job that it now holds back; 0 if it holds back no job."""
         at = bisect_left(self.places, (self._affordable + 1,))
         return 0 if self.bucket is None or at == len(self.places) else self.bucket.has_ms(self.places[at][0])
 
     def between(self, low: int, high: int) -> list[tuple[int, str, WeightLimiter]]:
-        """The places with a weight above `low`, up to `high`."""
+        """The (weight, queue, limiter) entries of this limit whose weight is above `low` and at most `high`."""
         return self.places[bisect_left(self.places, (low + 1,)) : bisect_left(self.places, (high + 1,))]
 
     def enter(self, weight: int, queue: str) -> WeightLimiter | None:
-        """Count a ready or leased job. Returns its limiter if that is new."""
+        """Count a ready or leased job. Returns a new limiter for the first job of this weight and queue, else None."""
         at = bisect_left(self.places, (weight, queue))
         if at < len(self.places) and self.places[at][:2] == (weight, queue):
             self.places[at][2].jobs += 1
@@ -298,7 +298,7 @@ class SharedLimit:
         return limiter
 
     def leave(self, weight: int, queue: str) -> bool:
-        """Remove a job from the count. Returns whether its limiter is deleted, as there are no others."""
+        """Stop counting a job. Returns True if it was the last of this weight and queue, so its limiter is gone."""
         at = bisect_left(self.places, (weight, queue))
         limiter = self.places[at][2]
         limiter.jobs -= 1
@@ -308,27 +308,27 @@ class SharedLimit:
         return True
 
     def jobs_max(self, weight: int, now_ms: int) -> int:
-        """How many jobs with this weight may be handed out, if one may."""
+        """How many jobs with this weight the limit allows now, assuming that it allows at least one."""
         units = ROOM_MAX if self.bucket is None else self.bucket.room(now_ms)
         if self.settings.max_in_progress:
             units = min(units, self.settings.max_in_progress - self.in_use)
         return max(units // weight, 1)
 
     def reasons(self, weight: int, now_ms: int) -> Iterator[tuple[str, int]]:
-        """Why a ready job with this weight is held back, and until when; 0: until another job is no longer leased."""
+        """Yield (reason, end time) for each limit that stops a job of this weight; time 0 if a lease must end."""
         if self.in_use and 0 < self.settings.max_in_progress < self.in_use + weight:
             yield "shared_in_progress_limit", 0
         if until_ms := self.refills_ms(weight, now_ms):
             yield "shared_rate_limit", until_ms
 
     def refills_ms(self, weight: int, now_ms: int) -> int:
-        """When the token bucket has enough for a job with this weight; 0: now."""
+        """When the token bucket has enough for a job with this weight; 0 if it has enough now."""
         until_ms = 0 if self.bucket is None else self.bucket.has_ms(weight)
         return until_ms if until_ms > now_ms else 0
 
 
 class SharedLimits:
-    """All known limits by name.
+    """All shared limits by name: those that are defined, and those that jobs only name.
 
     defined: those with settings; the others limit nothing, and are known as long as they have jobs.
     refills: when the token bucket of a limit has enough for more jobs.
@@ -362,7 +362,7 @@ class SharedLimits:
             limit.planned_ms = self.refills.move(limit.name, limit.planned_ms, due_ms)
 
     def change(self, name: str, settings: LimitSettings | None, now_ms: int) -> SharedLimit:
-        """Define a limit or replace its settings; None: delete them."""
+        """Define a limit or replace its settings. If `settings` is None, the limit becomes undefined."""
         limit = self.of(name)
         if settings is None:
             del self.defined[name]

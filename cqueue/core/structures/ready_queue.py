@@ -22,7 +22,7 @@ from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
 
 Rank = tuple[int, ...]
-"""(priority, id) for jobs; (turn, since, priority, id) for jobs of several fairness keys. Lower is better."""
+"""A sort key, lowest first: (priority, id), or (turn, since, priority, id) to compare jobs across fairness keys."""
 
 
 class ReadyJobs:
@@ -30,11 +30,11 @@ class ReadyJobs:
 
     Attributes:
         types: {type: its jobs}, for the first types and for those with more than a few jobs.
-        _ranking: the same, ordered by their best job.
+        _ranking: the lists of `types`, ordered by their best job.
         _few: {type: ids} for all other types.
         _others: the jobs of these types, together.
         tags: {tag: its jobs}; only ids if there are few.
-        searches: the jobs that they find.
+        searches: the cached jobs of each recent search.
     """
 
     __slots__ = ("_few", "_others", "_ranking", "_size", "jobs", "searches", "tags", "types", "usage")
@@ -109,7 +109,7 @@ class ReadyJobs:
             self.tags.put(tag, few_of(ids) if len(ids) <= containers.FEW_MAX else self._gather(ids))
 
     def append_tags(self, like: Job, job_ids: list[int]) -> None:
-        """Index jobs by their tags, which are those of `like`, as is their priority. The ids ascend."""
+        """Index jobs by their tags. All have the same tags and priority as `like`, and `job_ids` must ascend."""
         if len(job_ids) == 1:
             self._append_tags(like)
             return
@@ -162,7 +162,7 @@ class ReadyJobs:
         return taken
 
     def _take(self, count: int) -> list[int]:
-        """Remove the best job, and some of those that follow it."""
+        """Remove the best job of any type and some that directly follow it, at most `count`. Returns their ids."""
         others = self._others
         other = others.first() if len(others) else None
         front = self._ranking.first()
@@ -178,7 +178,7 @@ class ReadyJobs:
         return taken
 
     def _take_of(self, types: tuple[str, ...], count: int) -> list[int]:
-        """The same, for the given types."""
+        """Remove the best job of `types` and some that directly follow it, at most `count`. Returns their ids."""
         fronts = sorted((front, kind) for kind in set(types) if (front := self._front(kind)) is not None)
         if not fronts:
             return []
@@ -196,21 +196,21 @@ class ReadyJobs:
         return [job_id for _, job_id in ranks]
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
-        """The best `(priority, id)` of these types, or None. types None: all."""
+        """The `(priority, id)` of the best job of `types` (of any type if None), or None if there is no job."""
         fronts = [self._front(kind) for kind in types or ()]
         if types is None:
             fronts = [self._ranking.first(), self._others.first() if len(self._others) else None]
         return min((front for front in fronts if front is not None), default=None)
 
     def firsts(self, types: tuple[str, ...] | None) -> Iterator[Rank]:
-        """Some `(priority, id)` of these types, including the best one of each priority."""
+        """Yield `(priority, id)` of at least the oldest job of each priority among `types` (all types if None)."""
         if types is None:
             return (rank for lines in self.lines() for rank in lines.firsts())
         kinds = [self.types.get(kind) or self._few.get(kind) for kind in types]
         return (rank for held in kinds for rank in (held.firsts() if isinstance(held, Lines) else self._ranks(held)))
 
     def count(self, types: tuple[str, ...] | None) -> int:
-        """Number of jobs of these types; None: all."""
+        """Number of ready jobs of these types, or of all types if `types` is None."""
         if types is None:
             return self._size
         return sum(_size(self.types.get(kind) or self._few.get(kind)) for kind in set(types))
@@ -323,7 +323,7 @@ class Lines:
         return self._size
 
     def __lt__(self, other: object) -> bool:
-        """Any order will do: two types have equal ranks if a job has changed its type and the old rank is outdated."""
+        """Break ties arbitrarily. Ranks are equal only if a job changed its type and left an outdated rank."""
         return self.kind < other.kind if isinstance(other, Lines) else NotImplemented
 
     def __iter__(self) -> Iterator[Rank]:
@@ -359,7 +359,7 @@ class Lines:
         return priority, self._by_priority[priority].first
 
     def rank(self) -> Rank:
-        """See `Ranked`."""
+        """The `(priority, id)` of the best job, by which a `Ranking` orders this list."""
         return self.first()
 
     def firsts(self) -> Iterator[Rank]:
@@ -380,7 +380,7 @@ class Lines:
         return taken
 
     def serve(self) -> Rank | None:
-        """Remove the best job and return the next one, or None."""
+        """Remove the best job. Returns the `(priority, id)` of the next job, or None if no job is left."""
         self.take(1, None)
         return self.first() if self._order else None
 
@@ -409,19 +409,19 @@ class Lines:
 
 
 UNKNOWN: Final[Rank] = (-1,)
-"""Better than every other rank: the item is reevaluated first."""
+"""A placeholder rank that sorts before all others, so that a `Ranking` recomputes the item's real rank first."""
 
 
 class Ranked(Protocol):
     """An item of a `Ranking`. Items that can have equal ranks must also define `<`; any order will do.
 
-    listed: its rank in the ranking, which may be outdated; None: it is in none.
+    listed: the rank under which the item is stored, which may be outdated; None if the item is in no ranking.
     """
 
     listed: Rank | None
 
     def rank(self) -> Rank | None:
-        """Its current rank; None: none of its jobs may be handed out."""
+        """The item's current sort key, lowest first; None if none of its jobs may be handed out."""
 
 
 R = TypeVar("R", bound=Ranked)
@@ -445,7 +445,7 @@ class Ranking(Generic[R]):
         return id(self) < id(other)
 
     def enter(self, thing: R, rank: Rank) -> None:
-        """Add an item whose rank is `rank` or worse. Does nothing if it is listed with a better one."""
+        """Add or move up an item whose real rank is `rank` or worse, unless it is stored with a better rank."""
         if thing.listed is None or rank < thing.listed:
             self.leave(thing)
             thing.listed = rank
@@ -492,10 +492,7 @@ def tags_of(job: Job) -> list[Tag]:
 
 
 class Search(Struct, frozen=True, gc=False):
-    """Ready jobs that have all of these tags, at least one, and one of the types; None: any.
-
-    skips_step_errors: only jobs without errors of steps.
-    """
+    """A dequeue's filter: jobs must have all `tags` (at least one), and one of the `types` unless that is None."""
 
     tags: tuple[Tag, ...]
     types: tuple[str, ...] | None
@@ -503,11 +500,11 @@ class Search(Struct, frozen=True, gc=False):
 
     @property
     def is_one_tag(self) -> bool:
-        """Whether it finds all jobs of one tag, for which there is an index already."""
+        """Whether the search asks only for a single tag, so that the index by tag already has its jobs."""
         return len(self.tags) == 1 and self.types is None and not self.skips_step_errors
 
     def fits(self, job: Job) -> bool:
-        """Whether it finds a job."""
+        """Whether `job` matches this search."""
         if self.skips_step_errors and job.ready_type != job.type:
             return False
         own = job.tags
@@ -517,7 +514,7 @@ class Search(Struct, frozen=True, gc=False):
 
 
 def found_by(search: Search, known: dict[Search, F], find: Callable[[Search], F]) -> F:
-    """What is known of a search, or what `find` returns, which is then remembered."""
+    """Return the cached result of a search from `known`, or call `find` and cache its result, evicting the oldest."""
     found = known.pop(search, None)
     if found is None:
         found = find(search)
