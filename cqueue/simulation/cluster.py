@@ -174,7 +174,7 @@ class Cluster:
         again = isinstance(error, Crashed) or node.disk.has_failed
         node.disk.crash()
         # The directory's name differs in each run, so it is left out of the trace.
-        why = f"{node.id} cannot start: {str(error or 'it crashes').replace(str(node.disk.path), 'DIR')}"
+        why = f"{node.id} cannot start: {(str(error) or 'it crashes').replace(str(node.disk.path), 'DIR')}"
         self.world.log(why)
         if again:
             self.world.after(OPERATOR_S, self.start, node.id)

@@ -11,9 +11,9 @@ export interface AddBody {
 }
 
 /**
- * An answer for the jobs with these ids, for the job of a queue with a unique key, or for all that match a filter.
+ * An answer to send to jobs: a `value` that each job stores as its step `name`, and may be waiting for.
  *
- * after: only jobs with a higher id match.
+ * Choose the jobs by `ids`, by `queue` and `unique_key`, or by `filter`. With `after`, only higher ids match.
  */
 export interface AnswerManyBody {
   /** the name of a step */
@@ -31,11 +31,12 @@ export interface AnswerManyBody {
 }
 
 /**
- * Another queue that needs attention.
+ * A queue that needs attention for reasons other than attempts that fail now.
  *
- * dead: its jobs that died within the last hour and are still dead; since: when the first of them did. ready,
- * expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
- * parent_failed: its BLOCKED jobs that wait for a job which has failed.
+ * dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
+ * ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
+ * expired_at: when a job last expired.
+ * parent_failed: how many of its BLOCKED jobs wait for a job that has failed.
  */
 export interface AttentionAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
@@ -61,7 +62,7 @@ export interface AttentionAnswer {
   cluster?: string;
 }
 
-/** A value with its type. */
+/** An attribute of a job: a value with its data type. */
 export interface Attribute {
   /** `String`, `Number` or `Binary`, or one of them with a label, such as `Number.price` */
   data_type: string;
@@ -145,11 +146,13 @@ export interface ChangeAnswer {
 }
 
 /**
- * At least one field. Others keep their value. expires_in_seconds: 0: never. queue: the job moves there.
+ * Changes to a waiting job. Send at least one field; omitted fields keep their value.
  *
- * from_step: the job forgets this step, the later ones that are no answers, and its waits.
+ * A field that is null removes the job's own value, so that the setting of its queue applies.
  *
- * null: the job has no value of its own any more, so that its queue decides.
+ * expires_in_seconds: 0 means that the job never expires.
+ * queue: the queue to move the job to.
+ * from_step: the job forgets this stored step, all later steps except answers sent to the job, and its waits.
  */
 export interface ChangesBody {
   /** 0 is served first */
@@ -241,7 +244,7 @@ export interface ConcludeBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface ConcludeManyBody {
   ids?: number[];
   jobs?: ConcludeBodyOfMany[];
@@ -280,7 +283,7 @@ export interface CopyAnswer {
   is_pushed: boolean;
 }
 
-/** How many jobs match. next: the cursor to count the others with; null: these were all. */
+/** How many jobs match. If `next` is not null, the count is partial: send `next` as `cursor` to count the rest. */
 export interface CountAnswer {
   /** how many */
   matched: number;
@@ -294,7 +297,11 @@ export interface CoveredClusterAnswer {
   problem?: string;
 }
 
-/** Which jobs to hand out. Without `count` the response is a single job. wait: seconds, may be fractional. */
+/**
+ * Which jobs to hand out. Without `count` the response is a single job.
+ *
+ * wait: how many seconds to wait if no job is ready; may be fractional.
+ */
 export interface DequeueBody {
   /** how long a job is leased */
   lease_seconds?: number;
@@ -312,14 +319,14 @@ export interface DequeueBody {
   wait?: number;
 }
 
-/** The lease ends in so many seconds, by default now, as if it had expired: the attempt counts. */
+/** The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts. */
 export interface EndLeaseBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
   in_seconds?: number;
 }
 
-/** The lease ends in so many seconds, by default now, as if it had expired: the attempt counts. */
+/** The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts. */
 export interface EndLeaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
@@ -328,7 +335,7 @@ export interface EndLeaseBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface EndLeaseManyBody {
   ids?: number[];
   jobs?: EndLeaseBodyOfMany[];
@@ -396,9 +403,10 @@ export interface EnqueuedAnswer {
 }
 
 /**
- * The ids, in the order of the request. duplicates: positions, from 0, of jobs that already existed.
+ * The ids of the jobs, in the order of the request.
  *
- * replaced: those of them whose job got the new payload and delay.
+ * duplicates: the positions, from 0, of the jobs that already existed.
+ * replaced: the positions of the duplicates whose existing job got the new payload and delay.
  */
 export interface EnqueuedManyAnswer {
   ids: number[];
@@ -418,7 +426,11 @@ export interface ErrorAnswer {
   consumer?: string | null;
 }
 
-/** One change, and the job right after it. attempt, lease_token and consumer are those of its last hand-out. */
+/**
+ * One change of a job, with the job's state after it.
+ *
+ * `attempt`, `lease_token` and `consumer` are those of the last time that the job was handed out.
+ */
 export interface EventAnswer {
   /** what happened */
   event: string;
@@ -478,16 +490,18 @@ export interface ExtendBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface ExtendManyBody {
   ids?: number[];
   jobs?: ExtendBodyOfMany[];
 }
 
 /**
- * The attempt failed. retryable: false makes the job `DEAD` at once. retry_in_seconds: replaces the backoff.
+ * The attempt failed.
  *
- * error: of long texts the end is kept.
+ * error: what went wrong; of a long text, only the end is kept.
+ * retryable: false makes the job `DEAD` at once.
+ * retry_in_seconds: the delay before the next attempt, instead of the backoff.
  */
 export interface FailBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -500,9 +514,11 @@ export interface FailBody {
 }
 
 /**
- * The attempt failed. retryable: false makes the job `DEAD` at once. retry_in_seconds: replaces the backoff.
+ * The attempt failed.
  *
- * error: of long texts the end is kept.
+ * error: what went wrong; of a long text, only the end is kept.
+ * retryable: false makes the job `DEAD` at once.
+ * retry_in_seconds: the delay before the next attempt, instead of the backoff.
  */
 export interface FailBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -515,7 +531,7 @@ export interface FailBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface FailManyBody {
   ids?: number[];
   jobs?: FailBodyOfMany[];
@@ -544,9 +560,12 @@ export interface FailedNowAnswer {
 /**
  * A queue in which attempts fail now.
  *
- * since: when that began. per_second: failed attempts over the last one to two minutes; ratio: their part of all that
- * ended. jobs: those whose last attempt failed since then, with what they share; dead: those without attempts left.
- * failure, error: the most frequent group of their errors, and the line that names its newest one.
+ * since: when the failures began.
+ * per_second: the rate of failed attempts over the last one to two minutes.
+ * ratio: the share of failed attempts among all attempts that ended in that time.
+ * jobs: how many jobs failed their last attempt since `since`; `tags` and `consumers` show what they have in common.
+ * dead: how many of these jobs have no attempts left.
+ * failure, error: the id of their most frequent group of errors, and the line that names its newest error.
  */
 export interface FailingAnswer {
   tags?: Record<string, number>;
@@ -600,7 +619,7 @@ export interface FailuresAnswer {
   next: string | null;
 }
 
-/** At least one condition. A job must match all that are given. */
+/** A filter that selects jobs. It needs at least one condition, and a job must match all that are given. */
 export interface FilterBody {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   queue?: string;
@@ -636,13 +655,13 @@ export interface FilterBody {
 }
 
 /**
- * How many jobs were changed. done: whether these were all; if false, repeat the request to continue.
+ * The result of an action on all jobs that match a filter.
  *
- * refused: how many jobs match but were not changed, by the error code.
- *
- * after: to send with the repeated request, if it takes that.
- *
- * cancelled_dependents: how many other jobs are cancelled because they depend on these.
+ * matched: how many jobs were changed.
+ * done: false if matching jobs may remain; repeat the request to continue.
+ * after: if present, send this id as `after` in the repeated request.
+ * refused: how many jobs match but were not changed, by error code.
+ * cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
  */
 export interface FilteredAnswer {
   /** how many */
@@ -681,13 +700,13 @@ export interface HealthAnswer {
   status: "alive" | "ready";
 }
 
-/** The settled job, and the next one; with `count` a list. */
+/** The concluded, failed or released job, and the next job to work on (a list if `next` had a `count`). */
 export interface JobAndNextAnswer {
   job: JobAnswer;
   next: JobAnswer[] | JobAnswer | null;
 }
 
-/** A job. Fields that do not apply to it are omitted. last_error: instead of `errors`, in lists without payloads. */
+/** A job. Fields that do not apply are omitted. In lists without payloads, `last_error` replaces `errors`. */
 export interface JobAnswer {
   /** a job's id */
   id: number;
@@ -814,7 +833,11 @@ export interface LimitAnswer {
   unset?: boolean;
 }
 
-/** All settings of a shared limit, in units; they replace the previous ones. 0: no limit. */
+/**
+ * All settings of a limit that several queues share; they replace the previous settings.
+ *
+ * The numbers count units, of which each job uses its `limit_weight`. 0 means no limit.
+ */
 export interface LimitBody {
   max_in_progress?: number;
   rate_per_second?: number;
@@ -893,17 +916,17 @@ export interface NodeAnswer {
   children?: TallyAnswer;
 }
 
-/** No fields beyond those that name the job, queue or schedule. */
+/** A request without options: it only names the job, queue or schedule. */
 export interface NothingBody {
 }
 
-/** No fields beyond those that name the job, queue or schedule. */
+/** A request without options: it only names the job, queue or schedule. */
 export interface NothingBodyOfMany {
   /** a job's id */
   id: number;
 }
 
-/** Ids, jobs, or a filter. after: only jobs with a higher id match the filter. */
+/** The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids. */
 export interface NothingManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -976,7 +999,7 @@ export interface ProgressAnswer {
 /**
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
- * step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+ * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
  */
 export interface ProgressBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -998,7 +1021,7 @@ export interface ProgressBody {
 /**
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
- * step_errors: a consumer that stores errors sends this field with all its steps, even if it is empty.
+ * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
  */
 export interface ProgressBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1013,18 +1036,18 @@ export interface ProgressBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface ProgressManyBody {
   ids?: number[];
   jobs?: ProgressBodyOfMany[];
 }
 
-/** force: also if a consumer holds the job; its reports on it then get `gone`. */
+/** `force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`. */
 export interface PurgeBody {
   force?: boolean;
 }
 
-/** Ids, jobs, or a filter. force: also if a consumer holds the job; its reports on it then get `gone`. */
+/** Ids, jobs, or a filter. `force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`. */
 export interface PurgeManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1034,7 +1057,7 @@ export interface PurgeManyBody {
   force?: boolean;
 }
 
-/** Which jobs of the queue to delete; by default the waiting ones. force: also those that consumers hold. */
+/** Which jobs of the queue to delete; by default the waiting jobs. `force` also deletes jobs in progress. */
 export interface PurgeQueueBody {
   statuses?: ("SCHEDULED" | "BLOCKED" | "QUEUED" | "IN_PROGRESS" | "CONCLUDED" | "DEAD" | "CANCELLED" | "EXPIRED")[];
   force?: boolean;
@@ -1139,13 +1162,13 @@ export interface QueuesAnswer {
   next: string | null;
 }
 
-/** from_step: the job forgets this step, and the later ones that are no answers. */
+/** With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job. */
 export interface RedriveBody {
   /** the name of a step */
   from_step?: string;
 }
 
-/** Ids, jobs, or a filter. from_step: the job forgets this step, and the later ones that are no answers. */
+/** Ids, jobs, or a filter. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job. */
 export interface RedriveManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1159,11 +1182,11 @@ export interface RedriveManyBody {
 /**
  * The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
  *
- * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
- * waits: instead of those two fields: the job sleeps until the first of these waits ends.
- *
- * begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
- * and the expiry of its queue goes on.
+ * wait_for: the name of a step; the delay ends as soon as the job has a value under this name. With `wait_for` the
+ *     default delay is 366 days, otherwise 0.
+ * waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
+ * begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
+ *     what the job used, and the job can still expire as its queue specifies.
  */
 export interface ReleaseBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -1185,11 +1208,11 @@ export interface ReleaseBody {
 /**
  * The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
  *
- * wait_for: a step: the delay ends as soon as the job has it. By default the delay is then 366 days, and otherwise 0.
- * waits: instead of those two fields: the job sleeps until the first of these waits ends.
- *
- * begun: false, without the other fields: no work on the job has begun. Rate limits then get back what the job took,
- * and the expiry of its queue goes on.
+ * wait_for: the name of a step; the delay ends as soon as the job has a value under this name. With `wait_for` the
+ *     default delay is 366 days, otherwise 0.
+ * waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
+ * begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
+ *     what the job used, and the job can still expire as its queue specifies.
  */
 export interface ReleaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1203,14 +1226,14 @@ export interface ReleaseBodyOfMany {
   id: number;
 }
 
-/** Either ids, or jobs with fields of their own. */
+/** The jobs to act on: either `ids`, or `jobs`, in which each entry has an id and its own fields. */
 export interface ReleaseManyBody {
   ids?: number[];
   jobs?: ReleaseBodyOfMany[];
   next?: DequeueBody;
 }
 
-/** The same for a settled job that is no longer kept. */
+/** The outcome for a job that is no longer stored, and the next job to work on (a list if `next` had a `count`). */
 export interface ResultAndNextAnswer {
   job: ResultAnswer;
   next: JobAnswer[] | JobAnswer | null;
@@ -1228,7 +1251,7 @@ export interface ResultAnswer {
   enqueued?: number[];
 }
 
-/** The outcome for each job, in the order of the request, and the next job; with `count` a list. */
+/** The outcome for each job, in request order, and the next job to work on (a list if `next` had a `count`). */
 export interface ResultsAndNextAnswer {
   results: ResultAnswer[];
   next: JobAnswer[] | JobAnswer | null;
@@ -1281,7 +1304,11 @@ export interface SchedulesAnswer {
   next: string | null;
 }
 
-/** The figures of a queue or type over the whole range; null: of all that are too rare to be kept apart. */
+/**
+ * The statistics of one queue or job type over the whole range.
+ *
+ * The entry whose `queue` or `type` is null sums up all that are too rare to be counted separately.
+ */
 export interface SeriesAnswer {
   /** how many */
   enqueued: number;
@@ -1420,7 +1447,7 @@ export interface StepAnswer {
   has_children?: boolean;
 }
 
-/** A value that the job keeps under a name. The first value of a name stays. */
+/** A step: a value that the job stores under a name. The first value stored under a name is never replaced. */
 export interface StepBody {
   /** the name of a step */
   name: string;
@@ -1441,7 +1468,11 @@ export interface StepErrorAnswer {
   will_retry?: boolean;
 }
 
-/** The error of a step; null removes it. will_retry: the step runs again after a wait for its name. */
+/**
+ * The error of a failed step of a job. An `error` of null removes the stored error.
+ *
+ * will_retry: true if the step runs again after the job has waited under the step's name.
+ */
 export interface StepErrorBody {
   /** the name of a step */
   name: string;
@@ -1564,7 +1595,7 @@ export interface TransferBody {
   to?: string | null;
 }
 
-/** Ids or a filter, and the changes. after: only jobs with a higher id match the filter. */
+/** Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids. */
 export interface UpdateManyBody {
   changes: ChangesBody;
   ids?: number[];
@@ -1598,10 +1629,10 @@ export interface WaitAnswer {
 }
 
 /**
- * A wait for the first answer under one of `names`, for `seconds` at most, by default 366 days.
+ * Lets a job sleep until it is sent an answer under one of `names`, for at most `seconds` (default 366 days).
  *
- * answers_seen: how many answers under these names the consumer has used already. number: a wait with a higher one
- * replaces the wait for the same names that has begun.
+ * answers_seen: how many answers under these names the consumer has used; if the job has more, it is ready at once.
+ * number: if the job already has a wait for the same names, a wait with a higher number replaces it.
  */
 export interface WaitBody {
   names: string[];
@@ -1627,7 +1658,11 @@ export interface JobHistoryAnswer {
   forgotten?: number;
 }
 
-/** The last hour or day, oldest period first. The last one is not over. series: the worst first. */
+/**
+ * Job statistics of the last hour or day, oldest period first. The last period is not over yet.
+ *
+ * series: the totals of each queue or type, those with the most dead jobs and failed attempts first.
+ */
 export interface StatisticsHistoryAnswer {
   range: string;
   /** how many */
@@ -1686,7 +1721,7 @@ export interface Routes {
     body: undefined;
     answer: ClustersAnswer;
   };
-  /** For nodes of other clusters: shows the settings that they copy. */
+  /** Shows the settings of a queue that nodes of other clusters copy; only those nodes need this call. */
   "GET /clusters/queues/{name}": {
     parameters: { name: string; consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;
@@ -1896,7 +1931,7 @@ export interface Routes {
     body: FailManyBody;
     answer: ResultsAnswer | ResultsAndNextAnswer;
   };
-  /** Counts the unfinished jobs in the queues of a dequeue, in all clusters. */
+  /** Counts the unfinished jobs, in all clusters, in the queues that a dequeue with this body would take from. */
   "POST /jobs/left": {
     parameters: Record<string, never>;
     body: DequeueBody;
@@ -2010,7 +2045,7 @@ export interface Routes {
     body: PurgeQueueBody;
     answer: FilteredAnswer;
   };
-  /** Retries all dead jobs of a queue, and its dead letters. */
+  /** Retries all dead jobs of a queue, including those that were moved to its dead-letter queue. */
   "POST /queues/{name}/redrive": {
     parameters: { name: string; };
     body: NothingBody;
@@ -2058,13 +2093,13 @@ export interface Routes {
     body: NothingBody;
     answer: ScheduleAnswer;
   };
-  /** Resumes a schedule, from its next slot on. */
+  /** Resumes a paused schedule, starting with its next scheduled time. */
   "POST /schedules/{name}/resume": {
     parameters: { name: string; };
     body: NothingBody;
     answer: ScheduleAnswer;
   };
-  /** Enqueues the job of a schedule now, beside its slots. */
+  /** Enqueues the job of a schedule now, in addition to its scheduled runs. */
   "POST /schedules/{name}/run": {
     parameters: { name: string; };
     body: NothingBody;
