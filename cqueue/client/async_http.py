@@ -45,7 +45,13 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See `asyncio.Protocol`."""
         self.transport = cast("asyncio.Transport", transport)
-        self._descriptor = transport.get_extra_info("socket").fileno()
+
+    def join_pool(self) -> None:
+        """Count this connection as open, until `connection_lost`.
+
+        `connection_made` is too early for that: if the task that connects is cancelled, uvloop reports no loss.
+        """
+        self._descriptor = self.transport.get_extra_info("socket").fileno()
         self._opened.add(self)
 
     def get_buffer(self, _size_hint: int) -> memoryview:
@@ -267,7 +273,8 @@ class Http:
             except OSError as error:
                 why = why_failed(error)
             else:
-                if not connection.responses.is_over:
+                if not connection.responses.is_over and not connection.transport.is_closing():
+                    connection.join_pool()
                     return connection
         return NotSent(why)
 

@@ -22,6 +22,8 @@ CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
 
 _OK: Final = 200
+_ARRIVED_S: Final = 0.05
+"""How long to wait for a response after the request could not be sent to its end."""
 
 
 class Connection:
@@ -44,10 +46,10 @@ class Connection:
                 self._answer_s = answer_s
             for start in range(0, len(data), PIECE_BYTES):
                 self.socket.sendall(data[start : start + PIECE_BYTES])
-        except TimeoutError as error:
-            self._fail(error)
         except OSError:
-            # A node that refuses a large body closes the connection early. Its response may be there to read.
+            # A server that refuses a large body closes the connection or stops reading. Its response may have arrived.
+            with suppress(OSError):
+                self.socket.settimeout(_ARRIVED_S)
             self.read_all()
             self.responses.end(None)
 
@@ -56,15 +58,12 @@ class Connection:
         try:
             self.responses.feed(self.socket.recv(PIECE_BYTES))
         except OSError as error:
-            self._fail(error)
+            self.responses.end(why_failed(error))
 
     def read_all(self) -> None:
         """Wait for the rest of the response."""
         while not self.responses.is_over:
             self.read()
-
-    def _fail(self, error: OSError) -> None:
-        self.responses.end(why_failed(error))
 
 
 class Http:

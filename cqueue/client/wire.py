@@ -12,6 +12,8 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+import msgspec
+
 from cqueue import __version__
 from cqueue.client.retry import Answer, Lost, Send
 
@@ -121,9 +123,9 @@ class Responses:
     def feed(self, data: bytes) -> None:
         """Read what has arrived. No data: the other end has closed the connection."""
         if not data:
-            # A body without a length ends with its connection.
+            # A body without a length ends with its connection. Only JSON shows whether such a body is complete.
             has_length = "content-length" in self.headers or "transfer-encoding" in self.headers
-            self.end(None if self.status and not has_length else CLOSED)
+            self.end(None if self.status and not has_length and not self._is_cut_json() else CLOSED)
             return
         try:
             self._parser.feed_data(data)
@@ -133,6 +135,14 @@ class Responses:
             self._head_bytes += len(data)
             if self._head_bytes > HEAD_BYTES_MAX:
                 self.end("the headers of the response have no end")
+
+    def _is_cut_json(self) -> bool:
+        if "json" in self.headers.get("content-type", ""):
+            try:
+                msgspec.json.decode(b"".join(self._parts), type=msgspec.Raw)
+            except msgspec.DecodeError:
+                return True
+        return False
 
     def end(self, failure: str | None) -> None:
         """Give up the connection. A response that is complete stays so."""

@@ -7,7 +7,9 @@ import gzip
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,7 +75,7 @@ def serving(response: bytes, closed: threading.Semaphore | None = None) -> Itera
         b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + WHOLE,
         OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n",
         OK + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n%b" % (len(ZIPPED), ZIPPED),
-        b"HTTP/1.0 200 OK\r\n\r\n{}",
+        b"HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{}",
     ],
     ids=["length", "twice", "interim", "chunks", "gzip", "until the end"],
 )
@@ -91,6 +93,8 @@ def test_each_form_of_a_response_is_read(send_all: SendAll, response: bytes) -> 
     [
         b"",
         WHOLE[:-1],
+        OK + b"Content-Type: application/json\r\n\r\n",
+        OK + b'Content-Type: application/json\r\n\r\n{"id":1',
         b"SSH-2.0-OpenSSH\r\n",
         OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n",
         OK + b"Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{}",
@@ -108,6 +112,35 @@ def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, b"{}", 0.05)
         assert send_all([request, request._replace(body=bytes(20 << 20))], int) == [Lost("timed out")] * 2
+
+
+@both
+def test_a_refusal_is_read_although_the_server_does_not_read_the_body(send_all: SendAll) -> None:
+    """Some proxies answer a large request at once, and leave its connection open."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, bytes(20 << 20), 2)
+        replies = threads.submit(send_all, [request], int)
+        with listener.accept()[0] as connection:
+            connection.recv(1)
+            connection.sendall(b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n")
+            assert [reply[0] for reply in replies.result()] == [413]
+
+
+def test_a_client_closes_after_a_call_was_cancelled_while_it_connected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In that case uvloop reports that the connection was made, but never that it was lost."""
+
+    async def connect(make: Callable[[], asyncio.Protocol], *_address: object) -> None:
+        make().connection_made(Mock())
+        raise asyncio.CancelledError
+
+    async def main() -> None:
+        monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", connect)
+        http = async_http.Http(Tls())
+        with pytest.raises(asyncio.CancelledError):
+            await http.send(Send("http://127.0.0.1", "GET", "/", {}, None, 30))
+        await asyncio.wait_for(http.close(), 30)
+
+    asyncio.run(main())
 
 
 def test_a_header_cannot_become_two() -> None:
