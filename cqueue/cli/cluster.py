@@ -142,10 +142,10 @@ def add(member: str, nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
 def remove(member: str, nodes: NodeOptions, *, as_json: bool) -> None:
     """Remove the node HOST:PORT from the cluster, whether it runs or not.
 
-    If the node is the leader, it transfers its leadership first. A removed node keeps running but refuses requests:
-    stop it, and do not start it again with its data.
+    If the node is the leader, it transfers its leadership first. A removed node keeps running but refuses requests,
+    so stop it. `cqueue cluster add` can bring it back later.
     """
-    _order(nodes, calls.remove_member(member), f"{member} is not a member", as_json=as_json)
+    _order(nodes, calls.remove_member(member), f"{member} is not a member any more", as_json=as_json)
 
 
 @cluster.command(cls=Command, examples=[("cqueue cluster transfer", "move leadership to the most up-to-date member")])
