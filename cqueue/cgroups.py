@@ -5,13 +5,14 @@ Sources: the kernel's admin-guide/cgroup-v2; for version 1, scheduler/sched-bwc 
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from math import ceil
 from pathlib import Path, PurePosixPath
 from typing import Final
+
+from cqueue.system.processes import allowed_cores
 
 MEMBERSHIPS: Final = Path("/proc/self/cgroup")
 MOUNTS: Final = Path("/sys/fs/cgroup")
@@ -25,7 +26,7 @@ _UNLIMITED_BYTES: Final = 2**62
 
 def usable_cores() -> int:
     """The number of cores that this process can keep busy. A quota of 1.5 cores counts as 2."""
-    return min([len(os.sched_getaffinity(0)), *map(ceil, _cpu_quotas())])
+    return min([allowed_cores(), *map(ceil, _cpu_quotas())])
 
 
 def _cpu_quotas() -> Iterator[float]:

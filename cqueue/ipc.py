@@ -47,16 +47,11 @@ Both ends are processes of one node, started together, so the protocol has no ve
 from __future__ import annotations
 
 import struct
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
-
-DIRECTORY_CHARS_MAX: Final = 64
-"""The path of a unix socket has at most 103 characters, on macOS."""
 
 OPERATE: Final = 1
 QUERY: Final = 2
@@ -99,12 +94,6 @@ REPLY: Final = struct.Struct(">IIBQ")
 
 Frame = tuple[int, int, int, bytes]
 """A request as `(request_id, kind, wait_ms, body)`, or a reply as `(request_id, outcome, index, body)`."""
-
-
-def socket_directory() -> Path:
-    """Where to make unix sockets: the directory for temporary files, unless its path is too long."""
-    directory = tempfile.gettempdir()
-    return Path(directory if len(directory) <= DIRECTORY_CHARS_MAX else "/tmp")  # noqa: S108 - see above
 
 
 def _one_of(*words: str) -> Meta:

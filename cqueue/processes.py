@@ -1,7 +1,6 @@
 """Starts processes that must not outlive their parent, and tunes the memory management of long-running ones.
 
-On Linux the kernel ends the children, which works even if the parent is killed. Elsewhere `die_with_parent` does
-nothing, and processes have to watch their parent themselves.
+Forks need Unix. `cqueue.system.processes` says how each system ends a child whose parent was killed.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from typing import Final, NoReturn, Protocol
 
 from cqueue import logs
 from cqueue.errors import Unusable
+from cqueue.system.processes import die_with_parent
 
 log = logs.of(__name__)
 
@@ -40,26 +40,11 @@ ALLOCATION_KEPT_BYTES: Final = 4 * 1024 * 1024
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 """Source: mallopt(3)."""
-_PR_SET_PDEATHSIG: Final = 1
-"""Source: prctl(2). Survives exec; cleared in a forked child."""
 
 FOUND_BYTES_MAX: Final = 4096
 """A pipe buffers this much, so the child never has to wait for its parent to read."""
 NICE: Final = 5
 """Gives the child about a third of the loop's share, when both compete for one core."""
-
-
-def die_with_parent(parent_pid: int | None = None) -> None:
-    """Have the kernel send SIGKILL to this process as soon as its parent ends, for whatever reason.
-
-    The "parent" is the thread that forked this process, so fork from a main thread. If it ended before this call, no
-    signal would arrive: with its pid, the process then ends itself.
-    """
-    if sys.platform != "linux":
-        return
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if parent_pid is not None and os.getppid() != parent_pid:
-        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def keep_freed_memory() -> None:

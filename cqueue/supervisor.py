@@ -18,10 +18,9 @@ import os
 import select
 import signal
 import socket
-import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -29,6 +28,7 @@ from cqueue import clusters, logs
 from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, EXIT_PORT_TAKEN, Settings
 from cqueue.errors import Unusable
 from cqueue.processes import fork
+from cqueue.system import signals, sockets
 from cqueue.tls import TlsFiles
 from cqueue.web.auth.authenticator import Access
 
@@ -61,7 +61,7 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
     Raises:
         Unusable: the node cannot start; the message says why.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    signals.hold(_SIGNALS)
     logs.configure(settings.log_level, settings.log_format)
     with _files_may_change():
         access = Access(settings)
@@ -72,8 +72,7 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
         if code:
             return code
     listener = bind(settings)
-    with listener:
-        inbox, inbox_path = _listen_for_workers()
+    with listener, _listen_for_workers() as (inbox, inbox_path):
         with inbox:
             ready, started = os.pipe()
             replica = fork(lambda: _run_replica(settings, listener, inbox, started, clock), ignore_interrupt=True)
@@ -119,17 +118,17 @@ def _watch(children: dict[int, str], replica: int, web: int, renew: Callable[[],
     """
     pause_s = 0.0
     while True:
-        signalled = signal.sigtimedwait(_SIGNALS, pause_s) if pause_s else signal.sigwaitinfo(_SIGNALS)
-        if signalled is None or signalled.si_signo == signal.SIGHUP:
+        signalled = signals.wait(_SIGNALS, pause_s or None)
+        if signalled is None or signalled == signal.SIGHUP:
             before_s = pause_s if signalled is None else 0.0
             pause_s = 0.0 if renew() else min(max(2 * before_s, _RENEW_S_MIN), _RENEW_S_MAX)
-        elif signalled.si_signo == signal.SIGCHLD:
+        elif signalled == signal.SIGCHLD:
             for pid, code in _reap():
                 name = children.pop(pid, None)
                 if name is not None:
                     return _fail(children, name, code)
         else:
-            log.info("node_stopping", signal=signal.Signals(signalled.si_signo).name)
+            log.info("node_stopping", signal=signal.Signals(signalled).name)
             until_s = time.monotonic() + STOP_S_MAX
             is_web_clean = _stop(children, web, WEB_STOP_S_MAX)
             is_replica_clean = _stop(children, replica, until_s - time.monotonic())
@@ -200,7 +199,7 @@ def _stop(children: dict[int, str], pid: int, patience_s: float) -> bool:
             log.warning("process_killed", process=children[pid])
             os.kill(pid, signal.SIGKILL)
             left_s = 1.0
-        signal.sigtimedwait({signal.SIGCHLD}, left_s)
+        signals.wait({signal.SIGCHLD}, left_s)
         for ended, ended_code in _reap():
             children.pop(ended, None)
             if ended == pid:
@@ -242,24 +241,16 @@ def _run_web(settings: Settings, access: Access, listener: socket.socket, inbox_
         gunicorn.serve(settings, access, listener.fileno(), inbox_path)
 
 
-def _listen_for_workers() -> tuple[socket.socket, str]:
-    """Listen on an unlinked unix socket; returns it and the path under which the web workers reach it.
-
-    The workers inherit a descriptor of the socket's file and connect through it (proc_pid_fd(5)). A node therefore
-    leaves no files behind, however it ends, and the path is never too long, whatever TMPDIR is.
-    """
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        with tempfile.TemporaryDirectory(prefix="cqueue-") as name:
-            directory = os.open(name, os.O_PATH)
-            listener.bind(f"/proc/self/fd/{directory}/replica.sock")
-            file = os.open("replica.sock", os.O_PATH, dir_fd=directory)
-            os.close(directory)
-    except OSError as error:
-        listener.close()
-        raise Unusable(f"TMPDIR: a writable directory is needed: {error.strerror}") from error
-    listener.listen(_BACKLOG)
-    return listener, f"/proc/self/fd/{file}"
+@contextmanager
+def _listen_for_workers() -> Iterator[tuple[socket.socket, str]]:
+    """Listen on a unix socket; yields it and the path under which the web workers reach it."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener, ExitStack() as stack:
+        try:
+            path = stack.enter_context(sockets.bound_privately(listener))
+        except OSError as error:
+            raise Unusable(f"TMPDIR: a writable directory is needed: {error.strerror}") from error
+        listener.listen(_BACKLOG)
+        yield listener, path
 
 
 def bind(settings: Settings) -> socket.socket:

@@ -6,10 +6,15 @@
         job = q.dequeue()
 
 It runs the replica and the HTTP routes of `cqueue serve`, in two threads instead of processes. `cqueue.pytest_plugin`
-provides it as the pytest fixture `cqueue_queue`.
+provides it as the pytest fixture `cqueue_queue`. On Windows, importing this module raises `Unusable`.
 """
 
+# ruff: noqa: E402 - the libraries of a node cannot even be imported on Windows, so the system is checked first
 from __future__ import annotations
+
+from cqueue import system
+
+system.require_unix("cqueue.testing")
 
 import socket
 import tempfile
@@ -38,6 +43,8 @@ from cqueue.config import Settings
 from cqueue.errors import Unavailable
 from cqueue.raft.clock import SystemClock
 from cqueue.replica import event_loop
+from cqueue.system.files import raise_low_limit_of_open_files
+from cqueue.system.sockets import socket_directory
 from cqueue.tasks.app import App
 from cqueue.tasks.contexts import TaskContext, current, made_up_job
 from cqueue.web.replica.link import ReplicaLink
@@ -98,8 +105,9 @@ class LocalQueue(Client):
 @contextmanager
 def queue() -> Iterator[LocalQueue]:
     """Start an empty queue; it is deleted at the end of the `with` statement. Until then, every `App` talks to it."""
+    raise_low_limit_of_open_files()
     settings = Settings()
-    with tempfile.TemporaryDirectory(prefix="cqueue-", dir=ipc.socket_directory()) as directory:
+    with tempfile.TemporaryDirectory(prefix="cqueue-", dir=socket_directory()) as directory:
         path = Path(directory) / "inbox.sock"
         with (
             _Replica(settings, path) as replica,

@@ -19,9 +19,12 @@ from typing import Any, Final
 import click
 
 from cqueue import __version__
-from cqueue.cli.command import SERVER_COMMANDS, Command, Exit, check_version, has_server, stand_in
+from cqueue.cli.command import Command, Exit, check_version, has_server, stand_in
 from cqueue.client.extras import NotInstalled
 from cqueue.errors import CqueueError
+from cqueue.system import terminal
+from cqueue.system.files import raise_low_limit_of_open_files
+from cqueue.system.processes import restart_for_forks
 from cqueue.text_output import escaped
 
 HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
@@ -54,6 +57,8 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
 }
 """{heading in the help: modules of `cqueue.cli`, each with commands in it}."""
 _MODULES: Final = {name: module for homes in HOMES.values() for module, names in homes for name in names.split()}
+_FORKING: Final = frozenset({"serve", "dev", "worker", "work"})
+"""The commands whose forks use the network, or run code of the user."""
 
 
 SYNONYMS: Final[Mapping[str, str]] = {
@@ -85,7 +90,12 @@ class _Cli(click.Group):
         """Run as a program. Collecting garbage during imports and at the exit would take a third of a short command."""
         gc.set_threshold(10_000)
         atexit.register(gc.freeze)
-        return super().__call__(*args, **extra)
+        if not args and _FORKING.intersection(_with_command(sys.argv[1:])[:1]):
+            restart_for_forks()
+        raise_low_limit_of_open_files()
+        terminal.use_utf8()
+        # On Windows, click would replace patterns and variables in arguments, such as those in a payload.
+        return super().__call__(*args, windows_expand_args=False, **extra)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [*_MODULES, *super().list_commands(ctx)]
@@ -93,8 +103,8 @@ class _Cli(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _MODULES:
             return super().get_command(ctx, cmd_name)
-        if cmd_name in SERVER_COMMANDS and not has_server():
-            return stand_in(cmd_name)
+        if (replacement := stand_in(cmd_name)) is not None:
+            return replacement
         try:
             module = import_module(f"cqueue.cli.{_MODULES[cmd_name]}")
         except ImportError:
@@ -130,10 +140,8 @@ class _Cli(click.Group):
         return super().main(*args, **extra)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """See `click.Command`. If the first argument is a setting, such as `--port`, the command is `serve`."""
-        if args and args[0].startswith("--") and _is_setting(args[0].partition("=")[0]):
-            args = ["serve", *args]
-        return super().parse_args(ctx, args)
+        """See `click.Command`."""
+        return super().parse_args(ctx, _with_command(args))
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -154,10 +162,18 @@ class _Cli(click.Group):
             raise click.UsageError(f"{escaped(error.object[:60])}: is not UTF-8") from error
         except KeyboardInterrupt:
             ctx.exit(Exit.INTERRUPTED)
-        except BrokenPipeError:
+        except OSError as error:
+            if not terminal.is_closed_pipe(error):
+                raise
             # Discard what is still buffered: the flush at exit would fail again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             ctx.exit(Exit.CLOSED)
+
+
+def _with_command(args: list[str]) -> list[str]:
+    """The arguments, with `serve` before them if the first one is a setting, such as `--port`."""
+    is_setting = args and args[0].startswith("--") and _is_setting(args[0].partition("=")[0])
+    return ["serve", *args] if is_setting else args
 
 
 def _is_setting(flag: str) -> bool:

@@ -21,6 +21,7 @@ from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, administer, node_option
 from cqueue.cli.command import Command, Exit
 from cqueue.errors import Unusable
+from cqueue.system import files
 from cqueue.text_output import escaped
 
 if TYPE_CHECKING:
@@ -87,8 +88,7 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
         yield sys.stdout.buffer.write
         sys.stdout.buffer.flush()
         return
-    from cqueue.raft.data_directory import sync_directory  # noqa: PLC0415 - as above
-    from cqueue.raft.snapshots import PacedWriter  # noqa: PLC0415
+    from cqueue.raft.snapshots import PacedWriter  # noqa: PLC0415 - as above
 
     path = Path(file)
     # The default action of SIGTERM would leave the temporary file behind.
@@ -97,13 +97,13 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".part", dir=path.parent)
         part = Path(name)
         try:
-            target = PacedWriter(descriptor)
-            yield target.write
-            target.sync()
+            with os.fdopen(descriptor, "wb", buffering=0):  # Windows cannot rename a file that is open
+                target = PacedWriter(descriptor)
+                yield target.write
+                target.sync()
             part.replace(path)
-            sync_directory(path.parent)
+            files.sync_directory(path.parent)
         finally:
-            os.close(descriptor)
             part.unlink(missing_ok=True)
     except OSError as error:
         raise Unusable(f"{file}: cannot be written: {error.strerror}") from error

@@ -72,10 +72,10 @@ def _lifecycles(client: Client, queue: str, batch: int, payload_bytes: int, unti
     took: list[_Took] = []
 
     def timed(verb: str, call: Callable[[], Any]) -> Any:
-        began_s = time.monotonic()
+        began_s = time.perf_counter()  # the monotonic clock of Windows has steps of 16 ms
         result = call()
         jobs = len(result) if isinstance(result, list) else int(result is not None)
-        took.append(_Took(verb, jobs, time.monotonic() - began_s))
+        took.append(_Took(verb, jobs, time.perf_counter() - began_s))
         return result
 
     while time.monotonic() < until_s:

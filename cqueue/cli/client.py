@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import stat
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import cache, wraps
@@ -31,6 +30,7 @@ from cqueue.client.request import Request, RetryMode
 from cqueue.client.retry import Answer, Lost, Reply, RetryPolicy, Send
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable, Unusable
+from cqueue.system import files
 from cqueue.text_input import UnreadableText, parse_toml, to_text
 
 T = TypeVar("T")
@@ -235,7 +235,7 @@ def _read_config(file: Path) -> dict[str, Any]:
         items_are_text = not isinstance(value, list) or all(isinstance(item, str) for item in value)
         if not isinstance(value, kinds) or isinstance(value, bool) or not items_are_text:
             raise wrong(f"{key}: expected {expected}")
-    if "token" in found and mode & (stat.S_IRWXG | stat.S_IRWXO):
+    if "token" in found and files.is_open_to_others(mode):
         raise wrong("other users can read the token in it: chmod 600 it, or use token_file")
     return found
 

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 import click
 import msgspec
 
+from cqueue import system
 from cqueue.addresses import is_address
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, administer, json_option, node_option, with_body
@@ -230,6 +231,7 @@ def bootstrap(
 
 
 def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
+    system.require_unix("--data-dir")
     if not has_server():
         raise needs_server("--data-dir")
     from cqueue.raft import forced_bootstrap  # noqa: PLC0415 - part of the server, not needed for --help

@@ -13,7 +13,7 @@ from typing import Any, Final, Self
 
 import click
 
-from cqueue import __version__
+from cqueue import __version__, system
 from cqueue.errors import CqueueError, OutcomeUnknown, Unavailable, Unusable
 
 
@@ -122,6 +122,8 @@ def log_level_option(default: str) -> Decorator:
 
 SERVER_COMMANDS: Final = frozenset({"serve", "dev", "backup", "restore", "inspect", "token", "tls", "simulate"})
 """Those that run parts of the server."""
+UNIX_COMMANDS: Final = SERVER_COMMANDS - {"backup"}
+"""Those that run a node, or work on its files. `backup` only calls a node."""
 _INSTALL: Final = f"pip install cqueue-server=={__version__}"
 
 
@@ -148,11 +150,17 @@ def check_version() -> None:
         raise Unusable(text, exit_code=Exit.USAGE)
 
 
-def stand_in(name: str) -> click.Command:
-    """A command that takes any arguments, and fails with what to install."""
+def stand_in(name: str) -> click.Command | None:
+    """If a command cannot run here: a command that takes any arguments, and fails with the remedy."""
+    if name in UNIX_COMMANDS and not system.IS_UNIX:
+        error, short_help = system.needs_unix(f"cqueue {name}"), "Needs WSL or a container."
+    elif name in SERVER_COMMANDS and not has_server():
+        error, short_help = needs_server(f"cqueue {name}"), "Needs cqueue-server."
+    else:
+        return None
 
     def fail(**_: object) -> None:
-        raise needs_server(f"cqueue {name}")
+        raise error
 
     return click.Command(
         name,
@@ -160,5 +168,5 @@ def stand_in(name: str) -> click.Command:
         params=[click.Argument(["arguments"], nargs=-1, type=click.UNPROCESSED)],
         context_settings={"ignore_unknown_options": True},
         add_help_option=False,
-        short_help="Needs cqueue-server.",
+        short_help=short_help,
     )

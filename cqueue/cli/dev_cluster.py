@@ -28,8 +28,8 @@ import click
 import msgspec
 
 from cqueue.errors import CqueueError, Refused, Unavailable, Unusable
-from cqueue.ipc import socket_directory
 from cqueue.raft.clock import SystemClock
+from cqueue.system.sockets import CAN_RESERVE_PORTS, socket_directory
 
 if TYPE_CHECKING:
     from cqueue.config import Settings
@@ -110,15 +110,19 @@ def _raft_port(wanted: int) -> int:
     """Reserve the wanted port, or any free one if it is in use.
 
     Consecutive ports make the nodes easy to recognise in `/cluster`. The port stays bound here, without listening, so
-    that no other process gets it while the node is down.
+    that no other process gets it while the node is down, if the system allows that.
     """
     for port in (wanted, 0):
         kept = socket.socket()
         kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         with suppress(OSError, OverflowError):
             kept.bind(("127.0.0.1", port))
-            _KEPT.append(kept)
-            return int(kept.getsockname()[1])
+            found = int(kept.getsockname()[1])
+            if CAN_RESERVE_PORTS:
+                _KEPT.append(kept)
+            else:
+                kept.close()
+            return found
         kept.close()
     raise Unusable("no port is free on 127.0.0.1")
 

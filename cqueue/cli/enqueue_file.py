@@ -12,7 +12,6 @@ Without a state file, errors name the line to go on with, and a resumed run may 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import sys
@@ -36,6 +35,7 @@ from cqueue.cli.tables import Reading, Table
 from cqueue.client.jobs import EnqueuedIds
 from cqueue.client.request import Request, RetryMode, reader
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable, Unusable
+from cqueue.system import files
 from cqueue.text_input import why_not_json
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ def enqueue(
     Raises:
         CqueueError: not all jobs were added. Its detail says how far the import got.
     """
-    began_s = time.monotonic()
+    began_s = time.perf_counter()
     with _opened(file) as source, connect(nodes) as client:
         name = "stdin" if file == _STDIN else file
         found = file_formats.read(name, source, how, options)
@@ -97,7 +97,7 @@ def enqueue(
             error.detail += f"; {where_it_is}"
             raise
         run.finish()
-    seconds = time.monotonic() - began_s
+    seconds = time.perf_counter() - began_s
     if as_json:
         result = {"jobs": run.jobs, "duplicates": run.duplicates, "lines": run.state.line, "seconds": seconds}
         output.line(result)
@@ -145,7 +145,7 @@ def _opened(file: str) -> Iterator[BinaryIO]:
         raise Unusable(f"{file}: cannot be read: {error.strerror}", exit_code=Exit.USAGE) from error
     with source:
         try:
-            fcntl.flock(source, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.lock(source.fileno())
         except OSError as error:
             raise Unusable(f"{file}: another cqueue is adding it") from error
         yield source
@@ -167,12 +167,12 @@ def _progress(source: BinaryIO, run: _Run) -> Iterator[Callable[[], None]]:
         TextColumn("{task.fields[rate]}/s"),
         TimeRemainingColumn(compact=True),
     )
-    began_s = time.monotonic()
+    began_s = time.perf_counter()
     with Progress(*columns, console=output.console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=total, completed=run.state.offset, jobs="0", rate="0")
 
         def show() -> None:
-            rate = run.jobs / (time.monotonic() - began_s)
+            rate = run.jobs / (time.perf_counter() - began_s)
             done = source.tell() if total else run.state.offset
             progress.update(task, completed=done, jobs=f"{run.jobs:,}", rate=f"{rate:,.0f}")
 
@@ -324,7 +324,7 @@ class _Run:
             with new.open("wb") as file:
                 file.write(msgspec.json.encode(self.state))
                 file.flush()
-                os.fsync(file.fileno())
+                files.sync(file.fileno())
             new.replace(self._where)
         except OSError as error:
             raise Unusable(f"{self._where}: cannot be written: {error.strerror}") from error

@@ -160,7 +160,7 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
 
 def _follow_parent(parent_pid: int) -> None:
     """In a process of the pool: leave Ctrl-C to the command, and end when the command is killed."""
-    from cqueue.processes import die_with_parent  # noqa: PLC0415 - only these processes need it
+    from cqueue.system.processes import die_with_parent  # noqa: PLC0415 - only these processes need it
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     die_with_parent(parent_pid)

@@ -6,15 +6,11 @@ import, so it is imported only when something is drawn.
 
 from __future__ import annotations
 
-import os
 import re
-import select
 import sys
-import termios
 import time
-import tty
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -25,6 +21,7 @@ from cqueue.cli.client import NodeOptions, change_options, connect
 from cqueue.cli.command import Command, number_option
 from cqueue.client.extras import require
 from cqueue.errors import CqueueError, Refused
+from cqueue.system import terminal
 from cqueue.text_output import escaped
 
 if TYPE_CHECKING:
@@ -133,7 +130,7 @@ def _screen(client: Client, interval: float) -> None:
     # Ctrl-C exits at any time, also during a request.
     with (
         suppress(KeyboardInterrupt),
-        _keys(),
+        terminal.single_keys(),
         Live(console=console, screen=True, auto_refresh=False, vertical_overflow="crop") as live,
     ):
         while True:
@@ -154,30 +151,16 @@ def _screen(client: Client, interval: float) -> None:
                     return
 
 
-@contextmanager
-def _keys() -> Iterator[None]:
-    """Read single keys from the terminal, without echo."""
-    before = termios.tcgetattr(sys.stdin)
-    tty.setcbreak(sys.stdin)
-    try:
-        yield
-    finally:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
-
-
 _END: Final = "end of input"
 _LEAVE: Final = frozenset(("q", "Q", _END))
 _KEY: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z~]|.", re.DOTALL)
 """An escape sequence, such as that of an arrow, or a character."""
-_TYPED_BYTES_MAX: Final = 1_024
 
 
 def _typed(until_s: float) -> list[str]:
     """The next keys; none if there are none until this time."""
-    if not select.select([sys.stdin], [], [], max(until_s - time.monotonic(), 0))[0]:
-        return []
-    # Not through `sys.stdin`, whose buffer `select` does not see.
-    return _KEY.findall(os.read(sys.stdin.fileno(), _TYPED_BYTES_MAX).decode(errors="replace")) or [_END]
+    keys = terminal.read_keys(max(until_s - time.monotonic(), 0))
+    return [] if keys is None else _KEY.findall(keys) or [_END]
 
 
 # -- the screen ------------------------------------------------------------------------------------

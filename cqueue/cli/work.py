@@ -6,17 +6,22 @@ import shutil
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from threading import Event
+from typing import TYPE_CHECKING
 
 import click
 
-from cqueue import logs
+from cqueue import logs, system
 from cqueue.cli.client import NodeOptions, connect, nodes_option
 from cqueue.cli.command import Command, Exit, log_level_option, number_option
 from cqueue.cli.job_selection import queues_option, types_option
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused, Unusable
 from cqueue.worker.supervisor import RunningSessions, Supervisor
+
+if TYPE_CHECKING:
+    from cqueue.worker.worker import Worker
 
 
 @click.command(
@@ -82,7 +87,8 @@ def work(  # noqa: PLR0917 - click passes them by name
     from cqueue.worker.subprocess_handler import Program  # noqa: PLC0415 - only this command loads the worker
     from cqueue.worker.worker import Worker  # noqa: PLC0415
 
-    if shutil.which(command[0]) is None:
+    program = shutil.which(command[0])
+    if program is None:
         raise click.BadParameter(f"{command[0]}: there is no such program", param_hint="COMMAND")
     logs.configure(log_level, "auto")
     try:
@@ -104,24 +110,33 @@ def work(  # noqa: PLR0917 - click passes them by name
         raise click.BadParameter(str(error), param_hint="--node") from error
     if until_empty:
         _expect_node(nodes)
+    variables = {"CQUEUE_NODE": nodes.urls[0]}
+    if not system.IS_UNIX:
+        from cqueue.system.job_objects import JobObjects  # noqa: PLC0415 - only Windows needs it
+
+        # By its name alone, Windows finds only a program that ends in .exe.
+        worker.job(*types)(Program((program, *command[1:]), kill_after, variables, JobObjects(), Event()).run)
+        sys.exit(_run(worker, until_empty=until_empty))
     # More than `concurrency`, so that new jobs can start while cancelled ones are still being stopped.
     running, stopping = RunningSessions(4 * concurrency), Event()
-    worker.job(*types)(Program(command, kill_after, {"CQUEUE_NODE": nodes.urls[0]}, running, stopping).run)
+    worker.job(*types)(Program(command, kill_after, variables, running, stopping).run)
 
     def stop() -> None:
         stopping.set()
         worker.stop()
 
-    def run() -> int:
-        try:
-            worker.run(until_empty=until_empty)
-        except CqueueError as error:
-            raise Unusable(error.detail, exit_code=Exit.of(error)) from error
-        except OSError as error:
-            raise Unusable(f"a file for TLS cannot be used: {error}") from error
-        return Exit.DONE
-
+    run = partial(_run, worker, until_empty=until_empty)
     sys.exit(Supervisor(run, stop, running, kill_after_s=kill_after, grace_s=grace).run())
+
+
+def _run(worker: Worker, *, until_empty: bool) -> int:
+    try:
+        worker.run(until_empty=until_empty)
+    except CqueueError as error:
+        raise Unusable(error.detail, exit_code=Exit.of(error)) from error
+    except OSError as error:
+        raise Unusable(f"a file for TLS cannot be used: {error}") from error
+    return Exit.DONE
 
 
 def _expect_node(nodes: NodeOptions) -> None:

@@ -25,7 +25,8 @@ from cqueue.cli.command import Command, Decorator, Exit
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.client.extras import require
 from cqueue.errors import Unusable
-from cqueue.processes import die_with_parent
+from cqueue.system import signals
+from cqueue.system.processes import die_with_parent
 
 if TYPE_CHECKING:
     from cqueue.worker.worker import Worker
@@ -137,6 +138,10 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     _configure(found, **options)
     if isinstance(found, AppWorker):
         found.sets_schedules = not no_schedules
+    try:
+        found.check()
+    except ValueError as error:
+        raise Unusable(str(error), exit_code=Exit.USAGE) from error
     click.echo("\n  ".join([f"Running {module}:{name or 'app'} with {', '.join(found.nodes)}:", *found.describe()]))
     found.run(until_empty=until_empty)
 
@@ -216,20 +221,21 @@ def _run_and_reload(module: str) -> int:
     require("watchfiles", "cqueue worker --reload", "worker")
     from watchfiles import PythonFilter, watch  # noqa: PLC0415 - only with this option
 
-    from cqueue.worker.processes import STOP_SIGNALS, StopSignals  # noqa: PLC0415
+    from cqueue.worker.processes import StopSignals  # noqa: PLC0415
 
     def start() -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", "cqueue", *sys.argv[1:]]
-        return subprocess.Popen(command, env={**os.environ, _PARENT_VARIABLE: str(os.getpid())})  # noqa: S603
+        environment = {**os.environ, _PARENT_VARIABLE: str(os.getpid())}
+        return subprocess.Popen(command, env=environment, **signals.stoppable())  # noqa: S603
 
     def stop(number: int, _frame: object) -> None:
         stopping.set()
         if stops.add(number) and child is not None:
-            child.send_signal(number if stops.count == 1 else signal.SIGKILL)
+            _pass_on(child, number, is_first=stops.count == 1)
 
     child: subprocess.Popen[bytes] | None = None
     stops, stopping, is_waiting = StopSignals(), threading.Event(), False
-    for number in STOP_SIGNALS:
+    for number in signals.STOP_SIGNALS:
         signal.signal(number, stop)
     # The first child starts when `watch` yields for the first time, so that no change is missed.
     for changes in watch(
@@ -242,8 +248,8 @@ def _run_and_reload(module: str) -> int:
     ):
         if child is not None and changes:
             click.echo(f"{min(path for _, path in changes)} has changed; restarting.")
-            child.terminate()
-            child.wait()
+            signals.ask_to_stop(child)
+            signals.wait_for_child(child)
         if (child is None or changes) and not stopping.is_set():
             child, is_waiting = start(), False
         if child is not None and child.poll() == 0:
@@ -251,8 +257,16 @@ def _run_and_reload(module: str) -> int:
         if child is not None and child.returncode and not is_waiting and not stopping.is_set():
             click.echo("The worker has failed; it starts again when a file changes.")
             is_waiting = True
-    code = 0 if child is None else abs(child.wait())
+    code = 0 if child is None else abs(signals.wait_for_child(child))
     return 128 + stops.last if stops.count > 1 else code
+
+
+def _pass_on(child: subprocess.Popen[bytes], number: int, *, is_first: bool) -> None:
+    """The first signal asks the child to stop, and a further one kills the child."""
+    if is_first:
+        signals.ask_to_stop(child, number)
+    else:
+        child.kill()
 
 
 def _folders_of(module: str) -> set[Path]:

@@ -18,6 +18,7 @@ from typing import Any, Final, cast
 from cqueue.client import wire
 from cqueue.client.connections import Tls, call_after_fork, why_failed
 from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+from cqueue.system.sockets import in_order_to_try, is_readable
 
 _OK: Final = 200
 
@@ -81,7 +82,7 @@ class Connection(asyncio.BufferedProtocol):
         """Whether an idle connection can carry a request. The event loop may not have noticed yet that it has ended."""
         if not self.responses.is_reusable or self.transport.is_closing():
             return False
-        return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not wire.is_readable(self._descriptor)
+        return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not is_readable(self._descriptor)
 
     def read(self, answer_s: float) -> Awaitable[None]:
         """Wait for the next part of the response. answer_s: for how long the node may neither read nor write."""
@@ -284,4 +285,4 @@ async def _resolve(address: wire.Address) -> list[str]:
     with suppress(ValueError):
         return [str(ip_address(address.host))]
     found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    return [str(each[-1][0]) for each in found]
+    return in_order_to_try([str(each[-1][0]) for each in found])

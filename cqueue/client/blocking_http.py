@@ -17,6 +17,8 @@ from cqueue.client import wire
 from cqueue.client.connections import Tls, call_after_fork, why_failed
 from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
 from cqueue.client.wire import PIECE_BYTES
+from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
+from cqueue.system.sockets import connect, is_readable
 
 CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
@@ -56,6 +58,8 @@ class Connection:
     def read(self) -> None:
         """Wait for the next part of the response."""
         try:
+            if WAITS_IGNORE_CTRL_C:
+                wait_for_data(self.socket)
             self.responses.feed(self.socket.recv(PIECE_BYTES))
         except OSError as error:
             self.responses.end(why_failed(error))
@@ -157,9 +161,7 @@ class Http:
                 connection = pool.pop()
             except IndexError:  # another thread was faster
                 break
-            if time.monotonic() - connection.idle_s < wire.IDLE_S_MAX and not wire.is_readable(
-                connection.socket.fileno()
-            ):
+            if time.monotonic() - connection.idle_s < wire.IDLE_S_MAX and not is_readable(connection.socket.fileno()):
                 return connection
             connection.socket.close()
         return None
@@ -167,7 +169,7 @@ class Http:
     def _connect(self, address: wire.Address) -> Connection | NotSent:
         context = self._context() if address.is_tls else None
         try:
-            connected = socket.create_connection((address.host, address.port), CONNECT_S_MAX)
+            connected = connect(address.host, address.port, CONNECT_S_MAX)
             try:
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 return Connection(

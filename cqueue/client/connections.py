@@ -6,11 +6,13 @@ could receive each other's responses.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, MutableMapping
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
+
+from cqueue import system
+from cqueue.system import sockets
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -55,9 +57,8 @@ class Tls(NamedTuple):
 
 def why_failed(error: Exception) -> str:
     """What an error of a socket means, without the numbers that Python adds."""
-    number = getattr(error, "errno", None)
-    if isinstance(error, ConnectionError) and number:
-        return os.strerror(number)
+    if isinstance(error, ConnectionError) and (text := sockets.text_of(error)):
+        return text
     return getattr(error, "strerror", None) or str(error) or "timed out"
 
 
@@ -79,5 +80,4 @@ def _reset_all() -> None:
         reset(owner)
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows, which has no fork
-    os.register_at_fork(after_in_child=_reset_all)
+system.register_at_fork(after_in_child=_reset_all)

@@ -24,6 +24,7 @@ from cqueue.client.retry import Lost, Pause, Reply, RetryPolicy, Send, Steps
 from cqueue.client.sessions import KEY
 from cqueue.client.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.errors import CqueueError
+from cqueue.system.signals import wait_until
 
 if TYPE_CHECKING:
     from websockets.sync.client import ClientConnection
@@ -169,7 +170,7 @@ class Stream(StreamOperations):
     def __next__(self) -> Job:
         with self._changed:
             self._connect()
-            self._changed.wait_for(lambda: self._protocol.is_ready)
+            wait_until(self._changed, lambda: self._protocol.is_ready)
             job = self._protocol.next_job()
         if job is None:
             raise StopIteration

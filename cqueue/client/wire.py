@@ -6,7 +6,6 @@ httptools, which wraps the parser of Node.js, is imported with the first connect
 
 from __future__ import annotations
 
-import select
 from base64 import b64encode
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -75,18 +74,6 @@ def encode_request(request: Send, address: Address) -> bytes:
         own += f"Content-Length: {len(body or b'')}\r\n"
     login = "" if "Authorization" in headers else address.login
     return f"{method} {target} HTTP/1.1\r\n{address.lines}{login}{own}\r\n".encode() + (body or b"")
-
-
-def is_readable(descriptor: int) -> bool:
-    """Whether an idle connection has something to read, which means that its other end has closed it.
-
-    A request on such a connection would have an unknown outcome, although no node has ever read it.
-    """
-    if not hasattr(select, "poll"):  # Windows
-        return bool(select.select([descriptor], [], [], 0)[0])
-    watch = select.poll()
-    watch.register(descriptor, select.POLLIN)
-    return bool(watch.poll(0))
 
 
 class Responses:

@@ -7,9 +7,7 @@ a moment in which other users could open them.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
-import pwd
 import shutil
 import sqlite3
 from collections.abc import Callable
@@ -20,6 +18,8 @@ from typing import Final
 
 from cqueue import logs
 from cqueue.errors import Unusable
+from cqueue.system import files
+from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
 
@@ -98,7 +98,7 @@ class DirectoryLock:
             raise Unusable(f"--data-dir: {directory}: {why}", exit_code=EXIT_DATA) from error
         for descriptor in self._descriptors:
             try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                files.lock(descriptor)
             except OSError as error:
                 if descriptor == self._descriptors[0] and not isinstance(error, BlockingIOError):
                     continue  # a network file system, which locks only files
@@ -187,15 +187,6 @@ def write_file(path: Path, fill: Callable[[int], None]) -> None:
     sync_directory(path.parent)
 
 
-def sync_directory(directory: Path) -> None:
-    """Sync a directory, so that created and renamed files survive a crash."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def make_directory(directory: Path, mode: int = 0o777) -> None:
     """Create a directory and its missing parents, and sync their names. mode: permissions of the directory itself."""
     if not directory.is_dir():
@@ -232,7 +223,7 @@ def replace_by_copy(path: Path, descriptor: int) -> int:
         place = 0
         while data := os.pread(descriptor, _COPIED_BYTES, place):
             place += os.pwrite(new, data, place)
-        os.fsync(new)
+        files.sync(new)
         part.replace(path)
         sync_directory(path.parent)
     except OSError:
@@ -307,7 +298,7 @@ def _try(directory: Path) -> OSError | None:
             file.flush()
             # This takes no disk space: it fails only if the size of files is limited.
             file.truncate(max(sizes) + _TRIED_BYTES)
-            os.fsync(file.fileno())
+            files.sync(file.fileno())
     except OSError as error:
         return error
     return None
@@ -344,6 +335,8 @@ def _whose(path: Path) -> str:
 
 
 def _name(user: int) -> str:
+    import pwd  # noqa: PLC0415 - Windows lacks it, and `cqueue backup` loads this module there
+
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:

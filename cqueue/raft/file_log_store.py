@@ -28,9 +28,10 @@ from cqueue import logs
 from cqueue.errors import Unusable
 from cqueue.raft import data_directory, sqlite_journal
 from cqueue.raft.clock import Clock
-from cqueue.raft.data_directory import JOURNAL, SQLITE_JOURNAL, DirectoryLock, damaged_file, sync_directory, unusable
+from cqueue.raft.data_directory import JOURNAL, SQLITE_JOURNAL, DirectoryLock, damaged_file, unusable
 from cqueue.raft.raft_log import Entry, Meta, NotWritten, Store
 from cqueue.raft.segment import HEADER_BYTES, BackgroundSync, Segment
+from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
 

@@ -21,7 +21,9 @@ from pathlib import Path
 from threading import Thread
 from typing import Final, Self
 
-from cqueue.raft.data_directory import FILE_MODE, damaged_file, replace_by_copy, restore_file, sync_directory
+from cqueue.raft.data_directory import FILE_MODE, damaged_file, replace_by_copy, restore_file
+from cqueue.system import files
+from cqueue.system.files import sync_directory
 
 NAME: Final = b"cqueue journal"
 FORMAT: Final = 2
@@ -196,7 +198,7 @@ class Segment:
         if end > self._allocated_end:
             self._allocated_end = end + ALLOCATED_BYTES
             with suppress(OSError):  # without it, the file grows with each record
-                os.posix_fallocate(self._open(), self.end, self._allocated_end - self.end)
+                files.allocate(self._open(), self.end, self._allocated_end - self.end)
         self._write(record, self.end)
         self.end = end
 
@@ -229,7 +231,7 @@ class Segment:
         Raises:
             OSError: it failed. A second try would succeed although the data is lost.
         """
-        os.fdatasync(self._open())
+        files.sync_data(self._open())
         if self._is_new:
             sync_directory(self.path.parent)
             self._is_new = False

@@ -35,7 +35,9 @@ from msgspec import Struct, structs
 from cqueue import logs
 from cqueue.core.snapshots import Piece
 from cqueue.processes import Child, Failed
-from cqueue.raft.data_directory import REPLACED, SNAPSHOT, damaged, restore_file, sync_directory, unusable, write_file
+from cqueue.raft.data_directory import REPLACED, SNAPSHOT, damaged, restore_file, unusable, write_file
+from cqueue.system import files
+from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
 
@@ -156,7 +158,7 @@ class PacedWriter:
         """Put what was written on disk."""
         self._unsynced_bytes = 0
         if self._syncs:
-            os.fsync(self.descriptor)
+            files.sync(self.descriptor)
 
 
 def write(file: PacedWriter, index: int, term: int, state: Iterable[Piece], members: Members = b"") -> None:
@@ -288,7 +290,7 @@ class FileSnapshots(Snapshots):
         path = self._directory / SNAPSHOT
         try:
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            os.fsync(self._file)  # with `--fsync never`, versions before 0.4 did not sync it
+            files.sync(self._file)  # with `--fsync never`, versions before 0.4 did not sync it
             self.latest = verify(self._file)
         except FileNotFoundError:
             return None

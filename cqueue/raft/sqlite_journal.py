@@ -23,10 +23,10 @@ from cqueue.raft.data_directory import (
     FILE_MODE,
     SQLITE_JOURNAL,
     damaged_file,
-    sync_directory,
     unusable,
 )
 from cqueue.raft.raft_log import Entry, Meta
+from cqueue.system.files import sync_directory
 
 FORMAT: Final = 1
 _NEXT_FORMAT: Final = 2

@@ -28,6 +28,7 @@ from cqueue.logs import Refusals
 from cqueue.raft.clock import Clock
 from cqueue.raft.pysyncobj_base import READ, WRITE, HoldingTransport
 from cqueue.raft.secure_channel import Link, LinkRefused, Message
+from cqueue.system import sockets
 
 if TYPE_CHECKING:
     from cqueue.raft.tls import Certificates, Tls
@@ -43,11 +44,8 @@ _RECEIVED: Final = memoryview(bytearray(1024 * 1024))
 """One receive buffer for all connections: allocating one for each read costs three system calls."""
 _OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 2),
-    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_MS_MAX),
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    *sockets.keepalive_options(idle_s=1, interval_s=1, probes=2),
+    *sockets.stall_options(SILENCE_MS_MAX),
 )
 
 CONNECT_S_MAX: Final = 1.0

@@ -27,7 +27,6 @@ from cqueue.raft.data_directory import (
     PREPARED_PART,
     SNAPSHOT,
     DirectoryLock,
-    sync_directory,
 )
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.node import Consensus
@@ -36,6 +35,7 @@ from cqueue.raft.raft_log import Entry, Journal, NotWritten
 from cqueue.raft.snapshots import PacedWriter
 from cqueue.replica.host_checks import BALLAST_NAME
 from cqueue.replica.requests import Request
+from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
 

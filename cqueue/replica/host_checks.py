@@ -29,6 +29,7 @@ from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.node import Consensus
 from cqueue.raft.snapshots import EncodeState
 from cqueue.replica.memory import MemoryWatch
+from cqueue.system import files
 
 log = logs.of(__name__)
 
@@ -420,7 +421,7 @@ def _make_ballast(path: Path, size_bytes: int) -> int:
     try:
         ballast = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            os.posix_fallocate(ballast, 0, size_bytes)
+            files.allocate(ballast, 0, size_bytes)
         finally:
             os.close(ballast)
     except OSError as error:

@@ -13,11 +13,8 @@ from __future__ import annotations
 
 import gc
 import os
-import re
 import resource
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from cqueue import cgroups, logs
@@ -28,6 +25,7 @@ from cqueue.core.state import State
 from cqueue.ipc import Failure
 from cqueue.processes import return_freed_memory
 from cqueue.raft.node import Consensus
+from cqueue.system.processes import machine_memory, own_memory
 
 log = logs.of(__name__)
 
@@ -53,7 +51,6 @@ STEP_BYTES: Final = 16 * MIB
 COLLECT_JOBS: Final = 50_000
 """After so many new jobs, garbage is collected. Python does not count jobs when it plans a collection, but visits all
 that were added since the last one: for five million, that delays a heartbeat."""
-_SIZE: Final = re.compile(rb"\n(RssAnon|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB")
 
 
 class Memory(NamedTuple):
@@ -82,14 +79,14 @@ class Memory(NamedTuple):
 
 def measure() -> Memory:
     """The memory of this process, by the lowest of its limits."""
-    own = _sizes_in(Path("/proc/self/status"))
+    own = own_memory()
     limits_bytes, free_bytes = zip(*_limits(own), strict=True)
     return Memory(min(limits_bytes), own.get("RssAnon", 0), min(free_bytes))
 
 
 def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
     """Each limit of this process with what is free under it, in bytes. own: the sizes of the process."""
-    machine = _sizes_in(Path("/proc/meminfo"))
+    machine = machine_memory()
     total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     yield total_bytes, machine.get("MemAvailable", total_bytes) + machine.get("SwapFree", 0)
     yield from cgroups.memory_limits()
@@ -98,13 +95,6 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
         limit_bytes = resource.getrlimit(kind)[0]
         if limit_bytes != resource.RLIM_INFINITY:
             yield limit_bytes // copies, limit_bytes - own.get(size, 0)
-
-
-def _sizes_in(path: Path) -> dict[str, int]:
-    """The sizes of `_SIZE` in a file in /proc, in bytes; none on systems without it."""
-    with suppress(OSError):
-        return {name.decode(): int(kib) * 1024 for name, kib in _SIZE.findall(path.read_bytes())}
-    return {}
 
 
 class MemoryWatch:

@@ -23,8 +23,9 @@ from cqueue.raft import file_log_store, raft_log, segment, snapshots
 from cqueue.raft import segment as background_sync
 from cqueue.raft.data_directory import SNAPSHOT, SQLITE_JOURNAL
 from cqueue.simulation.virtual_time import Child, Thread, World
+from cqueue.system import files
+from cqueue.system.files import path_of
 
-MEMORY: Final = Path("/dev/shm")  # noqa: S108 - the directories in it have random names
 MAKING_S: Final = 0.3
 """Average time to make a snapshot, in seconds."""
 SYNCING_S: Final = 0.05
@@ -39,7 +40,7 @@ LOST_SHARE: Final = 0.3
 """The share of damage that takes a whole file instead of a byte."""
 _CALLS: Final = (
     *("open", "mkdir", "rmdir", "unlink", "rename", "replace"),
-    *("pwrite", "ftruncate", "fsync", "fdatasync"),
+    *("pwrite", "ftruncate", "fsync"),
 )
 _real: Final = SimpleNamespace(**{name: getattr(os, name) for name in _CALLS})
 _REMOVALS: Final[list[finalize[..., object]]] = []
@@ -66,7 +67,7 @@ class Disk:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self.path = Path(mkdtemp(prefix="cqueue-disk-", dir=MEMORY if MEMORY.is_dir() else None))
+        self.path = Path(mkdtemp(prefix="cqueue-disk-", dir=files.memory_directory())).resolve()
         _REMOVALS.append(finalize(self, _remove, self.path))
         self.making_s = MAKING_S
         self.commit_s = self.busy_s = 0.0
@@ -84,6 +85,8 @@ class Disk:
         """What `in_use` replaces: (owner, name, replacement)."""
         return [
             *((os, name, getattr(self, f"_{name}")) for name in _CALLS),
+            (files, "sync", self._fsync),
+            (files, "sync_data", self._fsync),
             *((owner, name, size) for (owner, name), size in SIZES.items()),
             (background_sync, "Thread", self._thread),
             (snapshots, "Thread", self._thread),
@@ -163,8 +166,8 @@ class Disk:
     def damage(self, random: Random) -> None:
         """Lose a random file or byte, on disk, too."""
         # Names of unfinished files may be random.
-        files = [path for path in self.path.rglob("*") if path.is_file() and path.suffix != ".part"]
-        paths = sorted(path for path in files if path.stat().st_size)
+        whole = [path for path in self.path.rglob("*") if path.is_file() and path.suffix != ".part"]
+        paths = sorted(path for path in whole if path.stat().st_size)
         if not paths:
             return
         path = random.choice(paths)
@@ -269,8 +272,6 @@ class Disk:
             raise self._failure(ENOSPC if has_no_room else EIO)
         file.sync(contents)
 
-    _fdatasync = _fsync
-
 
 def _full(path: Any, dir_fd: int | None) -> str:
     """The path that a call means."""
@@ -283,10 +284,10 @@ def _read(descriptor: int) -> bytes:
 
 def _close_files(path: Path) -> None:
     """Close this process's files in a directory, as the end of a process does."""
-    for each in list(Path("/proc/self/fd").iterdir()):
-        with suppress(OSError):  # the directory /proc/self/fd itself
-            if path_of(int(each.name)).startswith(str(path)):
-                os.close(int(each.name))
+    for descriptor in files.open_descriptors():
+        with suppress(OSError):  # the descriptor that has read the list
+            if path_of(descriptor).startswith(str(path)):
+                os.close(descriptor)
 
 
 def remove_all() -> None:
@@ -488,8 +489,3 @@ def _write(directory: Directory, path: Path) -> None:
             _write(inode, path / name)
         else:
             (path / name).write_bytes(inode.on_disk)
-
-
-def path_of(descriptor: int) -> str:
-    """The path of an open file."""
-    return os.readlink(f"/proc/self/fd/{descriptor}")  # noqa: PTH115 - called often

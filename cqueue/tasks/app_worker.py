@@ -59,6 +59,7 @@ class AppWorker(Worker):
 
     def run(self, *, until_empty: bool = False) -> None:
         """Set the app's schedules, and then run jobs; see `Worker.run`."""
+        self.check()
         if self.sets_schedules:
             self._set_schedules()
         super().run(until_empty=until_empty)

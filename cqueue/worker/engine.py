@@ -29,6 +29,7 @@ from cqueue.client.async_client import pages
 from cqueue.client.models import Change, Job, Left, Outcome
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.system.processes import resident_bytes
 from cqueue.worker.children import Child, Gatherer, Gathering
 from cqueue.worker.context import Attempt, Attempts, Plan, Reason
 from cqueue.worker.executors import LoopExecutor, ThreadExecutor
@@ -45,7 +46,6 @@ from cqueue.worker.outcomes import (
     code_of,
     is_decided,
 )
-from cqueue.worker.processes import memory_bytes
 from cqueue.worker.reporter import PAUSE_S, Reporters
 from cqueue.worker.steps import NewStep
 from cqueue.worker.time_limits import TimeLimits
@@ -368,7 +368,7 @@ class Engine:
         self._stalled_until_s = 0.0
         self._changed.set()
         limit_mib = self._plan.max_memory_mib
-        if limit_mib is not None and not self._is_ending and (used_mib := memory_bytes() >> 20) >= limit_mib:
+        if limit_mib is not None and not self._is_ending and (used_mib := resident_bytes() >> 20) >= limit_mib:
             log.info("worker_process_retires", why="max_memory_mib", memory_mib=used_mib)
             self._retiring.set()
             self._release_waiting()

@@ -1,4 +1,8 @@
-"""Starts and stops the lease keeper of a worker. `cqueue.worker.lease_keeper` is the code that it runs."""
+"""Starts and stops the lease keeper of a worker. `cqueue.worker.lease_keeper` is the code that it runs.
+
+Windows has no lease keeper. There the worker extends its leases itself, which fails while a handler holds the GIL, and
+the jobs of a worker that was killed wait until their leases expire.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 
 import cqueue
-from cqueue import logs
+from cqueue import logs, system
+from cqueue.system.files import memory_file
+from cqueue.system.processes import IS_FORK_SAFE
+from cqueue.system.signals import ENDING_SIGNALS
 from cqueue.worker import lease_keeper
 from cqueue.worker.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, LeaseKeeper
 
@@ -23,7 +30,6 @@ ANSWER_S_MIN: Final = 2.0
 """Lower limit of how long a node may stay silent, for very short leases."""
 READY_CHECK_S: Final = 0.005
 
-_BLOCKED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _DESCRIPTOR: Final = 3
 _BOOT: Final = """
 import json, sys
@@ -56,13 +62,19 @@ class KeeperProcess:
             },
         }
         self._pid: int | None = None
-        self._is_possible = True
+        self._is_possible = system.IS_UNIX
 
     def fork(self) -> None:
-        """Start it as a fork of this process, which must be single-threaded. Starts fast and shares memory."""
+        """Start it as a fork of this process, which must be single-threaded. Starts fast and shares memory.
+
+        The keeper resolves names and checks certificates. Where that is not safe in a fork, it starts as a new program.
+        """
+        if not IS_FORK_SAFE:
+            self.ensure()
+            return
         worker_pid = os.getpid()
         # It must outlive the worker, even if their process group receives a signal, so block signals before the fork.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, ENDING_SIGNALS)
         self._pid = os.fork()
         if self._pid == 0:
             try:
@@ -109,7 +121,7 @@ class KeeperProcess:
         path = [*sys.path, str(Path(cqueue.__file__).parents[1])]
         # Arguments go through a file: other users can read a command line, and these may include a token. A pipe has no
         # room for the module path of a program that a build tool has put together.
-        descriptor = lease_keeper.memory_file()
+        descriptor = memory_file()
         try:
             with open(descriptor, "w", encoding="utf-8", closefd=False) as file:
                 json.dump((path, _DESCRIPTOR, os.getpid(), self._settings), file)
@@ -125,7 +137,7 @@ class KeeperProcess:
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
                     (os.POSIX_SPAWN_DUP2, self._descriptor, _DESCRIPTOR),
                 ],
-                setsigmask=_BLOCKED,
+                setsigmask=ENDING_SIGNALS,
             )
         finally:
             os.close(descriptor)

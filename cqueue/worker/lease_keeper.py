@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import mmap
 import os
-import signal
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +22,10 @@ from enum import IntEnum
 from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from cqueue.system import signals
+from cqueue.system.files import memory_file
+from cqueue.system.processes import processor_time
 
 if TYPE_CHECKING:
     from cqueue.client.models import Outcome
@@ -84,7 +87,7 @@ class LeaseKeeper:
         self._next_round_s = 0.0
         self._last_clock_s = 0.0
         self._silent_ticks = 0
-        self._processor_ticks = -1
+        self._processor_time: int | None = None
         self._claimed: dict[_Lease, bool] = {}
         self._overdue: set[_Lease] = set()
         self._silent_clusters: set[int] = set()
@@ -205,12 +208,12 @@ class LeaseKeeper:
         return logs.of(__name__)
 
     def _is_worker_stopped(self) -> bool:
-        """Whether the worker has been silent and has used no CPU time since the last call."""
+        """Whether the worker has been silent and is known to have used no CPU time since the last call."""
         if not self._silent_ticks:
-            self._processor_ticks = -1
+            self._processor_time = None
             return False
-        before, self._processor_ticks = self._processor_ticks, _processor_ticks(self._worker_pid)
-        return self._processor_ticks == before
+        before, self._processor_time = self._processor_time, processor_time(self._worker_pid)
+        return before is not None and self._processor_time == before
 
     # -- acting for a silent worker --------------------------------------------------------------------
 
@@ -225,7 +228,7 @@ class LeaseKeeper:
         ]
         self._overdue.update(overdue)
         if overdue and self._is_replaceable and self._worker_pid == os.getppid():
-            os.kill(self._worker_pid, signal.SIGKILL)
+            signals.kill(self._worker_pid)
             return
         self._time_out(overdue)
         for lease in overdue:
@@ -288,16 +291,6 @@ class LeaseKeeper:
         return answered
 
 
-def _processor_ticks(pid: int) -> int:
-    """CPU time of a process in clock ticks; 0 if unknown. Source: proc(5)."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123 - pathlib takes longer to import than this runs
-            fields = file.read().rpartition(b")")[2].split()
-    except OSError:
-        return 0
-    return int(fields[11]) + int(fields[12])
-
-
 def by_cluster(jobs: Iterable[T], id_of: Callable[[T], int]) -> dict[int, list[T]]:
     """Group jobs, of any type, by the number of their cluster.
 
@@ -338,16 +331,6 @@ def create(slots: int) -> int:
     descriptor = memory_file()
     os.ftruncate(descriptor, _HEADER_BYTES + slots * _SLOT_BYTES)
     return descriptor
-
-
-def memory_file() -> int:
-    """Create a file without a name, to share with a child; returns its descriptor."""
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create("cqueue")
-    import tempfile  # noqa: PLC0415 - the keeper starts with every worker and should load little
-
-    with tempfile.TemporaryFile() as file:
-        return os.dup(file.fileno())
 
 
 class HeldJobs:

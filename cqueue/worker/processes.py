@@ -1,172 +1,34 @@
-"""The processes of a worker: their start and replacement, the signals that stop them, and how they end.
+"""A process of a worker: the signals that stop it, its threads, and how it ends.
 
-With `processes=1` a worker runs in the program's own process, otherwise in children. Their parent runs no jobs. It
-waits for signals and for its children in a single place, without handlers or threads.
-
-    a child reports RETIRES          it has reached a limit, or one of its handlers hangs: start another child
-    a child reports DONE             it was asked to stop, or the queue was empty; it runs its exit functions
-    a child reports FAILED           a restart would fail, too: stop all children, and return its exit code
-    a child ends without a report    a handler or the kernel ended it: start another child
+`cqueue.worker.process_pool` runs several such processes.
 """
 
 from __future__ import annotations
 
 import atexit
 import logging
-import math
-import mmap
-import os
-import resource
 import signal
 import socket
 import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
-from cqueue import logs
-from cqueue.processes import exit_now, fork
+from cqueue import system
+from cqueue.processes import exit_now
+from cqueue.system import signals
+from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import failures
 
-log = logs.of(__name__)
-
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 SAME_SIGNAL_S: Final = 1.0
 """Signals within this time count as one: `timeout` and process managers signal the process and then its group, and a
 closing terminal sends several."""
-
-RESTART_S: Final = 1.0
-KILL_AFTER_S: Final = 2.0
-"""Added to the longest time that a child needs to stop by itself."""
-_LONG_S: Final = 3600.0
-
-RETIRES: Final = 1
-DONE: Final = 2
-FAILED: Final = 3
-REPLACED: Final = 4
-"""Written by the parent: another child has taken over from one that retires."""
-_STARTS_MAX: Final = 65_536
-
-Body = Callable[[Callable[..., None]], None]
-"""The body of a child. Its argument is a function that reports to the parent; by default, it reports RETIRES."""
-
-
-class Processes:
-    """Runs `count` children, each of which runs `body` and stops within `stop_s` seconds of SIGTERM."""
-
-    def __init__(self, count: int, body: Body, stop_s: float) -> None:
-        self._body, self._stop_s = body, stop_s
-        self._living: dict[int, int] = {}
-        """{pid: number of its start}"""
-        self._reports = mmap.mmap(-1, _STARTS_MAX)
-        """The report of each child, by the number of its start."""
-        self._starts = 0
-        self._starts_s = [0.0] * count
-        self._signals = StopSignals()
-        self._is_stopping = False
-        self._kill_s = math.inf
-        self._code = 0
-
-    def run(self) -> int:
-        """Run until all children have ended.
-
-        Returns:
-            The exit code of the first child that failed; after a second signal, 128 plus its number; else 0.
-        """
-        watched = (*STOP_SIGNALS, signal.SIGCHLD)
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
-        try:
-            while self._living or self._starts_s:
-                self._start_due()
-                pause_s = min(*self._starts_s, self._kill_s, time.monotonic() + _LONG_S) - time.monotonic()
-                came = signal.sigtimedwait(watched, max(pause_s, 0.0))
-                if came is not None and came.si_signo in STOP_SIGNALS and self._signals.add(came.si_signo):
-                    self._stop(came.si_signo)
-                if time.monotonic() >= self._kill_s:
-                    self._kill_s = math.inf
-                    late = [pid for pid, start in self._living.items() if self._reports[start] != DONE]
-                    log.warning("worker_processes_killed", count=len(late))
-                    _send(late, signal.SIGKILL)
-                for pid in list(self._living):
-                    self._check(pid)
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        return self._code
-
-    def _start_due(self) -> None:
-        now_s = time.monotonic()
-        due = [start_s for start_s in self._starts_s if start_s <= now_s]
-        self._starts_s = [start_s for start_s in self._starts_s if start_s > now_s]
-        for _ in due:
-            self._starts += 1
-            start = self._starts % _STARTS_MAX
-            self._reports[start] = 0
-            self._living[fork(lambda start=start: self._be_child(start), leave=leave)] = start  # type: ignore[misc]
-
-    def _be_child(self, start: int) -> int:
-        begin_anew()
-        parent = os.getppid()
-
-        def retire(report: int = RETIRES) -> None:
-            self._reports[start] = self._reports[start] or report
-            os.kill(parent, signal.SIGCHLD)
-
-        try:
-            self._body(retire)
-            wait_for_threads()
-        except BaseException:
-            self._reports[start] = FAILED
-            raise
-        self._reports[start] = self._reports[start] or DONE
-        return 0
-
-    def _stop(self, number: int) -> None:
-        self._is_stopping, self._starts_s = True, []
-        if self._signals.count > 1:
-            self._code = 128 + number
-        log.info("worker_processes_stopping", count=len(self._living), signals=self._signals.count)
-        self._kill_s = time.monotonic() + self._stop_s + KILL_AFTER_S
-        _send(self._living, signal.SIGTERM if self._signals.count <= 1 else signal.SIGKILL)
-
-    def _check(self, pid: int) -> None:
-        start = self._living[pid]
-        # Before the report is read, because a child may write its report and end between the two.
-        ended, status = os.waitpid(pid, os.WNOHANG)
-        if self._reports[start] == RETIRES and not self._is_stopping:
-            self._reports[start] = REPLACED
-            self._starts_s.append(0.0)
-        if not ended:
-            return
-        del self._living[pid]
-        if self._is_stopping or self._reports[start] in {DONE, REPLACED}:
-            return
-        code = os.waitstatus_to_exitcode(status)
-        log.warning("worker_process_ended", pid=pid, code=code)
-        if self._reports[start] == FAILED:
-            self._code = code
-            self._stop(signal.SIGTERM)
-        else:
-            self._starts_s.append(time.monotonic() + RESTART_S)
-
-
-def memory_bytes() -> int:
-    """The resident memory of this process; on a system without /proc, the most that it has ever been."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-
-
-def _send(pids: Iterable[int], number: signal.Signals) -> None:
-    for pid in pids:
-        os.kill(pid, number)
 
 
 # -- signals ---------------------------------------------------------------------------------------
@@ -226,7 +88,7 @@ def caught_signals(*, process_ends: bool) -> Iterator[socket.socket | None]:
         try:
             for number in STOP_SIGNALS:
                 _handlers[number] = signal.signal(number, do_nothing)
-                signal.siginterrupt(number, False)
+                signals.restart_calls_after(number)
             yield reader
         finally:
             if process_ends:
@@ -247,12 +109,12 @@ def _restore(descriptor: int) -> None:
 
 # Until the child has its own handlers, a signal to it must wait: it would reach the worker.
 def _before_fork() -> None:
-    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS) if _handlers else None
+    _forking.mask = signals.block(STOP_SIGNALS) if _handlers else None
 
 
 def _after_fork() -> None:
     if _forking.mask is not None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+        signals.restore(_forking.mask)
 
 
 def _after_fork_in_child() -> None:
@@ -263,7 +125,7 @@ def _after_fork_in_child() -> None:
     _after_fork()
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
 
 
 # -- the end of a process --------------------------------------------------------------------------

@@ -22,18 +22,19 @@ import shutil
 import signal
 import sys
 from asyncio import SubprocessTransport
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from threading import Event
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
+from cqueue import system
 from cqueue.client.models import Job
-from cqueue.worker import supervisor
+from cqueue.system import signals
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import ERROR_CHARS_MAX, Dead, Retry
-from cqueue.worker.supervisor import RunningSessions
+from cqueue.worker.supervisor import POLL_S
 
 EXIT_RETRY: Final = 75
 EXIT_DEAD: Final = 65
@@ -48,13 +49,24 @@ _BYTES: Final = "latin-1"
 """For output that is not UTF-8: maps each byte to the character with the same number, so nothing is lost."""
 _CONTINUES: Final = bytes(range(0x80, 0xC0))
 """The bytes that continue a character in UTF-8. Source: RFC 3629, section 3."""
-_STOPPED: Final = {
-    code for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP) for code in (-number, 128 + number)
-}
+_STOPPED: Final = {code for number in signals.ENDING_SIGNALS for code in (-number, 128 + number)}
 """Exit codes of a command, or of a shell around it, that was ended by a signal to stop."""
 _STOPPING_POLLS: Final = 50
 _STDOUT: Final = 1
 _STDERR: Final = 2
+
+
+class Commands(Protocol):
+    """Keeps track of running commands, so that each can be ended with all processes that it has started."""
+
+    def starting(self) -> AbstractContextManager[Callable[[int], None]]:
+        """Surrounds the run of a command; yields the function that records its pid."""
+
+    def end_one(self, pid: int, kill_after_s: float) -> Iterator[None]:
+        """Ask a command to end, and kill it after `kill_after_s` seconds. Pause for `POLL_S` at each step."""
+
+    def kill(self, pid: int) -> None:
+        """Kill a command."""
 
 
 class Program:
@@ -69,7 +81,7 @@ class Program:
         command: Sequence[str],
         kill_after_s: float,
         variables: Mapping[str, str],
-        running: RunningSessions,
+        running: Commands,
         stopping: Event,
     ) -> None:
         self._command, self._kill_after_s, self._variables = command, kill_after_s, variables
@@ -107,7 +119,7 @@ class Program:
         try:
             transport, io = await self._execute(job, self._command)
         except OSError as error:
-            if error.errno != errno.ENOEXEC:
+            if error.errno != errno.ENOEXEC or not system.IS_UNIX:
                 raise
             # A script without an interpreter line is run by the shell, as `xargs` does. Source: execvp(3).
             name, *arguments = self._command
@@ -118,7 +130,7 @@ class Program:
     async def _execute(self, job: Job, command: Sequence[str]) -> tuple[SubprocessTransport, _CommandIO]:
         environment = os.environ | self._variables | variables_of(job)
         return await asyncio.get_running_loop().subprocess_exec(
-            lambda: _CommandIO(job.payload_json), *command, env=environment, start_new_session=True
+            lambda: _CommandIO(job.payload_json), *command, env=environment, **signals.apart()
         )
 
     async def _is_stopping(self) -> bool:
@@ -126,15 +138,15 @@ class Program:
         for _ in range(_STOPPING_POLLS):
             if self._stopping.is_set():
                 break
-            await asyncio.sleep(supervisor.POLL_S)
+            await asyncio.sleep(POLL_S)
         return self._stopping.is_set()
 
     async def _end(self, pid: int) -> None:
         try:
-            for _ in supervisor.end(pid, self._kill_after_s):
-                await asyncio.sleep(supervisor.POLL_S)
+            for _ in self._running.end_one(pid, self._kill_after_s):
+                await asyncio.sleep(POLL_S)
         except asyncio.CancelledError:
-            supervisor.send(pid, signal.SIGKILL)
+            self._running.kill(pid)
             raise
 
 

@@ -1,5 +1,7 @@
 """Runs `cqueue work` as two processes, so that commands never outlive their worker, whatever signal ends either.
 
+This module needs Unix; `cqueue.system.job_objects` takes its place on Windows.
+
 the supervisor    has the pid that a shell, systemd or a container knows. It handles signals and reaps orphaned
                   processes, as the first process of a container must
 the worker        its child, in a separate session, which signals to the process group and Ctrl-Z do not reach
@@ -12,23 +14,21 @@ the supervisor is killed     the worker does the same, and ends
 
 from __future__ import annotations
 
-import ctypes
 import math
 import mmap
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path
 from threading import Thread
 from typing import Final
 
 from cqueue import logs
 from cqueue.processes import fork
+from cqueue.system.processes import adopt_orphans, all_pids, outlive_parent, status_of
 from cqueue.worker.processes import SAME_SIGNAL_S, do_nothing
 
 log = logs.of(__name__)
@@ -38,18 +38,13 @@ OVERTIME_S: Final = 15.0
 REPORT_S: Final = 5.0
 """Time for a worker without a supervisor to report its jobs."""
 
-_PR_SET_PDEATHSIG: Final = 1
-_PR_SET_CHILD_SUBREAPER: Final = 36
-"""Source: prctl(2)."""
 _STOP: Final = b"s"
-_AT_ONCE: Final = {signal.SIGQUIT, signal.SIGKILL}
 
 POLL_S: Final = 0.02
 """Length of one pause in `end`, in seconds."""
 KILLED_S_MAX: Final = 2.0
 """How long to wait after SIGKILL: a process that waits for a disk or a network file system may never end."""
 
-_PROC: Final = Path("/proc")
 _STARTING: Final = -1
 
 
@@ -83,10 +78,11 @@ class Supervisor:
         stops = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT}
         if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
             stops.remove(signal.SIGHUP)
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it were ignored, the kernel would discard exit codes
+        # If it were ignored, the kernel would discard exit codes. With its default action, macOS discards the signal.
+        signal.signal(signal.SIGCHLD, do_nothing)
         signals = {*stops, signal.SIGCHLD, signal.SIGALRM}
         signal.pthread_sigmask(signal.SIG_BLOCK, signals)
-        _control(_PR_SET_CHILD_SUBREAPER, 1)
+        adopt_orphans()
         reader, writer = os.pipe()
 
         def body() -> int:
@@ -112,7 +108,7 @@ class Supervisor:
         if number == signal.SIGALRM:
             log.warning("process_killed", process="worker")
             number = signal.SIGKILL
-        if number in _AT_ONCE or now_s - self._stopped_s > SAME_SIGNAL_S:
+        if number in {signal.SIGQUIT, signal.SIGKILL} or now_s - self._stopped_s > SAME_SIGNAL_S:
             self._killed_by = number
             os.kill(worker, signal.SIGKILL)
         elif self._stopped_s == math.inf:
@@ -125,7 +121,7 @@ class Supervisor:
         # Leave the terminal's process group, which receives its signals.
         os.setsid()
         # Until now the child could safely die with the supervisor. From here on it must survive to end its commands.
-        _control(_PR_SET_PDEATHSIG, 0)
+        outlive_parent()
         # A signal that is ignored here, such as by a shell for background jobs, would be ignored by every command, and
         # scripts could not trap it. A signal with a handler, even an empty one, has its default action in a command.
         for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
@@ -160,11 +156,6 @@ def _reap(child: int) -> int | None:
     return code
 
 
-def _control(option: int, value: int) -> None:
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
-
-
 # -- sessions --------------------------------------------------------------------------------------
 # Each command has one, to find all processes that it started. The process group is not enough: `timeout`, and shells
 # with job control, put their children into separate groups. A process that started its own session, as daemons do, is
@@ -193,6 +184,14 @@ class RunningSessions:
             if place:
                 self._free.append(place)
 
+    def end_one(self, pid: int, kill_after_s: float) -> Iterator[None]:
+        """End the session of one command; see `end`."""
+        return end(pid, kill_after_s)
+
+    def kill(self, pid: int) -> None:
+        """Kill the session of one command."""
+        send(pid, signal.SIGKILL)
+
     def end(self, kill_after_s: float) -> None:
         """End all recorded sessions; see `end`."""
         known = self._pids[1:].tolist()
@@ -200,7 +199,7 @@ class RunningSessions:
         if _STARTING in known:
             # A process was killed before it could record a session that it had started. The session's leader was its
             # child, and is now a child of this process.
-            found |= {pid for pid in _pids() if _parent_of(pid) == os.getpid() and _lives_in(pid, pid)}
+            found |= {pid for pid in all_pids() or () if _parent_of(pid) == os.getpid() and _lives_in(pid, pid)}
         ends = [end(session, kill_after_s) for session in found]
         while ends := [each for each in ends if next(each, self) is None]:
             time.sleep(POLL_S)
@@ -208,8 +207,8 @@ class RunningSessions:
 
 def living(session: int) -> list[int]:
     """The running processes of a session."""
-    if _PROC.exists():
-        return [pid for pid in _pids() if _lives_in(session, pid)]
+    if (pids := all_pids()) is not None:
+        return [pid for pid in pids if _lives_in(session, pid)]
     try:
         os.killpg(session, 0)
     except OSError:
@@ -243,24 +242,13 @@ def end(session: int, kill_after_s: float) -> Iterator[None]:
         yield
 
 
-def _pids() -> list[int]:
-    return [int(path.name) for path in _PROC.iterdir() if path.name.isdecimal()] if _PROC.exists() else []
-
-
 def _lives_in(session: int, pid: int) -> bool:
     try:
-        return os.getsid(pid) == session and _stat(pid)[0] not in {b"Z", b"X"}  # what its parent has not reaped
+        return os.getsid(pid) == session and (status := status_of(pid)) is not None and not status.has_ended
     except OSError:
         return False
 
 
 def _parent_of(pid: int) -> int:
-    try:
-        return int(_stat(pid)[1])
-    except OSError:
-        return 0
-
-
-def _stat(pid: int) -> list[bytes]:
-    """State, parent and further fields. Source: proc(5)."""
-    return (_PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
+    status = status_of(pid)
+    return 0 if status is None else status.parent

@@ -17,22 +17,21 @@ from queue import SimpleQueue
 from types import FunctionType
 from typing import Any, Final, TypeVar, Unpack, overload
 
-from cqueue import logs
+from cqueue import logs, system
 from cqueue.client.options import DequeueOptions
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.processes import EXIT_FAILED
+from cqueue.system.files import raise_low_limit_of_open_files
+from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
 from cqueue.worker.engine import Engine, slots_of
 from cqueue.worker.executors import around_of
 from cqueue.worker.keeper_process import ANSWER_S_MIN, KeeperProcess
 from cqueue.worker.lifespans import opened_if_plain
+from cqueue.worker.process_pool import DONE, RETIRES, Processes
 from cqueue.worker.processes import (
-    DONE,
     EXIT_S,
-    RETIRES,
-    STOP_SIGNALS,
     BlockingCalls,
-    Processes,
     StopSignals,
     caught_signals,
     leave,
@@ -214,10 +213,11 @@ class Worker:
         Raises:
             ValueError: there is no handler.
             Refused: a node refuses to give jobs to this worker.
+            Unusable: the settings need several processes, and this system is Windows.
             SystemExit: a second signal arrived, or one of several processes ended with an error.
         """
-        if not self._entries:
-            raise ValueError("there is no handler: give a function to `Worker.job`")
+        self.check()
+        raise_low_limit_of_open_files()
         plan, processes = self._plan(until_empty=until_empty), self.settings["processes"]
         if not until_empty:  # it may be silent for long
             log.announce(
@@ -227,7 +227,7 @@ class Worker:
                 concurrency=plan.concurrency,
                 processes=processes,
             )
-        if processes == 1 and plan.max_jobs is None and plan.max_memory_mib is None:
+        if not self._has_children():
             self._run_process(plan)
             return
 
@@ -239,6 +239,17 @@ class Worker:
         code = Processes(processes, partial(self._run_process, plan), plan.grace_s + plan.cleanup_s).run()
         if code:
             sys.exit(code)
+
+    def check(self) -> None:
+        """For a framework: raise the `ValueError` or `Unusable` of `run` now, before the framework does anything."""
+        if not self._entries:
+            raise ValueError("there is no handler: give a function to `Worker.job`")
+        if self._has_children():
+            system.require_unix("A worker with several processes, max_jobs or max_memory_mib")
+
+    def _has_children(self) -> bool:
+        settings = self.settings
+        return settings["processes"] > 1 or settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
 
     def stop(self) -> None:
         """Stop the current run gracefully, or else the next one. May be called from any thread; needs `processes=1`."""
@@ -359,17 +370,18 @@ class Worker:
             client.expect()
             engine = Engine(plan, client, keeper)
 
-            def on_signals(numbers: socket.socket) -> None:
+            async def obey_signals(numbers: socket.socket) -> None:
                 nonlocal end_s
-                for number in set(numbers.recv(SIGNALS_MAX)) & set(STOP_SIGNALS):
-                    end_s = end_s or loop.time() + plan.grace_s + plan.cleanup_s
-                    engine.stop()
-                    # With several processes, their parent counts the signals.
-                    if plan.replace is None and stops.add(number) and stops.count > 1 and task is not None:
-                        task.cancel()
+                # Not with `add_reader`, which the event loop of Windows lacks.
+                while arrived := await loop.sock_recv(numbers, SIGNALS_MAX):
+                    for number in set(arrived) & set(STOP_SIGNALS):
+                        end_s = end_s or loop.time() + plan.grace_s + plan.cleanup_s
+                        engine.stop()
+                        # With several processes, their parent counts the signals.
+                        if plan.replace is None and stops.add(number) and stops.count > 1 and task is not None:
+                            task.cancel()
 
-            if numbers is not None:
-                loop.add_reader(numbers, on_signals, numbers)
+            obeying = None if numbers is None else loop.create_task(obey_signals(numbers))
             self._stop_engine = lambda: loop.call_soon_threadsafe(engine.stop)
             if self._stop_asked.is_set():
                 engine.stop()
@@ -382,6 +394,8 @@ class Worker:
             finally:
                 self._stop_engine = int
                 self._stop_asked.clear()
+        if obeying is not None:
+            obeying.cancel()
         return end_s or (loop.time() if engine.has_left_handlers else None), engine.is_worn_out
 
 

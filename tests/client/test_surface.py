@@ -254,4 +254,5 @@ def test_the_client_loads_no_part_of_the_server() -> None:
     assert "cqueue.client.wire" in called
     assert {name for name in called if name.partition(".")[0] in SERVER_PARTS} == set()
     ours = {name for name in called if name.startswith("cqueue.") and not name.startswith("cqueue.client")}
-    assert ours == {"cqueue.addresses", "cqueue.errors", "cqueue.logs", "cqueue.text_output"}
+    of_the_system = {"cqueue.system", "cqueue.system.signals", "cqueue.system.sockets"}
+    assert ours == {"cqueue.addresses", "cqueue.errors", "cqueue.logs", "cqueue.text_output", *of_the_system}

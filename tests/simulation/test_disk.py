@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.raft.data_directory import sync_directory
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.disk import Disk
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
+from cqueue.system.files import sync_directory
 
 
 @pytest.fixture

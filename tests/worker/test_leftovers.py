@@ -98,9 +98,9 @@ def test_a_command_that_is_stopped_with_its_worker_has_not_failed(
     assert (q.get(1).status, q.get(1).attempt) == ("QUEUED", 0)
 
 
-def test_a_process_group_is_ended_without_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_group_is_ended_without_proc(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on macOS."""
-    monkeypatch.setattr(supervisor, "_PROC", tmp_path / "none")
+    monkeypatch.setattr(supervisor, "all_pids", lambda: None)
     with subprocess.Popen(["sh", "-c", "trap '' TERM; echo; sleep 600; :"], stdout=-1, start_new_session=True) as shell:
         assert shell.stdout is not None
         shell.stdout.readline()

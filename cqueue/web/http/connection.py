@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from socket import IPPROTO_TCP, TCP_INFO
 from typing import Any, Final
 
 import gevent
@@ -21,6 +20,7 @@ from gunicorn.util import http_date
 from cqueue import logs
 from cqueue.errors import Unusable
 from cqueue.logs import Refusals
+from cqueue.system.sockets import is_established
 from cqueue.tls import TlsFiles, reason_of
 from cqueue.web.http import Environ
 
@@ -218,8 +218,6 @@ class Tls:
 # -- disconnects ---------------------------------------------------------------------------------------
 
 _READABLE: Final = 1
-ESTABLISHED: Final = b"\1"
-"""The first byte of `struct tcp_info` (linux/tcp.h) while neither end has closed the connection."""
 _PEEK: Final = socket.MSG_PEEK | socket.MSG_DONTWAIT
 CLIENT: Final = "cqueue.client"
 """Key in the WSGI environment for the client's connection. cqueue's own server sets it; see `client_of`."""
@@ -252,7 +250,7 @@ class ClientConnection:
         if self._socket is None:
             return True
         try:
-            if not self._is_tls and self._socket.getsockopt(IPPROTO_TCP, TCP_INFO, 1) == ESTABLISHED:
+            if not self._is_tls and is_established(self._socket):
                 # There is usually nothing to read, and finding that out takes three times as long.
                 return True
             return bool(self._peek())

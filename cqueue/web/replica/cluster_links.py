@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import lru_cache
-from socket import IPPROTO_TCP, SHUT_RDWR, SHUT_WR, TCP_INFO
+from socket import SHUT_RDWR, SHUT_WR
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -24,9 +24,10 @@ from cqueue import logs
 from cqueue.config import Settings
 from cqueue.errors import OutcomeUnknown, Unavailable
 from cqueue.ipc import OPERATE
+from cqueue.system.sockets import is_established
 from cqueue.tls import TlsFiles
 from cqueue.web.http import Environ
-from cqueue.web.http.connection import ESTABLISHED, ClientConnection, TlsSocket
+from cqueue.web.http.connection import ClientConnection, TlsSocket
 from cqueue.web.http.problems import path_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
@@ -152,7 +153,7 @@ class NodeLink:
         """A connection that neither end has closed; None: there is none."""
         while self._idle:
             connection, _ = self._idle.pop()
-            if connection.getsockopt(IPPROTO_TCP, TCP_INFO, 1) == ESTABLISHED:
+            if is_established(connection._sock):
                 return connection
             connection.close()
         return None

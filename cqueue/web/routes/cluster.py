@@ -6,7 +6,6 @@ docs/api/cluster.md is their contract, and docs/operations.md explains how to us
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
@@ -20,6 +19,7 @@ import cqueue
 from cqueue import ipc
 from cqueue.addresses import is_address
 from cqueue.core.queries import GetStats
+from cqueue.system import files
 from cqueue.web.auth.principal import ADMINS, EVERYONE, VIEWERS
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.connection import STALLED_S_MAX, client_of
@@ -313,13 +313,10 @@ def _add_backup_routes(app: Application, replica: ReplicaClient, spool_dir: str 
             # A linearizable read: once it is answered, this node's state includes everything acknowledged before.
             replica.ask(ipc.QUERY, ipc.encode(GetStats()))
         try:
-            file = tempfile.TemporaryFile(dir=spool_dir)  # noqa: SIM115 - closed after the response is sent
+            file, path = files.shared_file(spool_dir)  # closed after the response is sent
         except OSError as error:
             raise Problem("backup_failed", f"there is no place for it: {error.strerror}") from error
         try:
-            # The replica's child process writes through this process's descriptor (proc_pid_fd(5)). The file has no
-            # name, so it disappears with the processes that have it open.
-            path = f"/proc/{os.getpid()}/fd/{file.fileno()}"
             _, index = replica.ask(ipc.BACKUP, path.encode(), BACKUP_S_MAX * 1000)
             size = file.seek(0, os.SEEK_END)
             file.seek(0)

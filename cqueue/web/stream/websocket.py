@@ -31,6 +31,7 @@ from websockets.protocol import OPEN, SERVER, Protocol
 from websockets.server import ServerProtocol
 
 from cqueue.socket_writer import SocketWriter
+from cqueue.system import sockets
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import TlsSocket, linger
 from cqueue.web.http.problems import Problem
@@ -116,7 +117,8 @@ class WebSocket:
         with suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
             # Here `silence_s` limits how long the client may read nothing, not the timeout for HTTP responses.
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+            for option in sockets.stall_options(0):
+                connection.setsockopt(*option)
         connection.setblocking(False)
         loop = gevent.get_hub().loop
         self._readable, self._writable = (loop.io(connection.fileno(), event) for event in (_READ, _WRITE))

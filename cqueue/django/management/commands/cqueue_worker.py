@@ -23,14 +23,18 @@ from django.db import connections
 from django.utils import autoreload
 from django.utils.log import AdminEmailHandler
 
+from cqueue import logs, system
 from cqueue.addresses import NODE_VARIABLE
 from cqueue.client.retry import NODE_DEFAULT
 from cqueue.django.backend import IN_TESTS, Backend
 from cqueue.django.runner import TaskRunner
 from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
-from cqueue.errors import CqueueError
+from cqueue.errors import CqueueError, Unusable
 from cqueue.processes import fork
+from cqueue.system.signals import STOP_SIGNALS, ask_to_stop, stoppable, wait_for_child
 from cqueue.worker.worker import CONCURRENCY_DEFAULT, GRACE_S_DEFAULT, Worker
+
+log = logs.of(__name__)
 
 QUEUES_MAX: Final = 64
 """Queues of a worker. Source: docs/api/jobs.md#post-jobsdequeue."""
@@ -92,9 +96,10 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
                 timeout_s=options["timeout"],
                 grace_s=options["grace"],
             )
-        except (TypeError, ValueError) as error:
+            worker.job(TaskRunner(backend))
+            worker.check()
+        except (TypeError, ValueError, Unusable) as error:
             raise CommandError(str(error)) from error
-        worker.job(TaskRunner(backend))
         logging.getLogger("cqueue.worker.worker").addHandler(logging.NullHandler())  # the line below says the same
         if options["verbosity"]:
             _show_log_of_tasks()
@@ -168,15 +173,32 @@ def _run(backend: Backend, worker: Worker, *, until_empty: bool) -> None:
 
 
 def _start_relay(backend: Backend, database: str) -> None:
-    """Move stored tasks in a process of its own, which may be killed at any moment: it dies with this one."""
+    """Move stored tasks in a process of its own, which may be killed at any moment: it dies with this one.
+
+    Windows cannot fork, so a thread moves the tasks there.
+    """
     from cqueue.django import outbox  # noqa: PLC0415 - as above
 
-    fork(partial(_keep_up, partial(outbox.relay, backend.client, database)), ignore_interrupt=True)
+    relay = partial(outbox.relay, backend.client, database)
+    if system.IS_UNIX:
+        fork(partial(_keep_up, relay), ignore_interrupt=True)
+    else:
+        threading.Thread(target=_keep_up_in_thread, args=(relay,), name="cqueue-relay", daemon=True).start()
 
 
 def _keep_up(body: Callable[[], int]) -> NoReturn:
     while True:
         os.waitpid(fork(body, ignore_interrupt=True), 0)
+        time.sleep(RESTART_S)
+
+
+def _keep_up_in_thread(body: Callable[[], int]) -> NoReturn:
+    while True:
+        try:
+            body()
+        except Exception:
+            log.exception("process_failed")
+        connections.close_all()  # those of this thread
         time.sleep(RESTART_S)
 
 
@@ -265,16 +287,16 @@ def supervise() -> int:
     def stop(number: int, _frame: FrameType | None) -> None:
         stops.append(number)
         if child is not None:
-            child.send_signal(number)
+            ask_to_stop(child, number)
 
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in STOP_SIGNALS:
         signal.signal(number, stop)
     code = 0
     while not stops:
         files = _files()
         environment = {**os.environ, autoreload.DJANGO_AUTORELOAD_ENV: "true"}
-        child = subprocess.Popen(autoreload.get_child_arguments(), env=environment)  # noqa: S603 - this same command
-        code = child.wait()
+        child = subprocess.Popen(autoreload.get_child_arguments(), env=environment, **stoppable())  # noqa: S603 - this same command
+        code = wait_for_child(child)
         if code == 0:
             break
         while code != CHANGED and not stops and _files() == files:

@@ -1,0 +1,177 @@
+"""What differs between systems about signals.
+
+Windows has Ctrl-C and Ctrl-Break, which arrive as SIGINT and SIGBREAK. Any other signal from another process kills a
+process at once, so SIGTERM stops no worker gracefully there. Source: Python, `signal` and `os.kill`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from socket import socket
+    from subprocess import Popen
+    from threading import Condition
+
+
+def _existing(*names: str) -> tuple[signal.Signals, ...]:
+    return tuple(signal.Signals[name] for name in names if hasattr(signal, name))
+
+
+STOP_SIGNALS: Final = _existing("SIGTERM", "SIGINT", "SIGBREAK")
+"""The signals that ask a worker to stop."""
+ENDING_SIGNALS: Final = _existing("SIGTERM", "SIGINT", "SIGHUP")
+"""The signals that reach all processes of a service that is stopped, or of a terminal that is closed."""
+WAITS_IGNORE_CTRL_C: Final = sys.platform == "win32"
+"""Whether Python raises `KeyboardInterrupt` only after a wait for a socket, a lock or a child has ended by itself."""
+CHECK_S: Final = 0.05
+"""The time between two checks, where a system cannot wait for a signal."""
+
+_taken_by_threads: Final[set[int]] = set()
+"""Held signals that reached a thread other than the main one, and that `wait` has not returned yet."""
+
+
+def block(numbers: Iterable[int]) -> Collection[int]:
+    """Block signals in this thread; returns the argument for `restore`. Windows cannot block signals."""
+    if sys.platform == "win32":
+        return ()
+    return signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+
+
+def restore(blocked: Collection[int]) -> None:
+    """Undo `block`."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+
+
+def restart_calls_after(number: int) -> None:
+    """Let system calls continue after this signal, instead of failing. On Windows, no signal interrupts a call."""
+    if sys.platform != "win32":
+        signal.siginterrupt(number, False)
+
+
+def kill(pid: int) -> None:
+    """End a process at once."""
+    if sys.platform == "win32":
+        os.kill(pid, signal.SIGTERM)
+    else:
+        os.kill(pid, signal.SIGKILL)
+
+
+# -- waiting for signals: for Unix only ------------------------------------------------------------
+
+
+def hold(numbers: Collection[int]) -> Callable[[], None]:
+    """Keep these signals for `wait`; returns the function that undoes this call.
+
+    macOS discards an ignored signal even while it is blocked, and SIGCHLD is ignored by default. So the signals get a
+    handler there, which only the main thread can set. Source: bsd/kern/kern_sig.c of macOS.
+    """
+    blocked = block(numbers)
+    handlers: dict[int, Any] = {}
+    if sys.platform != "linux":
+        _taken_by_threads.clear()
+        with suppress(ValueError):  # this is not the main thread
+            handlers = {
+                number: signal.signal(number, lambda came, _: _taken_by_threads.add(came)) for number in numbers
+            }
+
+    def release() -> None:
+        for number, handler in handlers.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        restore(blocked)
+
+    return release
+
+
+def wait(numbers: Collection[int], timeout_s: float | None = None) -> int | None:
+    """Take one of these signals, which `hold` keeps; None if none arrives in time.
+
+    Python has no `sigtimedwait` on macOS. There a signal is noticed up to `CHECK_S` later.
+    """
+    if sys.platform == "linux":
+        came = signal.sigwaitinfo(numbers) if timeout_s is None else signal.sigtimedwait(numbers, timeout_s)
+        return None if came is None else came.si_signo
+    until_s = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
+    while True:
+        if sys.platform != "win32" and (pending := signal.sigpending().intersection(numbers)):
+            return signal.sigwait(pending)
+        for number in _taken_by_threads.intersection(numbers):
+            _taken_by_threads.remove(number)
+            return number
+        if (left_s := until_s - time.monotonic()) <= 0:
+            return None
+        time.sleep(min(left_s, CHECK_S))
+
+
+# -- children --------------------------------------------------------------------------------------
+
+
+def stoppable() -> dict[str, Any]:
+    """The arguments of `Popen` for a child that `ask_to_stop` can reach.
+
+    On Windows the child gets a group of its own, which Ctrl-C does not reach.
+    Source: Microsoft, Process Creation Flags.
+    """
+    if sys.platform == "win32":
+        import subprocess  # noqa: PLC0415 - the caller has loaded it
+
+        return {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+    return {}
+
+
+def apart() -> dict[str, Any]:
+    """The arguments of `Popen` for a child that the signals of the terminal do not reach."""
+    return stoppable() if sys.platform == "win32" else {"start_new_session": True}
+
+
+def ask_to_stop(child: Popen[bytes], number: int = signal.SIGTERM) -> None:
+    """Send one of the `STOP_SIGNALS` to a child that is `stoppable`.
+
+    Windows sends Ctrl-Break, through the console. Without a console, the child is killed.
+    Source: Microsoft, `GenerateConsoleCtrlEvent`; Python, `Popen.send_signal`.
+    """
+    if sys.platform == "win32":
+        try:
+            child.send_signal(signal.CTRL_BREAK_EVENT)
+        except (OSError, SystemError):  # some versions of Python raise the second one for this failure
+            child.kill()
+    else:
+        child.send_signal(number)
+
+
+# -- Ctrl-C during a wait --------------------------------------------------------------------------
+
+
+def wait_for_data(connection: socket) -> None:
+    """Wait until a socket can be read, in steps between which Ctrl-C has its effect; see `WAITS_IGNORE_CTRL_C`.
+
+    Raises:
+        TimeoutError: the time limit of the socket has passed.
+    """
+    from select import select  # noqa: PLC0415 - only Windows calls this function
+
+    until_s = time.monotonic() + (connection.gettimeout() or float("inf"))
+    decrypted_bytes = getattr(connection, "pending", int)
+    while not decrypted_bytes() and not select([connection], [], [], CHECK_S)[0]:
+        if time.monotonic() >= until_s:
+            raise TimeoutError
+
+
+def wait_for_child(child: Popen[bytes]) -> int:
+    """Like `Popen.wait`, but signal handlers run during the wait on every system."""
+    while WAITS_IGNORE_CTRL_C and child.poll() is None:
+        time.sleep(CHECK_S)
+    return child.wait()
+
+
+def wait_until(condition: Condition, is_true: Callable[[], bool]) -> None:
+    """Like `Condition.wait_for` without a time limit, but Ctrl-C ends the wait on every system."""
+    while not condition.wait_for(is_true, CHECK_S if WAITS_IGNORE_CTRL_C else None):
+        pass

@@ -1,0 +1,154 @@
+"""What differs between systems about sockets."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+DIRECTORY_BYTES_MAX: Final = 64
+"""Leaves room for a folder and a name: the path of a Unix socket has at most 103 bytes on macOS. Source: unix(4)."""
+
+CAN_RESERVE_PORTS: Final = sys.platform == "linux"
+"""Whether a socket can hold a port without listening, while another socket with `SO_REUSEADDR` listens on that port.
+
+macOS refuses the second socket, so a port cannot be kept from other programs there. Source: getsockopt(2) of macOS.
+"""
+
+_LOOPBACK: Final = "127.0.0.1"
+_ESTABLISHED: Final = b"\1"
+"""The first byte of `struct tcp_info` (linux/tcp.h) while neither end has closed the connection."""
+_TCP_KEEPALIVE: Final = 0x10
+"""What macOS has in place of `TCP_KEEPIDLE`. Source: tcp(4) and netinet/tcp.h of macOS."""
+
+Option = tuple[int, int, int]
+"""The arguments of `setsockopt`."""
+
+
+# -- TCP -------------------------------------------------------------------------------------------
+
+
+def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[Option]:
+    """The options that close an idle connection whose other end has vanished."""
+    if sys.platform == "darwin":
+        idle = _TCP_KEEPALIVE
+    else:
+        idle = socket.TCP_KEEPIDLE
+    return [
+        (socket.IPPROTO_TCP, idle, idle_s),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes),
+        (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    ]
+
+
+def stall_options(limit_ms: int) -> list[Option]:
+    """The options that close a connection whose other end takes no data for so long; 0 removes the limit.
+
+    Only Linux has such an option. On macOS, a client that stops reading keeps its connection, and a link between nodes
+    that was cut stays open until TCP gives up. Source: tcp(7); tcp(4) of macOS.
+    """
+    if sys.platform == "linux":
+        return [(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)]
+    return []
+
+
+def is_established(connection: socket.socket) -> bool:
+    """Whether it is certain that neither end has closed a connection. Its socket must not block.
+
+    Linux tells the state of the connection. Elsewhere a connection with unread data counts as uncertain, because its
+    end may follow the data.
+    """
+    if sys.platform == "linux":
+        return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _ESTABLISHED
+    try:
+        connection.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def is_readable(descriptor: int) -> bool:
+    """Whether a socket has data to read, or has been closed by its other end.
+
+    A client uses no idle connection that is readable: a request on it would have an unknown outcome, although no node
+    has ever read the request.
+
+    Windows has no `poll`, and Unix has no `select` for descriptors above 1023. Source: Python, `select`.
+    """
+    if sys.platform == "win32":
+        return bool(select.select([descriptor], [], [], 0)[0])
+    watch = select.poll()
+    watch.register(descriptor, select.POLLIN)
+    return bool(watch.poll(0))
+
+
+def text_of(error: ConnectionError) -> str | None:
+    """The system's words for an error of a connection. On Windows, `strerror` knows no errors of sockets."""
+    if sys.platform == "win32":
+        return error.strerror
+    return os.strerror(error.errno) if error.errno else None
+
+
+def in_order_to_try(addresses: list[str]) -> list[str]:
+    """The IP addresses of a node, in the order in which a client tries them.
+
+    `localhost` is ::1 first, and a node listens on 127.0.0.1 by default. Windows repeats a refused attempt before it
+    gives up, which would delay each new connection. So Windows tries 127.0.0.1 first.
+    """
+    return sorted(addresses, key=_LOOPBACK.__ne__) if sys.platform == "win32" else addresses
+
+
+def connect(host: str, port: int, timeout_s: float) -> socket.socket:
+    """Like `socket.create_connection`, with the order of `in_order_to_try`."""
+    if sys.platform == "win32" and host == "localhost":
+        with suppress(OSError):
+            return socket.create_connection((_LOOPBACK, port), timeout_s)
+        host = "::1"
+    return socket.create_connection((host, port), timeout_s)
+
+
+# -- Unix sockets ----------------------------------------------------------------------------------
+
+
+def socket_directory() -> Path:
+    """Where to make Unix sockets: the directory for temporary files, unless its path is too long."""
+    import tempfile  # noqa: PLC0415 - the client needs neither of them
+    from pathlib import Path  # noqa: PLC0415
+
+    directory = tempfile.gettempdir()
+    return Path(directory if len(os.fsencode(directory)) <= DIRECTORY_BYTES_MAX else "/tmp")  # noqa: S108 - see above
+
+
+@contextmanager
+def bound_privately(listener: socket.socket) -> Iterator[str]:
+    """Bind a Unix socket for this process and its forks; yields the path to which they connect.
+
+    On Linux the socket's file is deleted at once, and the forks connect through a descriptor of the file
+    (proc_pid_fd(5)). So nothing is left behind, however the process ends. On macOS the file stays in a folder of this
+    user until the `with` statement ends, so a process that is killed leaves that folder behind.
+
+    Raises:
+        OSError: the directory for temporary files cannot be written.
+    """
+    from tempfile import TemporaryDirectory  # noqa: PLC0415 - as above
+
+    if sys.platform == "linux":
+        with TemporaryDirectory(prefix="cqueue-") as name:
+            directory = os.open(name, os.O_PATH)
+            listener.bind(f"/proc/self/fd/{directory}/replica.sock")
+            file = os.open("replica.sock", os.O_PATH, dir_fd=directory)
+            os.close(directory)
+        yield f"/proc/self/fd/{file}"
+        os.close(file)
+    else:
+        with TemporaryDirectory(prefix="cqueue-", dir=socket_directory()) as name:
+            listener.bind(f"{name}/replica.sock")
+            yield f"{name}/replica.sock"
