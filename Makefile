@@ -1,6 +1,10 @@
 # Short targets; everything they need they make. `make help` lists them.
 .DEFAULT_GOAL := help
-PYTHON ?= python3
+# The first Python that is new enough: the `python3` that macOS ships is 3.9. This file also has to work with the make
+# of macOS, which is GNU make 3.81, and with the sed and awk of BSD.
+IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+	$$python $(IS_NEW_ENOUGH) && echo $$python && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
@@ -21,6 +25,15 @@ OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay s
 	packages/test_installation.py packages/test_guides.py)
 # $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
+# $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
+# import a part of that library which differs between systems, and follows no other import: that saves most of the time.
+types_on = $(BIN)/mypy --platform $(1) --cache-dir .mypy_cache/$(1) --config-file tests/systems/mypy.ini
+DIFFERING := asyncio|ctypes|errno|fcntl|grp|mmap|msvcrt|multiprocessing|os|pty|pwd|resource|select|selectors|shutil|signal
+DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|tty
+USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue
+# What Windows never runs: a node, the commands for its files, and forks.
+UNIX_ONLY := ^cqueue/(raft|replica|simulation|web)/|^cqueue/(processes|supervisor|testing|cli/(dev_cluster|simulate))\.py
+UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(keeper_process|process_pool|supervisor)\.py
 SEEDS ?= 1-2000
 SECONDS ?= 60
 FUZZ ?= 100000
@@ -46,7 +59,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test checks lint format types layers core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
+.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
 	docs docs-serve tools postgresql package test-package publish login image push-image github-release check-tag check-image
 
 help: ## list the targets
@@ -60,7 +73,10 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-test: checks unit ## lint, types, layers and tests
+test: linux checks unit ## lint, types, layers and tests
+
+linux:
+	@[ $$(uname) = Linux ] || { echo "these tests need Linux; \`make systems\` runs those for macOS" >&2; exit 1; }
 
 # Each of these uses one core, so two run at a time.
 checks: $(DEV)
@@ -76,6 +92,12 @@ format: $(DEV) ## format the code and mend what ruff can mend
 
 types: $(DEV)
 	$(BIN)/mypy
+	$(call types_on,darwin) $$($(USERS_OF_THE_SYSTEM))
+	$(call types_on,win32) $$($(USERS_OF_THE_SYSTEM) | grep -Ev '$(UNIX_ONLY)')
+
+# Without tests/conftest.py, whose guard needs Linux. There, `make unit` runs these tests with stand-ins.
+systems: $(DEV) ## the tests for macOS, which run the README's program, a node, workers and commands
+	$(PYTEST) --confcutdir tests/systems tests/systems
 
 layers: $(DEV)
 	$(BIN)/lint-imports
@@ -257,9 +279,11 @@ clean: ## remove what the targets made
 	rm -rf $(VENV) $(SDKS) build dist packages/javascript/dist site .mypy_cache .pytest_cache .ruff_cache .coverage*
 
 $(READY): requirements/run.txt requirements/build.txt pyproject.toml
+	@$(BIN)/python $(IS_NEW_ENOUGH) || $(PYTHON) $(IS_NEW_ENOUGH) || { echo "cqueue needs Python 3.11 or newer:" \
+		"install it (on macOS: brew install python), or name it with PYTHON=/path/to/python" >&2; exit 1; }
 	@echo "installing cqueue and its libraries into $(VENV); this may take some minutes ..."
 	@# Debian's Python without python3-venv leaves an environment without pip behind.
-	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
+	@{ $(BIN)/python $(IS_NEW_ENOUGH) && $(BIN)/python -m pip --version >/dev/null 2>&1; } || $(PYTHON) -m venv --clear $(VENV)
 	@awk '/^uv==/ { found = 1 } found { print; if (!/\\$$/) exit }' requirements/dev.txt >$(VENV)/uv.txt
 	@$(PIP) --require-hashes -r $(VENV)/uv.txt
 	$(call install,--require-hashes -r requirements/build.txt)

@@ -1,4 +1,5 @@
-# What every change has to pass. Each step is a target of the Makefile, which runs on any machine, too.
+# What every change has to pass. Each step is a target of the Makefile, which runs on any machine, too. Only Windows,
+# which has no make, spells out its commands.
 name: CI
 
 on:
@@ -55,3 +56,43 @@ jobs:
         with:
           python-version: "3.11"
       - run: make ${{ matrix.target }}
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 20
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - run: make systems
+
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 20
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: install the client
+        run: python -m pip install "./packages/client[worker]" pytest pytest-timeout
+      - name: install Linux in WSL
+        run: wsl --install --distribution Ubuntu-24.04 --no-launch
+      - name: install a node in WSL
+        run: wsl --user root -- sh -c "apt-get update && apt-get install -y python3-venv && python3 -m venv /opt/cqueue && /opt/cqueue/bin/pip install ."
+      - name: run the README's program and the tests against that node
+        env:
+          TEST_NODE: localhost:3000
+        run: |
+          Start-Process wsl -ArgumentList "--user root -- /opt/cqueue/bin/cqueue serve"
+          curl.exe --fail --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:3000/readyz
+          python -m pytest --confcutdir tests/systems tests/systems

@@ -35,9 +35,10 @@ def given_workflow(path: Path) -> dict[str, Any]:
 
 
 def given_steps(path: Path) -> Iterator[dict[str, Any]]:
-    """All steps of all jobs; a job that calls another workflow has none."""
+    """All steps of the jobs on systems that have make; a job that calls another workflow has none."""
     for job in given_workflow(path)["jobs"].values():
-        yield from job.get("steps", [])
+        if not job.get("runs-on", "").startswith("windows"):
+            yield from job.get("steps", [])
 
 
 def given_targets() -> set[str]:

@@ -1,0 +1,1 @@
+"""Tests for macOS and Windows. They run on those systems, and on Linux with stand-ins; see conftest.py."""
