@@ -7,7 +7,7 @@
     "mail-*" = "south"
     "*" = "north"
 
-New jobs go to the cluster of their queue; others may have older ones, see `cqueue.web.replica.cluster_queues`. Jobs are
+New jobs go to the cluster of their queue; others may have older ones, see `cqueue.web.clusters.queues`. Jobs are
 found by their ids, which begin with the number of their cluster (`cqueue.core.id_ranges`).
 """
 

@@ -32,7 +32,7 @@ from cqueue.client import async_client, sync_client
 from cqueue.client.jobs import read_next
 from cqueue.client.models import Enqueued, Job
 from cqueue.client.request import Request
-from cqueue.client.retry import RetryPolicy, Steps
+from cqueue.client.retry import Attempts, RetryPolicy
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError
 from cqueue.tasks import app
@@ -71,7 +71,7 @@ _tracer: Final = trace.get_tracer("cqueue", __version__)
 class TracedPolicy(RetryPolicy):
     """A `RetryPolicy` that creates a span for each request."""
 
-    def attempts(self, call: Request[T]) -> Steps[T]:
+    def attempts(self, call: Request[T]) -> Attempts[T]:
         """See `RetryPolicy.attempts`."""
         place, _, verb = call.target.rpartition("/")
         if verb not in OPERATIONS or not place.startswith("/jobs"):
@@ -102,7 +102,7 @@ class TracedPolicy(RetryPolicy):
         finally:
             self._end(span)
 
-    def _receive(self, call: Request[T]) -> Steps[T]:
+    def _receive(self, call: Request[T]) -> Attempts[T]:
         """Create a span after a dequeue has returned, if it returned jobs or failed."""
         begun_ns = time.time_ns()
         try:

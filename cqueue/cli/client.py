@@ -27,7 +27,7 @@ from cqueue.client import retry
 from cqueue.client.blocking_http import Http
 from cqueue.client.connections import Tls
 from cqueue.client.request import Request, RetryMode
-from cqueue.client.retry import Answer, Lost, Reply, RetryPolicy, Send
+from cqueue.client.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable, Unusable
 from cqueue.system import files
@@ -353,9 +353,9 @@ class _EachNodeOnce(RetryPolicy):
         """True after all nodes were tried, when the policy would pause."""
         return pause_s > 0
 
-    def error_of(self, reply: Reply, node: str) -> CqueueError:
+    def error_of(self, reply: SendOutcome, node: str) -> CqueueError:
         """See `RetryPolicy`."""
-        if isinstance(reply, Answer):
+        if isinstance(reply, Response):
             error = _error_in(reply, node)
             if isinstance(error, Unavailable):
                 self._unavailable = error = self._unavailable or error
@@ -370,7 +370,7 @@ class _EachNodeOnce(RetryPolicy):
         return self._unavailable or error
 
 
-def _error_in(answer: Answer, node: str) -> CqueueError:
+def _error_in(answer: Response, node: str) -> CqueueError:
     error = retry.failure_of(*answer)
     if error.code.startswith(retry.FOREIGN):
         what = "no JSON" if answer.status < 300 else f"status {answer.status}"  # noqa: PLR2004

@@ -17,7 +17,7 @@ from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions
 from cqueue.client.queries import JobFilter
 from cqueue.client.request import Request
-from cqueue.client.retry import CONNECT_S_MAX, Pause, Reply, RetryPolicy, Send, Steps
+from cqueue.client.retry import CONNECT_S_MAX, Attempts, Pause, RetryPolicy, Send, SendOutcome
 from cqueue.client.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.errors import CqueueError
 
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-async def drive(steps: Steps[T], send: Callable[[Send], Awaitable[Reply]]) -> T:
+async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome]]) -> T:
     """Run the steps of a `RetryPolicy` with `send`, until there is a result."""
-    reply: Reply | None = None
+    reply: SendOutcome | None = None
     while True:
         try:
             step = steps.send(reply)
@@ -47,7 +47,7 @@ async def drive(steps: Steps[T], send: Callable[[Send], Awaitable[Reply]]) -> T:
 class Batcher:
     """Runs the enqueues of a client by the rules of `cqueue.client.batching`. send: sends one request."""
 
-    def __init__(self, policy: RetryPolicy, send: Callable[[Send], Coroutine[Any, Any, Reply]]) -> None:
+    def __init__(self, policy: RetryPolicy, send: Callable[[Send], Coroutine[Any, Any, SendOutcome]]) -> None:
         self._policy, self._send = policy, send
         self._by_loop: dict[AbstractEventLoop, Batches] = {}
         call_after_fork(Batcher._forget, self)
@@ -77,7 +77,7 @@ class Batcher:
 
 
 class _Call(batching.Call):
-    def __init__(self, batches: Batches, send: Callable[[Send], Coroutine[Any, Any, Reply]]) -> None:
+    def __init__(self, batches: Batches, send: Callable[[Send], Coroutine[Any, Any, SendOutcome]]) -> None:
         super().__init__()
         self._batches, self._send = batches, send
         self._has_joined = False
@@ -88,7 +88,7 @@ class _Call(batching.Call):
         if not self._woken.done():
             self._woken.set_result(None)
 
-    async def send(self, request: Send) -> Reply:
+    async def send(self, request: Send) -> SendOutcome:
         """Send the batch of this call, or wait until another call has done so."""
         if not self._has_joined:
             self._has_joined = True
@@ -180,7 +180,7 @@ class AsyncStream(StreamOperations):
         async with self._changed:
             self._changed.notify_all()
 
-    async def _send(self, send: Send) -> Reply:
+    async def _send(self, send: Send) -> SendOutcome:
         from websockets.exceptions import ConnectionClosed  # noqa: PLC0415
 
         self._check_opened()

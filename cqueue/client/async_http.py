@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 from cqueue.client import wire
 from cqueue.client.connections import Tls, call_after_fork, why_failed
-from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, release_of
 from cqueue.system.sockets import in_order_to_try, is_readable
 
 _OK: Final = 200
@@ -175,7 +175,7 @@ class Http:
         _inherited.append(self._pools)
         self._pools = {}
 
-    async def send(self, request: Send) -> Reply:
+    async def send(self, request: Send) -> SendOutcome:
         """Send a request and return its outcome."""
         loop = asyncio.get_running_loop()
         pool = self._pools.get(loop) or await self._new_pool()
@@ -202,8 +202,8 @@ class Http:
             connection.transport.abort()
         return connection.responses.reply()
 
-    async def follow(self, request: Send) -> AsyncGenerator[bytes | Reply, None]:
-        """Send a request; yield the parts of a successful response as they arrive, or a `Reply` if it fails."""
+    async def follow(self, request: Send) -> AsyncGenerator[bytes | SendOutcome, None]:
+        """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails."""
         connection = await self._open(self._pools.get(asyncio.get_running_loop()) or await self._new_pool(), request)
         if isinstance(connection, NotSent):
             yield connection

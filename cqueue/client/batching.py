@@ -22,7 +22,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from cqueue.client import jobs, retry
 from cqueue.client.request import Request, RetryMode
-from cqueue.client.retry import Answer, Reply, RetryPolicy, Send
+from cqueue.client.retry import Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sessions import AWAITED, KEY
 from cqueue.client.values import encode
 from cqueue.errors import OutcomeUnknown, Unavailable
@@ -84,7 +84,7 @@ class Call:
 
     def __init__(self) -> None:
         self.batch = _NONE
-        self.reply: Reply | None = None
+        self.reply: SendOutcome | None = None
         self.waits = False
         self.body = b""
 
@@ -92,7 +92,7 @@ class Call:
         """End the wait. May be called repeatedly, and before the wait begins."""
         raise NotImplementedError
 
-    def take_reply(self) -> Reply | None:
+    def take_reply(self) -> SendOutcome | None:
         """The next reply for the policy; None: this call has a batch to send."""
         reply, self.reply = self.reply, None
         return reply
@@ -107,8 +107,8 @@ class Batch:
 
     def __init__(self, calls: list[Call], node: str, size: int = 0) -> None:
         self.calls, self.node, self.size = calls, node, size
-        self.reply: Reply | None = None
-        self.sent: asyncio.Task[Reply] | None = None
+        self.reply: SendOutcome | None = None
+        self.sent: asyncio.Task[SendOutcome] | None = None
         self.in_doubt = False
         self._body = b""
         self._key_headers: dict[str, str] = {}
@@ -177,7 +177,7 @@ class Batches:
             if self._open is call.batch:
                 self._open = None
 
-    def receive(self, call: Call, reply: Reply, node: str) -> None:
+    def receive(self, call: Call, reply: SendOutcome, node: str) -> None:
         """Process the reply to the batch of this call. Without a reply afterwards, the call has another one to send."""
         batch = call.batch
         if len(batch.calls) > 1:
@@ -204,7 +204,7 @@ class Batches:
         if self._open is not None and self._calls - len(self._open.calls) < CALLS_MAX:
             self._open.calls[0].wake()
 
-    def _deliver(self, batch: Batch, sender: Call, answers: list[Answer]) -> None:
+    def _deliver(self, batch: Batch, sender: Call, answers: list[Response]) -> None:
         with self._lock:
             for call, answer in zip(batch.calls, answers, strict=True):
                 call.reply = answer
@@ -214,9 +214,9 @@ class Batches:
             # Last: if this thread is interrupted before, another call takes over.
             sender.batch = _NONE
 
-    def _may_halve(self, batch: Batch, reply: Reply, node: str) -> bool:
+    def _may_halve(self, batch: Batch, reply: SendOutcome, node: str) -> bool:
         error = self._policy.error_of(reply, node)
-        if isinstance(error, OutcomeUnknown) or (isinstance(reply, Answer) and reply.status in _OK):
+        if isinstance(error, OutcomeUnknown) or (isinstance(reply, Response) and reply.status in _OK):
             batch.in_doubt = True
             return False
         if isinstance(error, Unavailable):
@@ -246,9 +246,9 @@ class Batches:
             batch.sent.cancel()
 
 
-def _answers_of(reply: Reply, count: int) -> list[Answer]:
+def _answers_of(reply: SendOutcome, count: int) -> list[Response]:
     """The answer to each call, from that to the batch; empty if the batch failed."""
-    if not isinstance(reply, Answer) or reply.status not in _OK:
+    if not isinstance(reply, Response) or reply.status not in _OK:
         return []
     try:
         added = _read_many(reply.body)

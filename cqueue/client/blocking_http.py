@@ -15,7 +15,7 @@ from weakref import finalize
 
 from cqueue.client import wire
 from cqueue.client.connections import Tls, call_after_fork, why_failed
-from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Reply, Send, release_of
+from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, release_of
 from cqueue.client.wire import PIECE_BYTES
 from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
 from cqueue.system.sockets import connect, is_readable
@@ -82,7 +82,7 @@ class Http:
         """Drop all connections. Closing the copy of a socket sends nothing, so the parent can go on with it."""
         self._idle = {}
 
-    def send(self, request: Send) -> Reply:
+    def send(self, request: Send) -> SendOutcome:
         """Send a request and return its outcome."""
         idle = self._idle
         connection = None
@@ -107,8 +107,8 @@ class Http:
             connection.socket.close()
         return reply
 
-    def follow(self, request: Send) -> Generator[bytes | Reply, None, None]:
-        """Send a request; yield the parts of a successful response as they arrive, or a `Reply` if it fails.
+    def follow(self, request: Send) -> Generator[bytes | SendOutcome, None, None]:
+        """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails.
 
         The first part may be empty: it shows that the response has begun.
         """

@@ -169,7 +169,7 @@ _SILENCE: Final = frozenset((UNREACHABLE, NO_ANSWER))
 
 
 class Send(NamedTuple):
-    """Send this request and return its `Reply`. answer_s: how long the node may stay silent, in seconds."""
+    """Send this request and return its `SendOutcome`. answer_s: how long the node may stay silent, in seconds."""
 
     node: str
     method: str
@@ -185,7 +185,7 @@ class Pause(NamedTuple):
     seconds: float
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response of a node. headers: names in lower case."""
 
     status: int
@@ -205,9 +205,9 @@ class Lost(NamedTuple):
     why: str
 
 
-Reply = Answer | NotSent | Lost
-Steps = Generator[Send | Pause, Any, T]
-"""Yields the next step; expects a `Reply` after a `Send`, and ignores what it receives after a `Pause`."""
+SendOutcome = Response | NotSent | Lost
+Attempts = Generator[Send | Pause, Any, T]
+"""Yields the next step; expects a `SendOutcome` after a `Send`, and ignores what it receives after a `Pause`."""
 
 
 class RetryPolicy:
@@ -255,7 +255,7 @@ class RetryPolicy:
         """Use the keys of a stream that has ended for the next dequeue."""
         self._dequeue_keys.insert(0, keys)
 
-    def attempts(self, call: Request[T]) -> Steps[T]:
+    def attempts(self, call: Request[T]) -> Attempts[T]:
         """The steps of a request and its follow-up requests. Raises the errors of `Client.run`."""
         following: Request[T] | None = call
         while following is not None:
@@ -298,7 +298,7 @@ class RetryPolicy:
         """Prefer the next node."""
         self._preferred = (self._preferred + 1) % len(self.nodes)
 
-    def _attempts_of_one(self, call: Request[T]) -> Steps[T]:
+    def _attempts_of_one(self, call: Request[T]) -> Attempts[T]:
         if not call.leases or call.key is not None:
             return (yield from self._tries_in_session(call, None))
         try:
@@ -312,7 +312,7 @@ class RetryPolicy:
         finally:
             own.append(keys)
 
-    def _tries_in_session(self, call: Request[T], keys: DequeueKeys | None) -> Steps[T]:
+    def _tries_in_session(self, call: Request[T], keys: DequeueKeys | None) -> Attempts[T]:
         """Send a request with the key of a session, if it needs a key and has none of its own.
 
         A request that was neither done nor refused keeps its session for good. Another call of its batch may go on with
@@ -330,7 +330,7 @@ class RetryPolicy:
         session.give_back()
         return result
 
-    def _tries_of(self, call: Request[T], headers: dict[str, str], keys: DequeueKeys | None) -> Steps[T]:
+    def _tries_of(self, call: Request[T], headers: dict[str, str], keys: DequeueKeys | None) -> Attempts[T]:
         began_s = self.clock()
         until_s = began_s + call.wait_s + (self.timeout_s if call.timeout_s is None else call.timeout_s)
         may_repeat = call.again is RetryMode.ALWAYS or KEY in headers
@@ -351,7 +351,7 @@ class RetryPolicy:
                         raise error
                 elif isinstance(error, Refused) or error.code == call.final_code:
                     raise error
-                elif isinstance(reply, Answer) and isinstance(error, Unavailable):
+                elif isinstance(reply, Response) and isinstance(error, Unavailable):
                     pauses_s.append(error.retry_after_s)
                 if self.is_over(until_s):
                     raise doubt or error
@@ -363,9 +363,9 @@ class RetryPolicy:
                 raise doubt or error
             yield Pause(pause_s)
 
-    def _read(self, call: Request[T], reply: Reply, node: str, keys: DequeueKeys | None) -> T | CqueueError:
+    def _read(self, call: Request[T], reply: SendOutcome, node: str, keys: DequeueKeys | None) -> T | CqueueError:
         """The result of a successful response, or the error that the reply means."""
-        if isinstance(reply, Answer) and reply.status in _OK:
+        if isinstance(reply, Response) and reply.status in _OK:
             if keys is not None:
                 keys.arrived(reply.headers.get("x-cqueue-index"))
             try:
@@ -381,7 +381,7 @@ class RetryPolicy:
                 return result
         return self.error_of(reply, node)
 
-    def error_of(self, reply: Reply, node: str) -> CqueueError:
+    def error_of(self, reply: SendOutcome, node: str) -> CqueueError:
         """The error that an unsuccessful reply means."""
         match reply:
             case NotSent(why):

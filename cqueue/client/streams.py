@@ -30,13 +30,13 @@ from cqueue.client.retry import (
     PAUSE_S_MAX,
     PAUSE_S_MIN,
     RELEASE_S_MAX,
-    Answer,
     DequeueKeys,
     Lost,
     NotSent,
-    Reply,
+    Response,
     RetryPolicy,
     Send,
+    SendOutcome,
 )
 from cqueue.client.sessions import AWAITED, KEY
 from cqueue.client.values import encode
@@ -45,7 +45,7 @@ from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from websockets.http11 import Response
+    from websockets.http11 import Response as Handshake
 
 # -- jobs that wait here ----------------------------------------------------------------------------
 
@@ -221,7 +221,7 @@ class StreamProtocol:
         """Discard all state, which belongs to the parent process after a fork."""
         self.jobs = WaitingJobs(self._lease, self.policy.clock)
         self._keys = DequeueKeys()
-        self.answers: dict[int, Reply | None] = {}
+        self.answers: dict[int, SendOutcome | None] = {}
         self._tries = 0
         self._until_s: float | None = None
         self._takes_awaited = False
@@ -260,7 +260,7 @@ class StreamProtocol:
             "max_size": None,
         }
 
-    def subscription(self, handshake: Response | None = None) -> str:
+    def subscription(self, handshake: Handshake | None = None) -> str:
         """The first message on each connection. handshake: its response, which says what messages may contain."""
         fields = "" if handshake is None else handshake.headers.get("X-Cqueue-Message-Fields", "")
         self._takes_awaited = "awaited" in fields
@@ -289,9 +289,9 @@ class StreamProtocol:
             if one.re == _SUBSCRIBE and one.status not in _OK:
                 self.failure = retry.failure_of(one.status, {}, bytes(one.body))
             elif one.re in self.answers:
-                self.answers[one.re] = Answer(one.status, _headers_of(one), bytes(one.body))
+                self.answers[one.re] = Response(one.status, _headers_of(one), bytes(one.body))
 
-    def pop_reply(self, message: int) -> Reply:
+    def pop_reply(self, message: int) -> SendOutcome:
         """Remove and return the reply to a message."""
         return self.answers.pop(message) or Lost("no answer in time")
 
@@ -308,13 +308,13 @@ class StreamProtocol:
         elif isinstance(error, InvalidStatus):
             answer = error.response
             headers = {name.lower(): value for name, value in answer.headers.raw_items()}
-            self.handshake_refused(Answer(answer.status_code, headers, bytes(answer.body or b"")))
+            self.handshake_refused(Response(answer.status_code, headers, bytes(answer.body or b"")))
         elif isinstance(error, OSError | WebSocketException):
             self._failed(OutcomeUnknown(f"{self.policy.preferred}: {error}", code=retry.NO_ANSWER))
         else:
             self.failure = error  # callers that wait for jobs must see it
 
-    def handshake_refused(self, answer: Answer) -> None:
+    def handshake_refused(self, answer: Response) -> None:
         """Handle a handshake that got an HTTP response instead of an upgrade."""
         self._failed(self.policy.error_of(answer, self.policy.preferred))
 
@@ -425,8 +425,8 @@ class EventReader:
         node = self._policy.preferred
         return Send(node, "GET", self._target, headers, None, self._policy.answer_s + SILENCE_S)
 
-    def read(self, part: bytes | Reply) -> Iterator[Event]:
-        """Yield the events in a part of the stream; a `Reply`, which reports a failed connection, has none.
+    def read(self, part: bytes | SendOutcome) -> Iterator[Event]:
+        """Yield the events in a part of the stream; a `SendOutcome`, which reports a failed connection, has none.
 
         Raises:
             Refused: the request is wrong, or no node keeps the requested events.
@@ -440,7 +440,7 @@ class EventReader:
                 yield from self._events_in(block)
             return
         error = self._policy.error_of(part, self._policy.preferred)
-        if isinstance(part, Answer) and error.code == GONE and self._is_of_another_history(part):
+        if isinstance(part, Response) and error.code == GONE and self._is_of_another_history(part):
             self.place = next(reversed(_POSITION.findall(error.detail)), _BEGINNING)
         else:
             self._failed(error)
@@ -470,7 +470,7 @@ class EventReader:
                 yield replace(_read_event(data), place=place)
             self.place = place
 
-    def _is_of_another_history(self, gone: Answer) -> bool:
+    def _is_of_another_history(self, gone: Response) -> bool:
         """Whether the log of the responding node is shorter than the position."""
         index = gone.headers.get("x-cqueue-index")
         return self.place is not None and index is not None and int(index) < int(self.place.partition(".")[0])

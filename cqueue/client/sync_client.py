@@ -20,7 +20,7 @@ from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions
 from cqueue.client.queries import JobFilter
 from cqueue.client.request import Request
-from cqueue.client.retry import Lost, Pause, Reply, RetryPolicy, Send, Steps
+from cqueue.client.retry import Attempts, Lost, Pause, RetryPolicy, Send, SendOutcome
 from cqueue.client.sessions import KEY
 from cqueue.client.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.errors import CqueueError
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def drive(steps: Steps[T], send: Callable[[Send], Reply]) -> T:
+def drive(steps: Attempts[T], send: Callable[[Send], SendOutcome]) -> T:
     """Run the steps of a `RetryPolicy` with `send`, until there is a result."""
-    reply: Reply | None = None
+    reply: SendOutcome | None = None
     while True:
         try:
             step = steps.send(reply)
@@ -55,7 +55,7 @@ _INTERRUPTED: Final = Lost("the thread that sent the request was interrupted")
 class Batcher:
     """Runs the enqueues of a client by the rules of `cqueue.client.batching`. send: sends one request."""
 
-    def __init__(self, policy: RetryPolicy, send: Callable[[Send], Reply]) -> None:
+    def __init__(self, policy: RetryPolicy, send: Callable[[Send], SendOutcome]) -> None:
         self._policy, self._send = policy, send
         self._batches = Batches(policy)
         self._thread = _Thread()
@@ -89,7 +89,7 @@ class _Thread(local):
 
 
 class _Call(batching.Call):
-    def __init__(self, batches: Batches, send: Callable[[Send], Reply]) -> None:
+    def __init__(self, batches: Batches, send: Callable[[Send], SendOutcome]) -> None:
         super().__init__()
         self._batches, self._send = batches, send
         self._has_joined = False
@@ -101,7 +101,7 @@ class _Call(batching.Call):
         if self._asleep.locked():
             self._asleep.release()
 
-    def send(self, request: Send) -> Reply:
+    def send(self, request: Send) -> SendOutcome:
         """Send the batch of this call, or wait until another call has done so."""
         if not self._has_joined:
             self._has_joined = True
@@ -199,7 +199,7 @@ class Stream(StreamOperations):
         self._keeper.start()
         threading.Thread(target=self._keep_leases, name="cqueue-stream-leases", daemon=True).start()
 
-    def _send(self, send: Send) -> Reply:
+    def _send(self, send: Send) -> SendOutcome:
         from websockets.exceptions import ConnectionClosed  # noqa: PLC0415
 
         with self._changed:

@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from cqueue import __version__
-from cqueue.client.retry import Answer, Lost, Send
+from cqueue.client.retry import Lost, Response, Send
 
 IDLE_S_MAX: Final = 30.0
 """A connection that was idle for longer is not used again, because a proxy may close it just as a request arrives."""
@@ -142,9 +142,9 @@ class Responses:
         parts, self._parts = self._parts, []
         return b"".join(parts)
 
-    def reply(self) -> Answer | Lost:
+    def reply(self) -> Response | Lost:
         """The whole response, once it is over."""
-        return Answer(self.status, self.headers, self.take_body()) if self.failure is None else Lost(self.failure)
+        return Response(self.status, self.headers, self.take_body()) if self.failure is None else Lost(self.failure)
 
     def on_message_begin(self) -> None:
         """Refuse a second response, which the next request would take for its own."""

@@ -77,7 +77,7 @@ class Sessions:
         return sessions
 
 
-Answer = tuple[int, int, list[int]]
+Handout = tuple[int, int, list[int]]
 """One answer to a dequeue: its log index, the lease token of its first job, and the ids of its jobs."""
 
 
@@ -91,7 +91,7 @@ class Delivered(Struct, array_like=True, gc=False):
     name: str
     number: int
     used_ms: int
-    answers: list[Answer]
+    answers: list[Handout]
 
 
 class Deliveries:

@@ -456,7 +456,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
     which_wait: str | None = None
 
 
-class Answer(Struct, array_like=True, frozen=True, tag=25):
+class AnswerStep(Struct, array_like=True, frozen=True, tag=25):
     """Deliver an outside answer to each job, stored as the step `name` even before the job waits for it.
 
     `value` is JSON text. Repeating the operation is allowed. Refusals: `step_exists`, `already_finished`, `steps_full`.
@@ -469,7 +469,7 @@ class Answer(Struct, array_like=True, frozen=True, tag=25):
 
 OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease | Spawn
 """The operations with which consumers report on the jobs that they have leased."""
-PerJob = Answer | OnHeldJob | Cancel | Redrive | Purge | Update
+PerJob = AnswerStep | OnHeldJob | Cancel | Redrive | Purge | Update
 
 
 # -- schedules -------------------------------------------------------------------------------------

@@ -19,10 +19,10 @@ from cqueue.core.state import State
 NULL: Final = b"null"
 """The JSON value of the step that is stored when a wait times out."""
 
-Steps = Mapping[str, Step]
+StoredSteps = Mapping[str, Step]
 
 
-def steps_of(job: Job) -> Steps:
+def steps_of(job: Job) -> StoredSteps:
     """The steps and the errors of steps that a job has, in the order in which they were stored."""
     return (job.details and job.details.steps) or {}
 
@@ -32,7 +32,7 @@ def numbered(name: str, number: int) -> str:
     return name if number == 1 else f"{name}#{number}"
 
 
-def outcomes_of(steps: Steps, name: str) -> list[str]:
+def outcomes_of(steps: StoredSteps, name: str) -> list[str]:
     """The names of the stored steps `name`, `name#2` and so on, up to the first that is missing or is an error.
 
     An error does not count as an outcome, because a value can replace it.
@@ -41,7 +41,7 @@ def outcomes_of(steps: Steps, name: str) -> list[str]:
     return list(takewhile(lambda each: each in steps and not steps[each].is_error, names))
 
 
-def next_outcome(steps: Steps, name: str) -> str:
+def next_outcome(steps: StoredSteps, name: str) -> str:
     """The name under which the next answer or timeout of `name` is stored."""
     return numbered(name, len(outcomes_of(steps, name)) + 1)
 
@@ -64,20 +64,20 @@ def awaited_names(job: Job) -> set[str]:
     return {name for wait in waits_of(job) for name in wait.names}
 
 
-def with_step(steps: Steps, name: str, step: Step) -> dict[str, Step]:
+def with_step(steps: StoredSteps, name: str, step: Step) -> dict[str, Step]:
     """A copy of `steps` with `step` added as the newest. It replaces a stored error of the same name."""
     others = dict(steps)
     others.pop(name, None)
     return others | {name: step}
 
 
-def set_steps(details: Details, steps: Steps, waits: tuple[Wait, ...]) -> None:
+def set_steps(details: Details, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job. The caller counts the memory."""
     details.steps, details.waits = dict(steps) or None, waits
     details.has_step_errors = any(step.is_error for step in steps.values())
 
 
-def replace_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
+def replace_steps(state: State, job: Job, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job that is not among the ready jobs, and count the memory."""
     state.usage.add(job, -1)
     state.bytes -= size(job)

@@ -17,7 +17,7 @@ from cqueue import ipc, logs
 from cqueue.core.results import Outcome, Refusal
 from cqueue.raft.pysyncobj_base import READ, WRITE
 from cqueue.replica.replica import Replica, decode_settled
-from cqueue.replica.requests import InvalidRequest, Reply, Request, decode_request
+from cqueue.replica.requests import InvalidRequest, ReplyCallback, Request, decode_request
 from cqueue.socket_writer import SocketWriter
 
 log = logs.of(__name__)
@@ -183,7 +183,7 @@ class Connection:
         self._requests.clear()
 
 
-def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: Reply) -> Request:
+def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: ReplyCallback) -> Request:
     """Submit both operations of a NEXT, and return the request that can be stopped or cancelled; see `Replica.submit`.
 
     They are submitted without waiting in between, so that they share a log entry, in which dequeues come last.
@@ -219,7 +219,7 @@ class _Both(Struct, eq=False):
     """
 
     replica: Replica
-    reply: Reply
+    reply: ReplyCallback
     is_strict: bool
     dequeue: Request | None = None
     settled: _PartReply | None = None

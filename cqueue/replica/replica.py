@@ -39,7 +39,7 @@ from cqueue.replica.leader_duties import LeaderDuties
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.proposals import Batch, Proposals
-from cqueue.replica.requests import IndexWaiters, LongRequest, Reply, Request, Timeouts, decode_request
+from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
 
@@ -127,7 +127,7 @@ class Replica:
             ipc.WAITS: ConsumerSurvey(consensus, self._clock, self._waiting.waits),
         }
 
-    def submit(self, kind: int, body: bytes, wait_ms: int, reply: Reply) -> Request:
+    def submit(self, kind: int, body: bytes, wait_ms: int, reply: ReplyCallback) -> Request:
         """Handle a request; the answer is passed to `reply`, either now or in a later iteration.
 
         Raises:

@@ -19,7 +19,7 @@ from cqueue.core.operations import Operation
 from cqueue.core.queries import Query
 from cqueue.ipc import Failure
 
-Reply = Callable[[int, int, bytes], None]
+ReplyCallback = Callable[[int, int, bytes], None]
 """Called once with (outcome, log index, body), see cqueue.ipc."""
 
 _VERBS: Final = frozenset((ipc.ADD, ipc.REMOVE, ipc.TRANSFER, ipc.BOOTSTRAP))
@@ -44,7 +44,7 @@ class Request(Struct, eq=False):
 
     kind: int
     body: Any
-    reply: Reply
+    reply: ReplyCallback
     number: int
     deadline_s: float
     encoded: bytes = b""

@@ -20,7 +20,7 @@ from cqueue.core.results import Dequeued
 from cqueue.core.state import Ready
 from cqueue.core.state_machine import StateMachine
 from cqueue.ipc import Failure
-from cqueue.replica.requests import Reply, Request
+from cqueue.replica.requests import ReplyCallback, Request
 
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
@@ -46,7 +46,7 @@ _TOO_MANY: Final = ipc.encode(
 )
 
 
-def with_default_wait(reply: Reply, operation: Operation, machine: StateMachine) -> Reply:
+def with_default_wait(reply: ReplyCallback, operation: Operation, machine: StateMachine) -> ReplyCallback:
     """Wrap `reply` so that it tells the default wait if `operation`, a dequeue, finds no job.
 
     That is the setting `wait_ms` of its first queue. Only the replica knows the settings, and only the web worker can
@@ -59,7 +59,7 @@ def with_default_wait(reply: Reply, operation: Operation, machine: StateMachine)
     return partial(_reply, reply, first.settings.wait_ms) if first is not None and first.settings.wait_ms else reply
 
 
-def _reply(reply: Reply, wait_ms: int, outcome: int, index: int, body: bytes) -> None:
+def _reply(reply: ReplyCallback, wait_ms: int, outcome: int, index: int, body: bytes) -> None:
     if outcome == ipc.RESULT and body == NOTHING:
         reply(ipc.WAIT, index, ipc.encode(wait_ms))
     else:

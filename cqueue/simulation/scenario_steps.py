@@ -306,7 +306,7 @@ def is_kind(*kinds: str) -> Callable[[Message], bool]:
     return lambda message: message["type"] in kinds
 
 
-Steps = Callable[..., None]
+Script = Callable[..., None]
 """The function of a scenario, called with the `Stage` and the ids of its nodes."""
 
 
@@ -315,17 +315,17 @@ class Scenario:
     """A scenario and its cluster. about: a one-sentence description."""
 
     setup: Setup
-    steps: Steps
+    steps: Script
     about: str
 
 
 SCENARIOS: Final[dict[str, Scenario]] = {}
 
 
-def scenario(name: str, setup: Setup) -> Callable[[Steps], Steps]:
+def scenario(name: str, setup: Setup) -> Callable[[Script], Script]:
     """Register a function as a scenario in `SCENARIOS`."""
 
-    def add(steps: Steps) -> Steps:
+    def add(steps: Script) -> Script:
         SCENARIOS[name] = Scenario(setup, steps, (steps.__doc__ or "").splitlines()[0])
         return steps
 

@@ -468,7 +468,7 @@ class OperationGenerator:
                 ops.Update(waiting, self._own_values()),
                 ops.Update(waiting, ops.Changes(from_step=rng.choice(STEPS), queue=rng.choice((None, *QUEUES)))),
                 ops.Redrive(self._stopped, rng.choice(STEPS)),
-                *(ops.Answer(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice(VALUES)),) * 4,
+                *(ops.AnswerStep(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice(VALUES)),) * 4,
             )
         )
 
@@ -620,7 +620,7 @@ _NUMBERS: Final[dict[type, Number]] = {
     ops.Spawn: _in_last_id("jobs", lambda job_id: ops.Spawning(job_id, 0, [NewJob("A", b"0")])),
     ops.Extend: _in_last_id("jobs", ops.Extension),
     ops.EndLease: _in_last_id("jobs", ops.EarlyEnd),
-    **dict.fromkeys((ops.Answer, ops.Cancel, ops.Redrive, ops.Purge, ops.Update), _in_last_id("ids", int)),
+    **dict.fromkeys((ops.AnswerStep, ops.Cancel, ops.Redrive, ops.Purge, ops.Update), _in_last_id("ids", int)),
     SetQueue: (
         lambda operation, number: replace(operation, priorities={str(number): 0, "TIME_CRITICAL": 0}),
         lambda operation: next(iter(operation.priorities or ()), None),

@@ -23,7 +23,7 @@ from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
 from cqueue.client.request import without_none
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
-from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, Answer, HeldJobs
+from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.step_methods import StepAndWaitMethods
@@ -444,7 +444,7 @@ class Attempts:
         """Whether the handler has not started."""
         return attempt.ending is None and self._slots.states[attempt.slot] == TAKEN
 
-    def answers(self) -> list[tuple[Attempt, Answer]]:
+    def answers(self) -> list[tuple[Attempt, KeeperNotice]]:
         """The lease keeper's messages since the last call."""
         if self._news == self._slots.flags[1]:
             return []

@@ -34,7 +34,7 @@ from cqueue.worker.children import Child, Gatherer, Gathering
 from cqueue.worker.context import Attempt, Attempts, Plan, Reason
 from cqueue.worker.executors import LoopExecutor, ThreadExecutor
 from cqueue.worker.keeper_process import KeeperProcess
-from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, Answer, by_cluster
+from cqueue.worker.lease_keeper import JOBS_MAX, STOPPING, KeeperNotice, by_cluster
 from cqueue.worker.lifespans import HeldLifespan
 from cqueue.worker.outcomes import (
     CONCLUDED,
@@ -487,12 +487,12 @@ class Engine:
                 self._memory.taken_s[attempt.slot] = sent_s
             self.answered(attempt, outcome)
 
-    def _on_keeper_message(self, attempt: Attempt, answer: Answer) -> None:
-        if answer is Answer.CLAIMED:
+    def _on_keeper_message(self, attempt: Attempt, answer: KeeperNotice) -> None:
+        if answer is KeeperNotice.CLAIMED:
             if self._held.is_waiting(attempt):
                 self._release_waiting()
             return
-        is_cancel = answer is Answer.CANCEL_REQUESTED
+        is_cancel = answer is KeeperNotice.CANCEL_REQUESTED
         code = None if is_cancel else answer.name.lower()
         self.answered(attempt, Outcome(attempt.job.id, code=code, cancel_requested=is_cancel))
 

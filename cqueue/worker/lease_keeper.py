@@ -183,7 +183,7 @@ class LeaseKeeper:
             lease
             for lease in self._leases(TAKEN, COLLECTED, BEGUN)
             if now_s - held.taken_s[lease.slot] >= self._lease_seconds / 6
-            and held.answer_to(lease.slot, lease.token) in {None, Answer.CANCEL_REQUESTED}
+            and held.answer_to(lease.slot, lease.token) in {None, KeeperNotice.CANCEL_REQUESTED}
         ]
         groups = by_cluster(due, lambda lease: lease.id)
         # A cluster that is down takes the whole time limit of the client, so it comes last.
@@ -192,13 +192,13 @@ class LeaseKeeper:
             (self._silent_clusters.discard if outcomes else self._silent_clusters.add)(number)
             for lease, outcome in outcomes:
                 if outcome.code is not None:
-                    held.answer(lease.slot, lease.token, Answer.LOST)
+                    held.answer(lease.slot, lease.token, KeeperNotice.LOST)
                     continue
                 # A lease counts from when the node processes the request, which is later than `now_s`.
                 if held.tokens[lease.slot] == lease.token:
                     held.taken_s[lease.slot] = now_s
                 if outcome.cancel_requested:
-                    held.answer(lease.slot, lease.token, Answer.CANCEL_REQUESTED)
+                    held.answer(lease.slot, lease.token, KeeperNotice.CANCEL_REQUESTED)
 
     def _log(self) -> Log:
         from cqueue import logs  # noqa: PLC0415 - imported only when needed, like the client
@@ -232,7 +232,7 @@ class LeaseKeeper:
             return
         self._time_out(overdue)
         for lease in overdue:
-            held.answer(lease.slot, lease.token, Answer.TIMED_OUT)
+            held.answer(lease.slot, lease.token, KeeperNotice.TIMED_OUT)
         self._release_waiting()
 
     def _release_waiting(self) -> None:
@@ -247,7 +247,7 @@ class LeaseKeeper:
         for lease in waiting:
             if lease not in self._claimed:
                 self._claimed[lease] = False
-                self._held.answer(lease.slot, lease.token, Answer.CLAIMED)
+                self._held.answer(lease.slot, lease.token, KeeperNotice.CLAIMED)
 
     # -- requests to the queue -------------------------------------------------------------------------
 
@@ -317,7 +317,7 @@ _HEADER_BYTES: Final = 64
 _SLOT_BYTES: Final = 9 * 8
 
 
-class Answer(IntEnum):
+class KeeperNotice(IntEnum):
     """The keeper's message about a job."""
 
     CANCEL_REQUESTED = 1
@@ -340,7 +340,7 @@ class HeldJobs:
     its answers there. Neither waits for the other or for the GIL.
 
         states      FREE → TAKEN → BEGUN → FREE      written by the worker
-        answers     0 → one of `Answer`              written by the keeper, with the lease token it refers to
+        answers     0 → one of `KeeperNotice`              written by the keeper, with the lease token it refers to
 
     To release a job that has not started, the keeper first writes a claim, and checks the state again later. The worker
     first marks a job as started, and then checks for a claim. At least one of them sees the other, so at most one
@@ -367,13 +367,13 @@ class HeldJobs:
             array.cast("Q") for array in arrays[3:]
         )
 
-    def answer(self, slot: int, token: int, answer: Answer) -> None:
+    def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
         """Write an answer about the job with this lease token."""
         self.about[slot] = token
         self.answers[slot] = answer
         self.flags[1] = (self.flags[1] + 1) % 256
 
-    def answer_to(self, slot: int, token: int) -> Answer | None:
+    def answer_to(self, slot: int, token: int) -> KeeperNotice | None:
         """The answer about the job with this lease token."""
         answer = self.answers[slot]
-        return Answer(answer) if answer and self.about[slot] == token else None
+        return KeeperNotice(answer) if answer and self.about[slot] == token else None

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from cqueue import logs
 from cqueue.client.async_client import AsyncClient, drive
 from cqueue.client.request import Request
-from cqueue.client.retry import Answer, Reply, Send, failure_of
+from cqueue.client.retry import Response, Send, SendOutcome, failure_of
 from cqueue.errors import CqueueError, Refused
 
 log = logs.of(__name__)
@@ -59,9 +59,9 @@ class WatchedClient(AsyncClient):
             self._timer.cancel()
         await super().close()
 
-    async def _send(self, request: Send) -> Reply:
+    async def _send(self, request: Send) -> SendOutcome:
         reply = await self._http.send(request)
-        if isinstance(reply, Answer) and reply.status < _SERVER_FAULT:
+        if isinstance(reply, Response) and reply.status < _SERVER_FAULT:
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
@@ -69,7 +69,7 @@ class WatchedClient(AsyncClient):
                 self._has_warned = False
                 log.warning("node_reached", node=request.node)
         else:
-            self._why = failure_of(*reply).detail if isinstance(reply, Answer) else reply.why
+            self._why = failure_of(*reply).detail if isinstance(reply, Response) else reply.why
             self.expect()
         return reply
 

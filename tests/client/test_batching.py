@@ -16,7 +16,7 @@ from cqueue import AsyncClient, Client
 from cqueue.client import batching
 from cqueue.client.batching import CALLS_MAX, JOB_BYTES_MAX, JOBS_MAX
 from cqueue.client.models import Enqueued
-from cqueue.client.retry import Answer, Lost, Reply, Send
+from cqueue.client.retry import Lost, Response, Send, SendOutcome
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 from cqueue.testing import LocalQueue
 from tests.client.wire import Wire, in_loop
@@ -137,17 +137,17 @@ def test_without_batching_each_call_has_a_request(cqueue_queue: LocalQueue) -> N
 
 def test_a_batch_with_an_unknown_outcome_is_repeated_as_it_was(cqueue_queue: LocalQueue) -> None:
     """With the same key, so that each job is added once."""
-    full = Answer(503, {"retry-after": "0"}, b'{"detail":"it is full","code":"queue_full"}')
+    full = Response(503, {"retry-after": "0"}, b'{"detail":"it is full","code":"queue_full"}')
     failures = [full, Lost("connection reset")]
 
-    def fail_twice(request: Send) -> Reply | None:
+    def fail_twice(request: Send) -> SendOutcome | None:
         if not failures or not (request.body or b"").startswith(b"["):
             return None
         failure = failures.pop()
         if isinstance(failure, Lost):
             # The node executes the request, but its answer does not arrive.
             with Client(cqueue_queue.address) as other:
-                assert isinstance(other._http.send(request), Answer)
+                assert isinstance(other._http.send(request), Response)
         return failure
 
     async def use(client: AsyncClient, wire: Wire) -> None:
@@ -163,7 +163,7 @@ def test_a_batch_with_an_unknown_outcome_is_repeated_as_it_was(cqueue_queue: Loc
 def test_without_keys_no_batch_is_repeated(cqueue_queue: LocalQueue) -> None:
     """Its calls raise `OutcomeUnknown`, and decide themselves."""
 
-    def lose(request: Send) -> Reply | None:
+    def lose(request: Send) -> SendOutcome | None:
         return Lost("connection reset") if (request.body or b"").startswith(b"[") else None
 
     async def use(client: AsyncClient, wire: Wire) -> None:
@@ -177,7 +177,7 @@ def test_without_keys_no_batch_is_repeated(cqueue_queue: LocalQueue) -> None:
 
 def test_a_refusal_that_no_job_caused_is_not_retried_for_each() -> None:
     """A wrong token would otherwise be sent a thousand times."""
-    wrong = Answer(401, {}, b'{"detail":"the token is wrong","code":"invalid_token"}')
+    wrong = Response(401, {}, b'{"detail":"the token is wrong","code":"invalid_token"}')
 
     async def use(client: AsyncClient, wire: Wire) -> None:
         errors = await outcomes_of(*(client.enqueue() for _ in range(100)))

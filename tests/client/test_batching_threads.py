@@ -17,7 +17,7 @@ import pytest
 from cqueue import Client
 from cqueue.client import sync_client
 from cqueue.client.batching import CALLS_MAX
-from cqueue.client.retry import Answer, Lost, NotSent, Reply, Send
+from cqueue.client.retry import Lost, NotSent, Response, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
 from cqueue.testing import LocalQueue
 from tests.client.wire import DEADLINE_S, Wire
@@ -201,11 +201,11 @@ class UnreliableNode:
 
     def __init__(self, seed: int) -> None:
         self.payloads: list[str] = []
-        self._answers: dict[str, Answer] = {}
+        self._answers: dict[str, Response] = {}
         self._random = Random(seed)  # noqa: S311 - to repeat a failed run
         self._lock = threading.Lock()
 
-    def answer(self, request: Send) -> Reply:
+    def answer(self, request: Send) -> SendOutcome:
         """See `Wire`."""
         time.sleep(0.0005)
         with self._lock:
@@ -219,17 +219,17 @@ class UnreliableNode:
             raise KeyboardInterrupt
         return reply
 
-    def _add(self, request: Send) -> Answer:
+    def _add(self, request: Send) -> Response:
         key = request.headers["Idempotency-Key"]
         if key not in self._answers:
             body = json.loads(request.body or b"")
             payloads = [job["payload"] for job in (body if isinstance(body, list) else [body])]
             if any("wrong" in payload for payload in payloads):
-                return Answer(422, {}, b'{"detail":"it is wrong","code":"invalid_field"}')
+                return Response(422, {}, b'{"detail":"it is wrong","code":"invalid_field"}')
             first = len(self.payloads)
             self.payloads += payloads
             ids = list(range(first, len(self.payloads)))
-            self._answers[key] = Answer(
+            self._answers[key] = Response(
                 201, {}, json.dumps({"ids": ids} if isinstance(body, list) else {"id": first}).encode()
             )
         return self._answers[key]

@@ -9,7 +9,7 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.models import Event
-from cqueue.client.retry import Answer, Lost, NotSent, Reply, RetryPolicy
+from cqueue.client.retry import Lost, NotSent, Response, RetryPolicy, SendOutcome
 from cqueue.client.streams import EventReader
 from cqueue.errors import Refused, Unavailable
 from tests.cluster.fixtures import StartCluster, StartNode
@@ -27,8 +27,8 @@ def end_frame(code: str) -> bytes:
     return b"event: end\ndata: " + json.dumps({"code": code, "detail": "so it is"}).encode() + b"\n\n"
 
 
-GONE = Answer(410, {}, b'{"code":"events_gone","detail":"no longer kept"}')
-STOPPING = Answer(503, {"retry-after": "1"}, b'{"code":"shutting_down","detail":"stops"}')
+GONE = Response(410, {}, b'{"code":"events_gone","detail":"no longer kept"}')
+STOPPING = Response(503, {"retry-after": "1"}, b'{"code":"shutting_down","detail":"stops"}')
 
 
 class Time:
@@ -99,7 +99,7 @@ def test_after_a_restart_in_memory_or_a_restore_the_new_history_is_followed(read
     take(reader, event_frame("17.0", 1), end_frame("events_gone"))
     for detail, after in (("no 17.0 yet; it has those after 3.0", "3.0"), ("not that far", "0.0")):
         reader.place = "17.0"
-        shorter = Answer(410, {"x-cqueue-index": "5"}, json.dumps({"code": "events_gone", "detail": detail}).encode())
+        shorter = Response(410, {"x-cqueue-index": "5"}, json.dumps({"code": "events_gone", "detail": detail}).encode())
         assert list(reader.read(shorter)) == []
         assert reader.request().headers["Last-Event-ID"] == after
     assert [event.place for event in take(reader, event_frame("4.1", 1))] == ["4.1"]
@@ -108,12 +108,12 @@ def test_after_a_restart_in_memory_or_a_restore_the_new_history_is_followed(read
 def test_a_refused_request_is_raised_at_once(reader: EventReader) -> None:
     """Other nodes would refuse it, too."""
     with pytest.raises(Refused):
-        list(reader.read(Answer(422, {}, b'{"code":"invalid_field","detail":"no"}')))
+        list(reader.read(Response(422, {}, b'{"code":"invalid_field","detail":"no"}')))
 
 
 @pytest.mark.parametrize("failure", [NotSent("refused"), Lost("reset"), STOPPING])
 def test_it_reconnects_until_no_node_has_responded_within_the_timeout(
-    reader: EventReader, time: Time, failure: Reply
+    reader: EventReader, time: Time, failure: SendOutcome
 ) -> None:
     """The timeout starts with the first failure."""
     assert list(reader.read(b": so far\nid: 1.0\n\n")) == []

@@ -11,7 +11,7 @@ import pytest
 
 from cqueue import AsyncClient, Client, Job, OutcomeUnknown
 from cqueue.client import async_http, blocking_http, jobs
-from cqueue.client.retry import Answer, Lost
+from cqueue.client.retry import Lost, Response
 from cqueue.client.wire import Responses
 from cqueue.testing import LocalQueue
 from tests.client.test_retry import BROKEN, Drive
@@ -109,11 +109,11 @@ def dequeue_keys(drive: Drive) -> list[list[str]]:
 def test_the_next_dequeue_returns_the_jobs_of_one_that_failed() -> None:
     """It has the same name, a higher number, and the index of the last answer that arrived."""
     drive = Drive("a")
-    drive.run(jobs.dequeue(), [Answer(204, {"x-cqueue-index": "7"}, b"")])
+    drive.run(jobs.dequeue(), [Response(204, {"x-cqueue-index": "7"}, b"")])
     drive.policy.timeout_s = 0
     with pytest.raises(OutcomeUnknown):
         drive.run(jobs.dequeue(), [Lost("connection reset")])
-    drive.run(jobs.dequeue(), [Answer(204, {"x-cqueue-index": "9"}, b"")])
+    drive.run(jobs.dequeue(), [Response(204, {"x-cqueue-index": "9"}, b"")])
 
     names, numbers, indexes = zip(*dequeue_keys(drive), strict=True)
     assert len(set(names)) == 1
@@ -129,10 +129,10 @@ def test_a_dequeue_never_returns_jobs_that_were_received(why: str) -> None:
         other = drive.policy.attempts(jobs.dequeue())
         drive.sent.append(next(other))  # type: ignore[arg-type]
     else:
-        drive.run(jobs.dequeue(), [Answer(204, {} if "proxy" in why else {"x-cqueue-index": "7"}, b"")])
+        drive.run(jobs.dequeue(), [Response(204, {} if "proxy" in why else {"x-cqueue-index": "7"}, b"")])
     if why == "a fork":
         drive.policy._forget_keys()
-    drive.run(jobs.dequeue(), [Answer(204, {}, b"")])
+    drive.run(jobs.dequeue(), [Response(204, {}, b"")])
 
     [first, second] = dequeue_keys(drive)
     assert first[0] != second[0]

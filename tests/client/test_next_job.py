@@ -13,7 +13,7 @@ import pytest
 from cqueue import AsyncClient, Client, Job, Refused
 from cqueue.client import jobs
 from cqueue.client.request import Request
-from cqueue.client.retry import Lost, Reply, Send
+from cqueue.client.retry import Lost, Send, SendOutcome
 from cqueue.client.sync_client import drive
 from cqueue.testing import LocalQueue
 
@@ -25,9 +25,9 @@ class ForgetfulClient(Client):
 
     def run(self, call: Request[T]) -> T:
         """See `Client.run`."""
-        replies: list[Reply] = []
+        replies: list[SendOutcome] = []
 
-        def send(request: Send) -> Reply:
+        def send(request: Send) -> SendOutcome:
             replies.append(self._http.send(request))
             return replies[-1] if len(replies) > 1 else Lost("the connection broke")
 

@@ -13,20 +13,20 @@ import pytest
 
 from cqueue.client import cluster, jobs, sessions
 from cqueue.client.request import Request
-from cqueue.client.retry import Answer, Lost, NotSent, Pause, Reply, RetryPolicy, Send, Steps
+from cqueue.client.retry import Attempts, Lost, NotSent, Pause, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.streams import StreamProtocol
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
-ADDED = Answer(201, {"x-cqueue-index": "7"}, b'{"id":1}')
+ADDED = Response(201, {"x-cqueue-index": "7"}, b'{"id":1}')
 GONE = NotSent("connection refused")
 BROKEN = Lost("connection reset")
 
 
-def problem(status: int, code: str, **headers: str) -> Answer:
+def problem(status: int, code: str, **headers: str) -> Response:
     """An error response of a node; `retry_after=` sets `Retry-After`."""
     body = {"detail": "so it is", "code": code, "request_id": "r1", "pointer": "/type"}
     lines = {name.replace("_", "-"): value for name, value in headers.items()}
-    return Answer(status, lines, json.dumps(body).encode())
+    return Response(status, lines, json.dumps(body).encode())
 
 
 NO_LEADER = problem(503, "no_leader", retry_after="1")
@@ -42,11 +42,11 @@ class Drive:
         self.sent: list[Send] = []
         self.pauses_s: list[float] = []
 
-    def run(self, call: Request[Any], reply_to: Callable[[Send], Reply] | list[Reply]) -> Any:
+    def run(self, call: Request[Any], reply_to: Callable[[Send], SendOutcome] | list[SendOutcome]) -> Any:
         """The result of the request; `reply_to` gives the reply to each attempt."""
         script = iter(reply_to) if isinstance(reply_to, list) else None
-        steps: Steps[Any] = self.policy.attempts(call)
-        reply: Reply | None = None
+        steps: Attempts[Any] = self.policy.attempts(call)
+        reply: SendOutcome | None = None
         while True:
             try:
                 step = steps.send(reply)
@@ -79,7 +79,7 @@ def still_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("failure", [GONE, BROKEN, NO_LEADER, UNKNOWN, problem(500, "internal")])
-def test_the_next_node_is_tried_at_once(failure: Reply) -> None:
+def test_the_next_node_is_tried_at_once(failure: SendOutcome) -> None:
     """Another node may be able to serve the request."""
     drive = Drive()
     assert drive.run(jobs.enqueue(), [failure, ADDED]).id == 1
@@ -96,7 +96,7 @@ def test_the_node_that_responded_last_is_tried_first() -> None:
 
 
 @pytest.mark.parametrize("failure", [BROKEN, UNKNOWN])
-def test_all_attempts_of_a_request_have_the_same_key(failure: Reply) -> None:
+def test_all_attempts_of_a_request_have_the_same_key(failure: SendOutcome) -> None:
     """It lets a node recognise a retry. The next request has another key."""
     drive = Drive()
     drive.run(jobs.enqueue(), [failure, failure, ADDED])
@@ -204,7 +204,7 @@ def test_a_leadership_transfer_is_sent_once() -> None:
 def test_a_request_with_a_lease_token_needs_no_key() -> None:
     """It is idempotent, so nodes need not remember a key for each job."""
     drive = Drive()
-    done = Answer(200, {}, b'{"id":1,"type":"t","status":"CONCLUDED","queue":"q","priority":0,"payload":null,'
+    done = Response(200, {}, b'{"id":1,"type":"t","status":"CONCLUDED","queue":"q","priority":0,"payload":null,'
                   b'"created_at":"2026-01-02T03:04:05.678Z","attempt":1,"max_attempts":5}')  # fmt: skip
     drive.run(jobs.conclude(1, lease_token=4), [BROKEN, done])
     assert drive.keys == [None, None]
@@ -229,7 +229,9 @@ def test_pauses_between_rounds_grow_up_to_a_limit() -> None:
 
 
 @pytest.mark.parametrize(("first", "then"), [(BROKEN, GONE), (UNKNOWN, NO_LEADER)])
-def test_an_unknown_outcome_is_raised_although_later_attempts_did_nothing(first: Reply, then: Reply) -> None:
+def test_an_unknown_outcome_is_raised_although_later_attempts_did_nothing(
+    first: SendOutcome, then: SendOutcome
+) -> None:
     """The first attempt may have taken effect."""
     drive = Drive("a")
     replies = iter([first])
@@ -240,7 +242,7 @@ def test_an_unknown_outcome_is_raised_although_later_attempts_did_nothing(first:
 def test_answer_s_limits_the_time_for_a_response() -> None:
     """A requested wait is added to that time."""
     drive = Drive(answer_s=4)
-    drive.run(jobs.dequeue(wait=20), [Answer(204, {}, b"")])
+    drive.run(jobs.dequeue(wait=20), [Response(204, {}, b"")])
     assert drive.sent[0].answer_s == 24
 
 
@@ -248,21 +250,21 @@ def test_answer_s_limits_the_time_for_a_response() -> None:
 def test_a_request_that_a_proxy_did_not_forward_is_retried(status: int) -> None:
     """Even without keys, because nothing was done."""
     drive = Drive("a", keys=False)
-    drive.run(jobs.enqueue(), [Answer(status, {}, b"<html>"), ADDED])
+    drive.run(jobs.enqueue(), [Response(status, {}, b"<html>"), ADDED])
     assert drive.pauses_s == [1]
 
 
 def test_a_retry_after_with_a_date_counts_as_one_second() -> None:
     """`Retry-After` may have either form (RFC 9110, 10.2.3)."""
     drive = Drive("a")
-    drive.run(jobs.enqueue(), [Answer(503, {"retry-after": "Wed, 21 Oct 2026 07:28:00 GMT"}, b"<html>"), ADDED])
+    drive.run(jobs.enqueue(), [Response(503, {"retry-after": "Wed, 21 Oct 2026 07:28:00 GMT"}, b"<html>"), ADDED])
     assert drive.pauses_s == [1]
 
 
 @pytest.mark.parametrize("status", [200, 404])
 def test_a_misrouting_proxy_is_retried_once_it_has_reached_a_node(status: int) -> None:
     """Before that, the address is wrong."""
-    page = Answer(status, {"content-type": "text/html"}, b"<html>")
+    page = Response(status, {"content-type": "text/html"}, b"<html>")
     drive = Drive("a")
     with pytest.raises(Refused, match="unlike a cqueue node"):
         drive.run(jobs.enqueue(), [page])
@@ -275,7 +277,7 @@ def test_a_stream_reconnects_after_an_error_of_a_proxy() -> None:
     """If the node itself refuses the stream, it fails permanently."""
     stream = StreamProtocol(RetryPolicy(("a",)), 1, {})
     for status in (408, 429, 500, 502, 503):
-        stream.handshake_refused(Answer(status, {}, b"<html>"))
+        stream.handshake_refused(Response(status, {}, b"<html>"))
     assert stream.failure is None
     stream.handshake_refused(problem(401, "unauthenticated"))
     assert isinstance(stream.failure, Refused)
@@ -285,7 +287,7 @@ def test_a_stream_reconnects_after_an_error_of_a_proxy() -> None:
 def test_a_client_error_from_another_server_is_refused(status: int) -> None:
     """The error code contains the status."""
     with pytest.raises(Refused) as caught:
-        Drive().run(jobs.enqueue(), [Answer(status, {"x-request-id": "r2"}, b"<html>")])
+        Drive().run(jobs.enqueue(), [Response(status, {"x-request-id": "r2"}, b"<html>")])
     assert (caught.value.code, caught.value.request_id) == (f"http_{status}", "r2")
 
 
@@ -294,7 +296,7 @@ def test_a_server_error_of_a_proxy_leaves_the_outcome_unknown(status: int) -> No
     """It has no `Retry-After`, which a node would send."""
     drive = Drive(keys=False)
     with pytest.raises(OutcomeUnknown):
-        drive.run(jobs.enqueue(), [Answer(status, {}, b"bad gateway")])
+        drive.run(jobs.enqueue(), [Response(status, {}, b"bad gateway")])
 
 
 def test_an_operation_by_filter_is_repeated_until_done() -> None:
@@ -303,8 +305,8 @@ def test_an_operation_by_filter_is_repeated_until_done() -> None:
     swept = drive.run(
         jobs.cancel_where(queue="mail"),
         [
-            Answer(200, {}, b'{"matched":500,"done":false,"refused":{"in_progress":2}}'),
-            Answer(200, {}, b'{"matched":20,"done":true,"refused":{"in_progress":1}}'),
+            Response(200, {}, b'{"matched":500,"done":false,"refused":{"in_progress":2}}'),
+            Response(200, {}, b'{"matched":20,"done":true,"refused":{"in_progress":1}}'),
         ],
     )
     assert (swept.matched, swept.done, swept.refused) == (520, True, {"in_progress": 3})
@@ -314,14 +316,14 @@ def test_the_highest_index_is_kept() -> None:
     """Stale reads can pass it as `min_index`."""
     drive = Drive()
     drive.run(jobs.enqueue(), [ADDED])
-    drive.run(jobs.enqueue(), [Answer(201, {"x-cqueue-index": "3"}, b'{"id":2}')])
+    drive.run(jobs.enqueue(), [Response(201, {"x-cqueue-index": "3"}, b'{"id":2}')])
     assert drive.policy.index == 7
 
 
 def test_token_and_consumer_are_sent() -> None:
     """The consumer of the request overrides that of the client."""
     drive = Drive(token="cqueue_1", consumer="one")  # noqa: S106 - not a real token
-    nothing = Answer(204, {}, b"")
+    nothing = Response(204, {}, b"")
     drive.run(jobs.dequeue(), [nothing])
     drive.run(jobs.dequeue(consumer="two"), [nothing])
     assert [sent.headers["Consumer-Id"] for sent in drive.sent] == ["one", "two"]
@@ -354,7 +356,7 @@ def test_a_second_without_an_answer_is_logged_once(caplog: pytest.LogCaptureFixt
     """Until a node has answered. One that answers with an error can be reached."""
     drive = Drive("a")
 
-    def warnings_during(why: Reply, seconds: float) -> int:
+    def warnings_during(why: SendOutcome, seconds: float) -> int:
         caplog.clear()
         until_s = drive.now_s + seconds
         drive.run(jobs.enqueue(), lambda _: ADDED if drive.now_s > until_s else why)
@@ -380,7 +382,7 @@ def test_an_invalid_address_is_named_in_the_error(node: str) -> None:
 def test_durations_may_be_timedeltas() -> None:
     """In the client's arguments and in those of its methods."""
     drive = Drive("a", timeout_s=timedelta(minutes=1), answer_s=timedelta(seconds=4))
-    drive.run(jobs.dequeue(wait=timedelta(seconds=20)), [Answer(204, {}, b"")])
+    drive.run(jobs.dequeue(wait=timedelta(seconds=20)), [Response(204, {}, b"")])
     assert drive.sent[0].answer_s == 24
 
 

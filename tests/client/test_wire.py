@@ -15,25 +15,25 @@ import pytest
 
 from cqueue.client import async_http, blocking_http, wire
 from cqueue.client.connections import Tls
-from cqueue.client.retry import Answer, Lost, Reply, Send
+from cqueue.client.retry import Lost, Response, Send, SendOutcome
 
 OK = b"HTTP/1.1 200 OK\r\n"
 WHOLE = OK + b"Content-Length: 2\r\n\r\n{}"
 ZIPPED = gzip.compress(b"{}")
 
-SendAll = Callable[[list[Send], Callable[[], object]], list[Reply]]
+SendAll = Callable[[list[Send], Callable[[], object]], list[SendOutcome]]
 
 
-def blocking(requests: list[Send], after_each: Callable[[], object]) -> list[Reply]:
+def blocking(requests: list[Send], after_each: Callable[[], object]) -> list[SendOutcome]:
     """The replies to requests that share their connections."""
     http = blocking_http.Http(Tls())
     return [(http.send(request), after_each())[0] for request in requests]
 
 
-def awaited(requests: list[Send], after_each: Callable[[], object]) -> list[Reply]:
+def awaited(requests: list[Send], after_each: Callable[[], object]) -> list[SendOutcome]:
     """The same in an event loop, which `after_each` blocks."""
 
-    async def main() -> list[Reply]:
+    async def main() -> list[SendOutcome]:
         http = async_http.Http(Tls())
         return [(await http.send(request), after_each())[0] for request in requests]
 
@@ -84,7 +84,7 @@ def test_each_form_of_a_response_is_read(send_all: SendAll, response: bytes) -> 
     closed = threading.Semaphore(0)
     with serving(response, closed) as request:
         replies = send_all([request] * 2, closed.acquire)
-    assert [isinstance(reply, Answer) and (reply.status, reply.body) for reply in replies] == [(200, b"{}")] * 2
+    assert [isinstance(reply, Response) and (reply.status, reply.body) for reply in replies] == [(200, b"{}")] * 2
 
 
 @both

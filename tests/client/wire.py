@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from cqueue import AsyncClient, Client
-from cqueue.client.retry import Reply, Send
+from cqueue.client.retry import Send, SendOutcome
 
-Answering = Callable[[Send], Reply | None]
+Answering = Callable[[Send], SendOutcome | None]
 DEADLINE_S = 30
 
 
@@ -25,14 +25,14 @@ class Wire:
         if client._batcher is not None:
             client._batcher._send = send  # type: ignore[assignment]
 
-    def _block(self, request: Send) -> Reply:
+    def _block(self, request: Send) -> SendOutcome:
         self.sent.append(request)
         return self._answer(request) or self._send(request)
 
-    async def _await(self, request: Send) -> Reply:
+    async def _await(self, request: Send) -> SendOutcome:
         self.sent.append(request)
         await asyncio.sleep(0)  # as a connection does
-        reply: Reply = self._answer(request) or await self._send(request)
+        reply: SendOutcome = self._answer(request) or await self._send(request)
         return reply
 
     @property

@@ -10,7 +10,7 @@ from cqueue.core import log_entry
 from cqueue.core.feature_level import LEVEL
 from cqueue.core.jobs import DEFAULT_QUEUE, Change, DependsOn, Details, Job, Status
 from cqueue.core.operations import (
-    Answer,
+    AnswerStep,
     Cancel,
     Changes,
     Conclude,
@@ -168,7 +168,7 @@ class Driver:
 
     def answer(self, job_id: int, name: str, value: bytes) -> str:
         """Store a step of a job, as another client than its consumer."""
-        return self.settle(Answer([job_id], name, value))
+        return self.settle(AnswerStep([job_id], name, value))
 
     def steps(self, job_id: int) -> dict[str, bytes]:
         """The steps of a job."""

@@ -10,7 +10,7 @@ import pytest
 from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, fingerprint, level_of, without_ignorable
 from cqueue.core.jobs import Backoff, DependsOn, GroupKeys, Unique
 from cqueue.core.operations import (
-    Answer,
+    AnswerStep,
     Cancel,
     Changes,
     ChangeSchedule,
@@ -116,7 +116,7 @@ def test_operations_and_fields_of_the_fourth_level_require_it() -> None:
 @pytest.mark.parametrize(
     "operation",
     [
-        Answer([1], "approval", b"true"),
+        AnswerStep([1], "approval", b"true"),
         Progress([Report(1, percent=1), Report(2, steps=(("charge", b"3"),))]),
         Release([Held(1, 2, wait_for="approval")]),
         Redrive([1], from_step="ship"),

@@ -259,7 +259,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "Plan": 18,
         "Update": 19,
         "EndLease": 20,
-        "Answer": 25,
+        "AnswerStep": 25,
         "Spawn": 26,
         "SetLimit": 21,
         "DropLimit": 22,

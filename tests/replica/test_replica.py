@@ -159,7 +159,7 @@ OPERATIONS = [
     ops.Extend([ops.Extension(2)]),
     ops.Conclude([ops.Conclusion(1), ops.Conclusion(2, result=b"{}"), ops.Conclusion(99)]),
     ops.Fail([ops.FailedAttempt(3, retryable=False), ops.FailedAttempt(4)]),
-    ops.Answer([4, 5], "approval", b"true"),
+    ops.AnswerStep([4, 5], "approval", b"true"),
     ops.Release([ops.Held(5)]),
     ops.Redrive([3]),
     ops.Cancel([6, 7]),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core.jobs import STATUSES, Attribute, Backoff, GroupKeys, Unique
 from cqueue.core.operations import (
-    Answer,
+    AnswerStep,
     Cancel,
     Changes,
     ChangeSchedule,
@@ -265,7 +265,9 @@ several_steps = st.lists(st.tuples(NAMES_OF_STEPS, STEP_VALUES), max_size=3).map
 newer_settlements = st.one_of(
     st.tuples(st.just(Progress), st.just(Report), several(held, st.none(), st.none(), logs, several_steps)),
     st.tuples(st.just(Release), st.just(Held), several(held, st.sampled_from([0, 1_000, 1_000]), NAMES_OF_STEPS)),
-    st.tuples(st.builds(partial, st.just(Answer), name=NAMES_OF_STEPS, value=STEP_VALUES), st.none(), several(kept)),
+    st.tuples(
+        st.builds(partial, st.just(AnswerStep), name=NAMES_OF_STEPS, value=STEP_VALUES), st.none(), several(kept)
+    ),
     st.tuples(st.builds(partial, st.just(Redrive), from_step=NAMES_OF_STEPS), st.none(), several(kept)),
 )
 """Those that only feature level 5 can read."""

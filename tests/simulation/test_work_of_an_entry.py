@@ -49,7 +49,7 @@ SETTINGS: Final[dict[str, Any]] = {
     "reach": ("default",),
 }
 OPERATIONS: Final[list[ops.Operation]] = [
-    ops.Answer([WAITING], "step", b"1"),
+    ops.AnswerStep([WAITING], "step", b"1"),
     ops.Cancel([WAITING]),
     ops.ChangeSchedule("hourly", "run"),
     ops.Conclude([ops.Conclusion(HELD)]),

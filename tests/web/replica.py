@@ -26,7 +26,7 @@ from cqueue.core.state_machine import StateMachine
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.replica import is_over
-from cqueue.replica.requests import Reply
+from cqueue.replica.requests import ReplyCallback
 from cqueue.replica.wait_queue import with_default_wait
 from tests.raft import images
 
@@ -237,7 +237,7 @@ class StandInReplica:
         def reply(outcome: int, _index: int, result: bytes) -> None:
             self._send(connection, request_id, result, outcome, settled)
 
-        answer: Reply = reply
+        answer: ReplyCallback = reply
         if wait_ms == ipc.WAIT_OF_QUEUE:
             wait_ms, answer = 0, with_default_wait(reply, _decode_operation(body), self.machine)
         parked = _Parked(connection, request_id, kind, body, time.monotonic() + wait_ms / 1000, settled)

@@ -29,14 +29,14 @@ from cqueue.core.operations import (
 )
 from cqueue.core.queries import GetJob, GetStats, ListJobs
 from cqueue.errors import Refused
+from cqueue.web.clusters.dequeues import _parts
+from cqueue.web.clusters.forwarder import HANDED, give_back
+from cqueue.web.clusters.links import CHOSEN, FORWARDED, NodeLink, request_of
+from cqueue.web.clusters.queues import News, mark_of
+from cqueue.web.clusters.router import ForwardRequest, Router, clusters_of
 from cqueue.web.http.connection import CLIENT, RemoteClient
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.cluster_dequeues import _parts
-from cqueue.web.replica.cluster_forwarder import HANDED, give_back
-from cqueue.web.replica.cluster_links import CHOSEN, FORWARDED, NodeLink, request_of
-from cqueue.web.replica.cluster_queues import News, mark_of
-from cqueue.web.replica.cluster_router import ForwardRequest, Router, clusters_of
 from cqueue.web.replica.link import ReplicaLink, WaitingClients
 
 SOUTH = first_id(1)

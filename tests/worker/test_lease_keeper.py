@@ -13,7 +13,7 @@ from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from cqueue.worker import lease_keeper
 from cqueue.worker import lease_keeper as held_jobs
-from cqueue.worker.lease_keeper import BEGUN, STOPPING, TAKEN, Answer, HeldJobs, LeaseKeeper
+from cqueue.worker.lease_keeper import BEGUN, STOPPING, TAKEN, HeldJobs, KeeperNotice, LeaseKeeper
 
 LEASE_S = 60
 
@@ -103,7 +103,7 @@ def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue
     assert statuses(q, jobs) == ["QUEUED", "IN_PROGRESS", "DEAD"]
     assert q.get(jobs[2].id).errors[0].error == "timed out after 5 s"
     answers = [held.answer_to(slot, held.tokens[slot]) for slot in range(3)]
-    assert answers == [Answer.CLAIMED, None, Answer.TIMED_OUT]
+    assert answers == [KeeperNotice.CLAIMED, None, KeeperNotice.TIMED_OUT]
 
 
 def test_a_job_that_starts_while_it_is_claimed_stays_with_its_worker(q: LocalQueue, held: HeldJobs) -> None:
@@ -111,7 +111,7 @@ def test_a_job_that_starts_while_it_is_claimed_stays_with_its_worker(q: LocalQue
     (job,) = hold(held, q, TAKEN)
     keeper = keeper_of(held, q)
     now_s = time.monotonic()
-    while held.answers[0] != Answer.CLAIMED:
+    while held.answers[0] != KeeperNotice.CLAIMED:
         keeper.tick(now_s)
     held.states[0] = BEGUN
     keeper.tick(now_s)
@@ -131,4 +131,4 @@ def test_leases_are_extended_and_cancellations_are_passed_on(q: LocalQueue, held
     assert q.get(jobs[0].id).attempt == 1
     assert q.index == before + 1
     assert held.taken_s[0] == now_s
-    assert held.answer_to(1, held.tokens[1]) is Answer.CANCEL_REQUESTED
+    assert held.answer_to(1, held.tokens[1]) is KeeperNotice.CANCEL_REQUESTED

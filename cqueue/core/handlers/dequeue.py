@@ -85,7 +85,7 @@ def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Jo
 
 def dequeue(state: State, operation: Dequeue) -> Dequeued:
     """Lease up to `count` jobs, limited by `limits.DEQUEUE_PAYLOAD_BYTES_MAX`."""
-    answer = _Answer(state, operation)
+    answer = _LeasedJobs(state, operation)
     queues = _open_queues(state, operation)
     if operation.weights is None:
         for queue in queues:
@@ -133,7 +133,7 @@ def shares(weights: Sequence[int], count: int, token: int) -> list[int]:
     return parts
 
 
-class _Answer:
+class _LeasedJobs:
     """Collects the leased jobs of one dequeue.
 
     _room: bytes left in the answer; negative: the next job did not fit.

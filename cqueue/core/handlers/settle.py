@@ -38,7 +38,7 @@ from cqueue.core.retention import make_room, resized
 from cqueue.core.state import State
 from cqueue.core.structures.containers import follow_each_other
 
-_ById = ops.Answer | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
+_ById = ops.AnswerStep | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
 """Operations whose items are ids."""
 _OfLease = ops.Conclusion | ops.FailedAttempt | ops.Held | ops.Extension | ops.EarlyEnd | ops.Report | ops.Spawning
 """The items that name one leased job each, in the operations of consumers."""
@@ -376,7 +376,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     return None
 
 
-def _answer(state: State, job: Job, operation: ops.Answer) -> Refusal | None:
+def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
     """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer."""
     if is_repeated(state, job, operation):
         return None
@@ -451,7 +451,7 @@ def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
 
 
 _HANDLERS: Final[dict[type, Callable[[State, Job, Any], Refusal | None]]] = {
-    ops.Answer: _answer,
+    ops.AnswerStep: _answer,
     ops.Conclude: _conclude,
     ops.Fail: _fail,
     ops.Release: _release,

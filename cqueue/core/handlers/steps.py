@@ -24,13 +24,13 @@ from cqueue.core.feature_level import V0_6
 from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import add_step
 from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
-from cqueue.core.operations import Answer, Held, NewWait, Report
+from cqueue.core.operations import AnswerStep, Held, NewWait, Report
 from cqueue.core.results import Refusal
 from cqueue.core.retention import make_room, resized
 from cqueue.core.state import State
 from cqueue.core.steps import (
     NULL,
-    Steps,
+    StoredSteps,
     awaited_names,
     errors_name,
     next_outcome,
@@ -73,7 +73,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     return None
 
 
-def _kept_beside(stored: Steps, new: Steps, removed: set[str]) -> Steps:
+def _kept_beside(stored: StoredSteps, new: StoredSteps, removed: set[str]) -> StoredSteps:
     """The stored steps that remain after a report adds the steps `new` and removes the errors named in `removed`.
 
     The error of a step that gets a result stays in its place, under another name. So a job that starts again from a
@@ -145,7 +145,7 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
 # -- by other clients ------------------------------------------------------------------------------
 
 
-def is_repeated(state: State, job: Job, answer: Answer) -> bool:
+def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     """Whether the job has this answer already. A web hook that is delivered twice must not count twice."""
     steps = steps_of(job)
     if state.rules < V0_6:
@@ -154,7 +154,7 @@ def is_repeated(state: State, job: Job, answer: Answer) -> bool:
     return any(not step.is_timeout and _is_same(state, step.value, answer.value) for step in earlier)
 
 
-def store_answer(state: State, job: Job, answer: Answer) -> bool | Refusal:
+def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     """Store an outside client's new answer as a step. Returns whether it ended a wait or replaced a step's error."""
     if job.status == CONCLUDED or (job.status in FINISHED and state.rules < V0_6):
         return Refusal("already_finished", f"job {job.id} is {job.status}")
@@ -226,7 +226,7 @@ def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
     return first.ends_ms
 
 
-def change_steps(state: State, job: Job, steps: Steps, waits: tuple[Wait, ...]) -> None:
+def change_steps(state: State, job: Job, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job in any status, and reindex it: step errors restrict who may dequeue it."""
     with resized(state, job), unindexed(state, job, is_ready=job.with_details().has_step_errors) as details:
         set_steps(details, steps, waits)
@@ -247,7 +247,7 @@ def step_exists(job: Job, name: str) -> Refusal:
     return Refusal("step_exists", f"the step {name} of job {job.id} has another value")
 
 
-def check_room(job: Job, kept: Steps, new: list[bytes]) -> Refusal | None:
+def check_room(job: Job, kept: StoredSteps, new: list[bytes]) -> Refusal | None:
     """Return a refusal if the `kept` steps and the `new` values exceed a job's limits on steps; otherwise None."""
     if new and len(kept) + len(new) > limits.STEPS_MAX:
         return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")

@@ -12,7 +12,7 @@ from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
-    Answer,
+    AnswerStep,
     Cancel,
     Changes,
     Conclude,
@@ -43,7 +43,7 @@ from cqueue.simulation.model.state import State
 
 def items_of(operation: PerJob) -> list[tuple[int, Any]]:
     """The jobs of an operation, as (id, the operation's data for this job)."""
-    if isinstance(operation, Answer | Cancel | Purge | Redrive | Update):
+    if isinstance(operation, AnswerStep | Cancel | Purge | Redrive | Update):
         return [(job_id, operation) for job_id in operation.ids]
     return [(item.id, item) for item in operation.jobs]
 
@@ -100,7 +100,7 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         return {"code": "not_found"}
     concludes = isinstance(operation, Conclude) or (isinstance(operation, Spawn) and item.conclusion is not None)
     code, is_done = None, concludes and job["status"] == "CONCLUDED"
-    if not isinstance(operation, Answer | Cancel | Redrive | Purge | Update):
+    if not isinstance(operation, AnswerStep | Cancel | Redrive | Purge | Update):
         may_conclude = is_done or (isinstance(operation, Conclude) and may_conclude_late(state, job))
         code = check_lease(state, job, item.lease_token, is_done=is_done, may_conclude=may_conclude)
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
@@ -428,7 +428,7 @@ def store_error(state: State, job: Record, trial: Record, error: StepError) -> S
 # -- by an operator --------------------------------------------------------------------------------
 
 
-def answer(state: State, job: Record, operation: Answer) -> str | None:
+def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
     """Store an external answer under a step name of the job. A job that sleeps for this answer becomes ready."""
     earlier, name = steps.outcomes(job, operation.name)
     earlier = earlier if state.rules >= V0_6 else earlier[:1]
@@ -515,7 +515,7 @@ def purge(state: State, job: Record, operation: Purge | None = None) -> str | No
 
 
 OPERATIONS: Final[dict[type, Callable[[State, Record, Any], str | None]]] = {
-    Answer: answer,
+    AnswerStep: answer,
     Conclude: conclude,
     Fail: fail,
     Release: release,

@@ -42,7 +42,7 @@ from cqueue.errors import CqueueError, Refused
 from cqueue.ipc import OPERATE, REFUSED, RESULT, Target, encode
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
-from cqueue.web.replica.link import ReplicaLink, Reply
+from cqueue.web.replica.link import ReplicaLink, ReplicaReply
 from cqueue.web.schemas import dequeue
 from cqueue.web.schemas.fields import now_ms
 from cqueue.web.schemas.job import job_json
@@ -141,7 +141,7 @@ class Delivery:
     def _next(self, count: int) -> list[Job]:
         lease_ms = self.target.timeout_ms + LEASE_MS_BEYOND
         wish = operations.Dequeue(min(count, limits.DEQUEUE_JOBS_MAX), lease_ms, CONSUMER, (self.target.queue,))
-        waiter: Waiter[Reply] = Waiter()
+        waiter: Waiter[ReplicaReply] = Waiter()
         with suppress(CqueueError):
             self._request_id = self._link.post(waiter, OPERATE, encode(wish), WAIT_MS)
             try:

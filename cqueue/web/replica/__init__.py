@@ -1,1 +1,1 @@
-"""The way to this node's replica, and to other clusters."""
+"""The way to this node's replica."""

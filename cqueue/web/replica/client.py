@@ -24,13 +24,13 @@ from cqueue.errors import CqueueError
 from cqueue.ipc import AWAIT, OPERATE, PEEK, QUERY, REPORT, RESULT, WAIT, decode_wait_ms, encode
 from cqueue.metrics import OTHER, Histogram, Tally
 from cqueue.web.auth.principal import PRINCIPAL, CallerOperation, Principal, principal_of
+from cqueue.web.clusters.forwarder import HANDED
+from cqueue.web.clusters.links import FORWARDED, REPEATED
+from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.connection import ClientConnection
 from cqueue.web.http.problems import Problem
-from cqueue.web.replica.cluster_forwarder import HANDED
-from cqueue.web.replica.cluster_links import FORWARDED, REPEATED
-from cqueue.web.replica.cluster_router import Router
-from cqueue.web.replica.link import Ask, ReplicaLink, Reply, Steps
+from cqueue.web.replica.link import Ask, Handling, ReplicaLink, ReplicaReply
 from cqueue.web.schemas import dequeue, job, parameters, queues
 from cqueue.web.schemas.parameters import KEY, QueryParameters
 
@@ -111,8 +111,8 @@ class ReplicaClient:
         return encode(keyed)
 
     def dequeuing(
-        self, operation: bytes, wait_ms: int | None, caller: ClientConnection, reply: Reply | None = None
-    ) -> Steps[tuple[list[Job], int]]:
+        self, operation: bytes, wait_ms: int | None, caller: ClientConnection, reply: ReplicaReply | None = None
+    ) -> Handling[tuple[list[Job], int]]:
         """Run an encoded dequeue, and return the jobs that it hands out and the log index.
 
         wait_ms: see `ReplicaLink.post`. reply: the first one, if there is one already.
@@ -218,7 +218,7 @@ class ReplicaClient:
         gevent.spawn(send)
 
 
-def data_of(reply: Reply) -> tuple[bytes, int]:
+def data_of(reply: ReplicaReply) -> tuple[bytes, int]:
     """The encoded result in a reply, and its log index."""
     _, outcome, index, data = reply
     if outcome != RESULT:
@@ -226,7 +226,7 @@ def data_of(reply: Reply) -> tuple[bytes, int]:
     return data, index
 
 
-def result_of(decode: Callable[[bytes], T | Refusal], reply: Reply) -> tuple[T, int]:
+def result_of(decode: Callable[[bytes], T | Refusal], reply: ReplicaReply) -> tuple[T, int]:
     """The result in a reply, and its log index."""
     _, outcome, index, data = reply
     if outcome != RESULT:

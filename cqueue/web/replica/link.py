@@ -41,7 +41,7 @@ from cqueue.web.http.problems import KINDS
 
 log = logs.of(__name__)
 
-Reply = Frame
+ReplicaReply = Frame
 """`(request_id, outcome, log index, body)`, see cqueue.ipc."""
 
 
@@ -51,7 +51,7 @@ class Receiver(Protocol):
     A greenlet that has switched to the event loop is one.
     """
 
-    def switch(self, reply: Reply) -> Any:
+    def switch(self, reply: ReplicaReply) -> Any:
         """Take the reply."""
 
     def throw(self, error: CqueueError) -> Any:
@@ -407,16 +407,16 @@ class Ask(Struct, frozen=True, gc=False):
 
 Blocking = Callable[[], Any]
 """A function that has to be called in a greenlet. What it returns is the outcome of the `yield`."""
-Steps = Generator[Ask | Blocking, Any, T]
+Handling = Generator[Ask | Blocking, Any, T]
 
 
-def wait(function: Callable[[], T]) -> Steps[T]:
+def wait(function: Callable[[], T]) -> Handling[T]:
     """Call a function that waits itself."""
     result: T = yield function
     return result
 
 
-def complete(link: ReplicaLink, steps: Steps[T], asked: Ask | Blocking | None = None) -> T:
+def complete(link: ReplicaLink, steps: Handling[T], asked: Ask | Blocking | None = None) -> T:
     """Run the steps in this greenlet, and return their result. asked: what they yielded last, if they have begun."""
     try:
         if asked is None:

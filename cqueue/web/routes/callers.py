@@ -9,9 +9,9 @@ from msgspec import Meta, Struct
 
 from cqueue.web.auth.authenticator import TICKET_CHARS_MAX, Ticket, Tickets
 from cqueue.web.auth.principal import EVERYONE, Role, principal_of
+from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.cluster_router import Router
 from cqueue.web.routes.route_spec import Application, ResponseSpec, RouteSpec, route
 from cqueue.web.schemas.fields import TimeText, time_text
 from cqueue.web.schemas.parameters import refuse_all

@@ -21,12 +21,12 @@ from cqueue.addresses import is_address
 from cqueue.core.queries import GetStats
 from cqueue.system import files
 from cqueue.web.auth.principal import ADMINS, EVERYONE, VIEWERS
+from cqueue.web.clusters.links import FORWARDED, HERE
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.connection import STALLED_S_MAX, client_of
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.replica.cluster_links import FORWARDED, HERE
 from cqueue.web.routes.route_spec import (
     BODY,
     INDEX,

@@ -23,11 +23,11 @@ from cqueue.core.queries import (
 )
 from cqueue.core.results import Room
 from cqueue.web.auth.principal import CONSUMERS, EVERYONE
+from cqueue.web.clusters.forwarder import for_caller
+from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.replica.cluster_forwarder import for_caller
-from cqueue.web.replica.cluster_links import FORWARDED
 from cqueue.web.routes import route_spec
 from cqueue.web.routes.route_spec import Application, ResponseSpec, RouteSpec, read_spec, route
 from cqueue.web.schemas import dequeue, job, parameters

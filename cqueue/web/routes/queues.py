@@ -15,10 +15,10 @@ from cqueue.core.operations import DropLimit, DropQueue, SetQueue
 from cqueue.core.queries import GetLimit, GetQueue, ListLimits, ListQueues
 from cqueue.web.auth.principal import PRODUCERS
 from cqueue.web.auth.push_hosts import PushHosts
+from cqueue.web.clusters.settings import CopyAnswer, copy_what_works
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.replica.cluster_settings import CopyAnswer, copy_what_works
 from cqueue.web.routes.jobs import settle_matching
 from cqueue.web.routes.route_spec import (
     DELETED,

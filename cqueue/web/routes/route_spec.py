@@ -19,14 +19,14 @@ from werkzeug.routing import BaseConverter, MapAdapter, Rule
 
 from cqueue.web.auth.principal import OPERATORS, VIEWERS, Roles
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.link import Steps
+from cqueue.web.replica.link import Handling
 from cqueue.web.schemas.fields import ID_MAX
 from cqueue.web.schemas.parameters import KeyHeaders, QueryParameters
 
 if TYPE_CHECKING:
     from msgspec import Struct
 
-Handler = TypeVar("Handler", bound=Callable[..., Steps[Answer] | Answer | Response])
+Handler = TypeVar("Handler", bound=Callable[..., Handling[Answer] | Answer | Response])
 
 _VARIABLE: Final = re.compile(r"<(?:(?:any_file:|account:)?(\w+)|\w+:\w+)>")
 
@@ -191,7 +191,7 @@ class Route:
     name: str
     spec: RouteSpec = NOWHERE
     handler: Callable[..., Any] | None = None
-    steps: Callable[..., Steps[Answer]] | None = None
+    steps: Callable[..., Handling[Answer]] | None = None
     is_audited: bool = False
 
     def __call__(self, **values: Any) -> Any:

@@ -23,13 +23,13 @@ from cqueue.core.results import QueueState
 from cqueue.error_lines import failure_id, last_line
 from cqueue.ipc import STATUS, WAITS, decode_status, decode_waits
 from cqueue.web.auth.principal import principal_of
+from cqueue.web.clusters.forwarder import for_caller
+from cqueue.web.clusters.links import FORWARDED
+from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import STALE, ReplicaClient
-from cqueue.web.replica.cluster_forwarder import for_caller
-from cqueue.web.replica.cluster_links import FORWARDED
-from cqueue.web.replica.cluster_router import Router
 from cqueue.web.routes.route_spec import Application, ResponseSpec, read_spec, route
 from cqueue.web.schemas import parameters, statistics
 from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if

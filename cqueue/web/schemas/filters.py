@@ -25,17 +25,17 @@ from cqueue.core.jobs import (
     WAITING,
     Status,
 )
-from cqueue.core.operations import Answer, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
+from cqueue.core.operations import AnswerStep, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
 from cqueue.core.queries import ListJobs
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import fields
 
 ByIds = type[Cancel] | type[Redrive] | type[Purge]
-Filterable = ByIds | type[Answer] | type[Update]
+Filterable = ByIds | type[AnswerStep] | type[Update]
 
 STATUSES_OF: Final[dict[Filterable, tuple[Status, ...]]] = {
-    Answer: tuple(status for status in STATUSES if status != CONCLUDED),
+    AnswerStep: tuple(status for status in STATUSES if status != CONCLUDED),
     Cancel: tuple(status for status in STATUSES if status not in FINISHED),
     Redrive: (DEAD, CANCELLED, EXPIRED, BLOCKED),
     Purge: tuple(status for status in STATUSES if status != IN_PROGRESS),
@@ -108,7 +108,7 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
     statuses = fields.one_or_many(body.status, body.statuses, "status", "statuses", pointer)
     key = "" if body.unique_key is UNSET else fields.check_printable(body.unique_key, f"{pointer}/unique_key")
     # An answer by key also reaches a concluded job, so that its sender learns whether the job has this answer.
-    is_for_answer = verb is Answer and bool(key)
+    is_for_answer = verb is AnswerStep and bool(key)
     return ListJobs(
         after,
         queue=None if queue is UNSET else fields.check_queue(queue, f"{pointer}/queue"),

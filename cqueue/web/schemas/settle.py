@@ -17,7 +17,7 @@ from cqueue.core import limits
 from cqueue.core.job_history import tail
 from cqueue.core.jobs import DEFAULT_QUEUE
 from cqueue.core.operations import (
-    Answer,
+    AnswerStep,
     Cancel,
     Conclude,
     Conclusion,
@@ -459,7 +459,7 @@ class AnswerVerb:
     def of_one(self, data: bytes, job_id: int) -> Settling:
         """Decode the body of a request for this action on the single job `job_id`."""
         body = request_body.decode(self._decode_one, data)
-        return Settling([job_id], Answer([job_id], *_step(body.name, body.value)))
+        return Settling([job_id], AnswerStep([job_id], *_step(body.name, body.value)))
 
     def of_many(self, data: bytes) -> Settling | Filter:
         """Decode an answer for many jobs. Return a `Filter` if it selects them by filter or by unique key."""
@@ -474,13 +474,13 @@ class AnswerVerb:
         if body.ids is not UNSET:
             if body.after is not UNSET:
                 raise request_body.invalid_field("/after", "it requires `filter` or `unique_key`")
-            return Settling(body.ids, Answer(body.ids, name, value))
+            return Settling(body.ids, AnswerStep(body.ids, name, value))
         if body.filter is UNSET:
             by_key = filters.FilterBody(queue=body.queue or DEFAULT_QUEUE, unique_key=body.unique_key)
-            jobs = jobs_of(Answer, by_key, "", body.after or 0)
+            jobs = jobs_of(AnswerStep, by_key, "", body.after or 0)
         else:
-            jobs = jobs_of(Answer, body.filter, "/filter", body.after or 0)
-        return Filter(partial(Answer, name=name, value=value), jobs)
+            jobs = jobs_of(AnswerStep, body.filter, "/filter", body.after or 0)
+        return Filter(partial(AnswerStep, name=name, value=value), jobs)
 
 
 B = TypeVar("B", bound=ManyBody)

@@ -7,8 +7,8 @@ from cqueue.config import Settings
 from cqueue.web import sqs, ui
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.push_hosts import PushHosts
+from cqueue.web.clusters.router import Router
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.replica.cluster_router import Router
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.routes import callers, cluster, events, job_queries, jobs, metrics, queues, schedules, statistics
 from cqueue.web.routes.route_spec import Application

@@ -29,13 +29,13 @@ from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import PRINCIPAL, Principal
+from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.http import Environ, problems
 from cqueue.web.http.connection import client_of, set_client_address
 from cqueue.web.http.problems import Problem, path_of, safe_request_id
 from cqueue.web.http.response import STATUS_LINES, Answer
 from cqueue.web.replica.client import METHODS, ReplicaClient
-from cqueue.web.replica.cluster_links import FORWARDED
-from cqueue.web.replica.link import OVERLOADED_RETRY_S, ReplicaLink, Steps, complete, wait
+from cqueue.web.replica.link import OVERLOADED_RETRY_S, Handling, ReplicaLink, complete, wait
 from cqueue.web.routes.route_spec import INDEX, Application, Route, Shed, placeholders
 from cqueue.web.schemas import parameters
 from cqueue.web.server.admission import Admission, Origins, is_of_page
@@ -66,7 +66,7 @@ _UNABLE: Final = "aiohttp/"
 """In the `User-Agent` of the first versions of `AsyncClient`, which ask for compressed answers but cannot read them."""
 
 
-def _show_methods(_environ: Environ) -> Steps[Answer]:
+def _show_methods(_environ: Environ) -> Handling[Answer]:
     """Answer `OPTIONS *`, which is about the server and no path of it (RFC 9110, 9.3.7)."""
     yield from ()
     return Answer.made(STATUS_LINES[200], f"Allow: {', '.join(sorted(METHODS))}\r\nContent-Length: 0\r\n", b"")
@@ -106,7 +106,7 @@ class Front:
 
     def steps(  # noqa: C901, PLR0912 - in one place
         self, environ: Environ, route: Route, values: tuple[Any, ...]
-    ) -> Steps[Answer]:
+    ) -> Handling[Answer]:
         """Answer a request. Whatever concerns each one stands here, in its order. values: the variables of the path."""
         begun_ns = time.monotonic_ns()
         more: list[tuple[str, str]] = []
@@ -173,7 +173,7 @@ class Front:
         name = f"{method} {placeholders(rule.rule)}"
         return self._routes.get(name) or Route(name), tuple(values.values())
 
-    def _ask_flask(self, environ: Environ, *_values: Any) -> Steps[Answer]:
+    def _ask_flask(self, environ: Environ, *_values: Any) -> Handling[Answer]:
         def dispatch() -> Answer:
             with self._app.request_context(environ):
                 answer: Any = self._app.preprocess_request() or self._app.dispatch_request()
@@ -264,7 +264,7 @@ class LoadShedder:
         self._link = link
         self._found_s = -float(OVERLOADED_RETRY_S)
 
-    def check(self, environ: Environ, shed: Shed) -> Steps[None]:
+    def check(self, environ: Environ, shed: Shed) -> Handling[None]:
         """Raise `Unavailable` if the overloaded node has no time for a request.
 
         A client that was asked to retry later, but does so at once, has to wait: repeated refusals would take time from

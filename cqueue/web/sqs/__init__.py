@@ -18,7 +18,7 @@ from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.replica.link import Steps, wait
+from cqueue.web.replica.link import Handling, wait
 from cqueue.web.routes.route_spec import Application, ResponseSpec, RouteSpec, route
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access, proxies
 
     @route(app, "POST /", SPEC)
     @route(app, "POST /<account:account>/<name>", SPEC_OF_QUEUE)
-    def call_sqs(environ: Environ, *_path: str) -> Steps[Answer]:
+    def call_sqs(environ: Environ, *_path: str) -> Handling[Answer]:
         """Runs an action of Amazon SQS, for its clients."""
         return (yield from wait(lambda: endpoint().answer(environ)))
 

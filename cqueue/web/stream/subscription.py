@@ -23,7 +23,7 @@ from cqueue.ipc import OPERATE, encode
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import ReplicaClient, result_of
-from cqueue.web.replica.link import Reply
+from cqueue.web.replica.link import ReplicaReply
 from cqueue.web.schemas import dequeue, fields, job, stream
 from cqueue.web.stream.websocket import WebSocket
 
@@ -221,7 +221,7 @@ class Subscription:
             with suppress(CqueueError):
                 self._link.ask(OPERATE, encode(operations.Extend(cut)))
 
-    def switch(self, reply: Reply) -> None:
+    def switch(self, reply: ReplicaReply) -> None:
         """Handle the replica's reply to a dequeue: push the jobs to the client, or tell the client about the error."""
         self._answered()
         try:

@@ -20,12 +20,12 @@ from msgspec import Raw, Struct
 
 from cqueue.core.operations import Dequeue
 from cqueue.errors import Unavailable
+from cqueue.web.clusters.forwarder import ANSWER_S_MAX, Forwarder, give_back
+from cqueue.web.clusters.links import FORWARDED, REPEATED
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import CLIENT, RemoteClient, client_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.cluster_forwarder import ANSWER_S_MAX, Forwarder, give_back
-from cqueue.web.replica.cluster_links import FORWARDED, REPEATED
 from cqueue.web.schemas import dequeue
 from cqueue.web.schemas.parameters import KEY
 

@@ -1,7 +1,7 @@
 """Copies the settings of a queue from its home to this cluster, before this cluster adds jobs to the queue.
 
 A job that depends on others is added in their cluster, whatever its queue. Without a copy, the queue would have no
-limits and no pause there. `cluster_router` then sends later changes of the queue to both clusters.
+limits and no pause there. `cqueue.web.clusters.router` then sends later changes of the queue to both clusters.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from cqueue.core.settings import QueueSettings
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.ipc import OPERATE, PEEK, RESULT, encode
 from cqueue.web.auth.principal import principal_of
+from cqueue.web.clusters.forwarder import Forwarder, for_caller, path_of
+from cqueue.web.clusters.router import ids_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
-from cqueue.web.replica.cluster_forwarder import Forwarder, for_caller, path_of
-from cqueue.web.replica.cluster_router import ids_of
 from cqueue.web.schemas.fields import Flag, about
 from cqueue.web.schemas.queues import decode_queue
 

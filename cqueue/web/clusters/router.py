@@ -25,15 +25,15 @@ from cqueue.clusters import Clusters
 from cqueue.core import operations, queries
 from cqueue.core.operations import Dequeue, Enqueue, NewJob, SetSchedule, Update
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.web.clusters.dequeues import SINCE, answer_dequeue, decode_fields, is_empty, jobs_in
+from cqueue.web.clusters.forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, path_of, without_node
+from cqueue.web.clusters.links import CHOSEN, ENDLESS, FORWARDED, tunnel
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.connection import client_of
 from cqueue.web.http.problems import Problem, request_id_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer, TakenOver
-from cqueue.web.replica.cluster_dequeues import SINCE, answer_dequeue, decode_fields, is_empty, jobs_in
-from cqueue.web.replica.cluster_forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, path_of, without_node
-from cqueue.web.replica.cluster_links import CHOSEN, ENDLESS, FORWARDED, tunnel
-from cqueue.web.replica.link import Steps
+from cqueue.web.replica.link import Handling
 from cqueue.web.schemas.filters import FilteredAnswer
 from cqueue.web.schemas.parameters import KEY
 
@@ -112,7 +112,9 @@ _decode_matched: Final = msgspec.json.Decoder(FilteredAnswer).decode
 class Router(Forwarder):
     """Sends requests to the clusters that can answer them."""
 
-    def route(self, here: Callable[..., Steps[Answer]], environ: Environ, values: tuple[Any, ...]) -> Steps[Answer]:
+    def route(
+        self, here: Callable[..., Handling[Answer]], environ: Environ, values: tuple[Any, ...]
+    ) -> Handling[Answer]:
         """Answer a request. here: the steps that do so in this cluster. values: for them.
 
         Raises:
@@ -142,7 +144,7 @@ class Router(Forwarder):
                 return answer
             environ.setdefault(SINCE, since_s)
 
-    def _ask_chosen(self, cluster: str, environ: Environ) -> Steps[Answer]:
+    def _ask_chosen(self, cluster: str, environ: Environ) -> Handling[Answer]:
         if environ["PATH_INFO"] in ENDLESS:
             answer: Answer = yield partial(self._tunnelled, cluster, environ)
             return answer
@@ -327,7 +329,7 @@ class Router(Forwarder):
     def _set_queue(self, home: str, path: str, environ: Environ) -> Answer:
         """Change the settings of a queue at its home, and then in all other clusters that have the queue.
 
-        The home comes first, because other clusters may copy from it at any time: see `cluster_settings`.
+        The home comes first, because other clusters may copy from it at any time: see `cqueue.web.clusters.settings`.
         """
         self._having(environ, path, home)  # Change nothing while a cluster with jobs of the queue is silent.
         answer = self.ask(home, environ)
@@ -411,7 +413,7 @@ class Router(Forwarder):
         return Answer(200, msgspec.json.encode({"results": [results[position] for position in range(len(jobs))]}))
 
 
-def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Steps[Answer]:
+def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Answer]:
     """Get the answer from other clusters; see `ForwardRequest`.
 
     The header `X-Cqueue-Index` is about their log, and clients take it for one of this cluster's. With a `Dequeue-Key`

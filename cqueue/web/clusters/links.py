@@ -26,12 +26,12 @@ from cqueue.errors import OutcomeUnknown, Unavailable
 from cqueue.ipc import OPERATE
 from cqueue.system.sockets import is_established
 from cqueue.tls import TlsFiles
+from cqueue.web.clusters.queues import Marks, News
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import ClientConnection, TlsSocket
 from cqueue.web.http.problems import path_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.cluster_queues import Marks, News
 from cqueue.web.replica.link import ReplicaLink, WaitingClients
 
 log = logs.of(__name__)

@@ -2,7 +2,7 @@
 
 New jobs go to the home of their queue. Other clusters have some if its rule has changed, if they depend on jobs there,
 or if a dead letter, a schedule or an update put them there. Each web process asks its replica for them, and tells the
-nodes of other clusters, which read this in `cluster_links`.
+nodes of other clusters, which read this in `cqueue.web.clusters.links`.
 
 They need no token for that. So a queue is a `mark`, too short to find out its name. A queue that has the mark of
 another one only costs one more request.

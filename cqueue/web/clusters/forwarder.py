@@ -17,12 +17,12 @@ from cqueue.clusters import Clusters
 from cqueue.config import Settings
 from cqueue.errors import OutcomeUnknown, Unavailable
 from cqueue.web.auth.authenticator import bearer_of
+from cqueue.web.clusters.links import FORWARDED, HERE, Certificates, NodeLink, request_of
+from cqueue.web.clusters.queues import ClusterQueues
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import CLIENT, ClientConnection, RemoteClient, client_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
-from cqueue.web.replica.cluster_links import FORWARDED, HERE, Certificates, NodeLink, request_of
-from cqueue.web.replica.cluster_queues import ClusterQueues
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.schemas.parameters import KEY
 
