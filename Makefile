@@ -21,7 +21,7 @@ endef
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # What `make test` leaves to other targets.
 OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
-	javascript/test_calls.py javascript/test_children.py javascript/test_package.py javascript/test_steps.py \
+	$(patsubst %,javascript/test_%.py,calls children package projects steps worker) \
 	packages/test_installation.py packages/test_guides.py)
 # $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
@@ -146,16 +146,15 @@ browser: $(DEV) ## tests with pages in a real browser
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
 	$(PYTEST) -m sqs tests/sqs
 
-javascript: $(DEV) javascript-build ## build packages/javascript, and test it beside the Python client
+javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
 	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
 
-javascript-build: packages/javascript/dist/index.js
+TARBALL := $(SDKS)/javascript/cqueue-client-$(VERSION).tgz
+javascript-build: $(TARBALL)
 
-# The comments go only into the declarations, where editors show them. A second copy would add a fifth to the package.
-TSC = $(SDKS)/javascript/node_modules/.bin/tsc -p packages/javascript --typeRoots $(SDKS)/javascript/node_modules/@types
-packages/javascript/dist/index.js: $(SDKS)/javascript/.ready $(wildcard packages/javascript/src/* packages/javascript/*.json)
-	$(TSC) --emitDeclarationOnly
-	$(TSC) --declaration false --removeComments --noCheck
+# `npm pack` builds packages/javascript/dist, as it does for users. The tests install this tarball.
+$(TARBALL): $(SDKS)/javascript/.ready $(wildcard $(addprefix packages/javascript/,src/* *.json *.mjs *.md))
+	env CQUEUE_NODE_MODULES=$(abspath $(@D))/node_modules npm pack --loglevel=error --pack-destination $(@D) ./packages/javascript
 
 frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
 	$(PYTEST) -m frameworks tests/frameworks
@@ -337,7 +336,8 @@ $(SDKS)/node_modules/.ready: tests/sqs/package-lock.json
 
 $(SDKS)/pyright/.ready: tests/frameworks/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
-$(SDKS)/pyright/.ready $(SDKS)/javascript/.ready:
+$(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
+$(SDKS)/pyright/.ready $(SDKS)/javascript/.ready $(SDKS)/javascript-projects/.ready:
 	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
 	@mkdir -p $(@D)
 	@cp $(<D)/package.json $< $(@D)

@@ -10,13 +10,15 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+import cqueue
 from tests.cluster.harness import environment
 from tests.javascript.types import PACKAGE
 from tests.support import do_without
 
 TOOLS: Final = PACKAGE.parents[1] / ".sdks" / "javascript" / "node_modules"
 """What `make javascript` installs to build and test it."""
-BUILT: Final = PACKAGE / "dist" / "index.js"
+TARBALL: Final = TOOLS.parent / f"cqueue-client-{cqueue.__version__}.tgz"
+"""What `npm pack` has built and packed."""
 ENVIRONMENT: Final = {
     **os.environ,
     "npm_config_audit": "false",
@@ -34,13 +36,12 @@ def npm(*arguments: str, folder: Path) -> str:
 @cache
 def installed(folder: Path) -> Path:
     """An empty project below `folder` with nothing but the packed package."""
-    if shutil.which("npm") is None or not BUILT.exists():
+    if shutil.which("npm") is None or not TARBALL.exists():
         do_without("`make javascript` builds the package; it needs Node.js 20 or newer, and npm")
     project = folder / "project"
     project.mkdir()
-    archive = npm("pack", "--pack-destination", str(project), folder=PACKAGE).strip()
-    npm("init", "-y", folder=project)
-    npm("install", archive, folder=project)
+    (project / "package.json").write_text("{}")
+    npm("install", str(TARBALL), folder=project)
     return project
 
 

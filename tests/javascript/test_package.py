@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+import tarfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -14,7 +15,7 @@ import urllib3
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S, Ports
 from tests.docs.examples import DOCS, FENCE
-from tests.javascript.package import TOOLS, npm, start
+from tests.javascript.package import TARBALL, TOOLS, start
 from tests.javascript.types import PACKAGE
 from tests.support import eventually
 
@@ -42,13 +43,12 @@ def blocks_of(page: Path, language: str) -> list[str]:
     return [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language]
 
 
-def test_the_package_contains_only_what_it_needs(tmp_path: Path) -> None:
-    """Less than 46 kB to load."""
-    listing = npm("pack", "--dry-run", "--json", "--pack-destination", str(tmp_path), folder=PACKAGE)
-    size = re.search(r'"size": (\d+)', listing)
-    names = re.findall(r'"path": "([^"]+)"', listing)
-    assert size is not None
-    assert int(size[1]) < 46_000
+@pytest.mark.usefixtures("project")
+def test_the_package_contains_only_what_it_needs() -> None:
+    """Less than 75 kB to load, with both formats."""
+    with tarfile.open(TARBALL) as archive:
+        names = {name.removeprefix("package/") for name in archive.getnames()}
+    assert TARBALL.stat().st_size < 75_000
     assert {name for name in names if not name.startswith("dist/")} == {"LICENSE", "README.md", "package.json"}
 
 

@@ -30,12 +30,12 @@ def name_of(title: str) -> str:
     return f"{modules[-1].title()}{name}" if modules else name
 
 
-def type_of(schema: Schema) -> str:  # noqa: PLR0911 - one for each kind of schema
-    """The type of the values that a schema describes."""
+def type_of(schema: Schema, *, is_sent: bool = False) -> str:  # noqa: PLR0911 - one for each kind of schema
+    """The type of the values that a schema describes. is_sent: by a program, which may give a time as a `Date`."""
     if "$ref" in schema:
         return name_of(schema["$ref"].rpartition("/")[2])
     if "anyOf" in schema:
-        return " | ".join(dict.fromkeys(map(type_of, schema["anyOf"])))
+        return " | ".join(dict.fromkeys(type_of(each, is_sent=is_sent) for each in schema["anyOf"]))
     if "enum" in schema:
         return " | ".join(json.dumps(value) for value in schema["enum"])
     match schema.get("type"):
@@ -43,19 +43,22 @@ def type_of(schema: Schema) -> str:  # noqa: PLR0911 - one for each kind of sche
             item = type_of(schema["items"])
             return f"({item})[]" if " " in item else f"{item}[]"
         case "object" if "properties" in schema:
-            return f"{{ {' '.join(field(name, schema) for name in schema['properties'])} }}"
+            return f"{{ {' '.join(field(name, schema, is_sent=is_sent) for name in schema['properties'])} }}"
         case "object":
             values = schema.get("additionalProperties", {})
             return f"Record<string, {type_of(values) if isinstance(values, dict) else 'Json'}>"
+        case "string" if schema.get("format") == "date-time" and is_sent:
+            return "string | Date"
         case None:
             return "Json"
         case plain:
             return PLAIN[plain]
 
 
-def field(name: str, schema: Schema) -> str:
+def field(name: str, schema: Schema, *, is_sent: bool) -> str:
     """The declaration of a property."""
-    return f"{name}{'' if name in schema.get('required', ()) else '?'}: {type_of(schema['properties'][name])};"
+    kind = type_of(schema["properties"][name], is_sent=is_sent)
+    return f"{name}{'' if name in schema.get('required', ()) else '?'}: {kind};"
 
 
 def comment(text: str, indent: str = "") -> str:
@@ -74,7 +77,7 @@ def interfaces(schemas: dict[str, Schema]) -> Iterator[str]:
             yield f"{about}export type {name_of(title)} = {type_of(schema)};\n"
             continue
         fields = [
-            f"{comment(each.get('description', ''), '  ')}  {field(name, schema)}\n"
+            f"{comment(each.get('description', ''), '  ')}  {field(name, schema, is_sent='Body' in title)}\n"
             for name, each in schema["properties"].items()
         ]
         yield f"{about}export interface {name_of(title)} {{\n{''.join(fields)}}}\n"
@@ -99,7 +102,7 @@ def routes(paths: dict[str, dict[str, Schema]]) -> Iterator[str]:
             body = operation.get("requestBody", {}).get("content", {}).get(JSON, {}).get("schema")
             yield comment(operation["summary"], "  ")
             yield f'  "{method.upper()} {path}": {{\n'
-            yield f"    parameters: {type_of(given) if parameters else 'Record<string, never>'};\n"
+            yield f"    parameters: {type_of(given, is_sent=True) if parameters else 'Record<string, never>'};\n"
             yield f"    body: {'undefined' if body is None else type_of(body)};\n"
             yield f"    answer: {' | '.join(dict.fromkeys(found))};\n  }};\n"
 

@@ -158,7 +158,7 @@ export interface ChangesBody {
   /** 0 is served first */
   priority?: number;
   /** RFC 3339 with an offset */
-  run_at?: string;
+  run_at?: string | Date;
   delay_seconds?: number;
   /** any JSON value */
   payload?: Json;
@@ -383,7 +383,7 @@ export interface EnqueueBody {
   attributes?: Record<string, Attribute>;
   delay_seconds?: number;
   /** RFC 3339 with an offset */
-  run_at?: string;
+  run_at?: string | Date;
   depends_on?: (number | PositionBody)[];
   on_parent_failure?: "cancel" | "run" | "block";
   unique_replace?: boolean;
@@ -631,9 +631,9 @@ export interface FilterBody {
   /** printable; no `:` in names */
   tags?: Record<string, string>;
   /** RFC 3339 with an offset */
-  created_before?: string;
+  created_before?: string | Date;
   /** RFC 3339 with an offset */
-  created_from?: string;
+  created_from?: string | Date;
   /** in the payload or an error, in upper or lower case */
   text?: string;
   /** the consumer to which the job was handed out last */
@@ -649,7 +649,7 @@ export interface FilterBody {
   /** printable */
   unique_key?: string;
   /** RFC 3339 with an offset */
-  died_from?: string;
+  died_from?: string | Date;
   asleep?: boolean;
   parent_failed?: boolean;
 }
@@ -1753,7 +1753,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -1897,7 +1897,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string; created_before?: string; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };

@@ -31,10 +31,15 @@ export interface Gathering {
 }
 
 /** Sends a request until a node has decided, as long as the worker holds the job. */
-type Insist = <Answer>(request: () => Promise<Answer>) => Promise<Answer>;
+type Insist = <Answer>(request: (signal: AbortSignal) => Promise<Answer>) => Promise<Answer>;
 
 /** Add the children that a job lacks, and return all of them; undefined: some are still to end. */
-export async function gather(client: Client, job: Job, wanted: Gathering, insist: Insist): Promise<Child[] | undefined> {
+export async function gather(
+  client: Client,
+  job: Job,
+  wanted: Gathering,
+  insist: Insist,
+): Promise<Child[] | undefined> {
   const { name, jobs, stored } = wanted;
   if (stored === jobs.length) return read(client, job, wanted, insist);
   // Positions count within one request, so children that name each other cannot be divided.
@@ -42,7 +47,7 @@ export async function gather(client: Client, job: Job, wanted: Gathering, insist
   for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length;) {
     const part = isLinked ? jobs.slice(offset) : firstPart(jobs.slice(offset, offset + countMax));
     try {
-      await insist(() => client.bring(job, "progress", { children: name, offset }, part));
+      await insist((signal) => client.bring(job, "progress", { children: name, offset }, part, signal));
       offset += part.length;
     } catch (error) {
       const { code, message } = error as CqueueError;
@@ -62,7 +67,7 @@ async function read(client: Client, job: Job, { name, jobs, mustRead }: Gatherin
   do {
     // Most reads before the end only find out that the job has to wait again.
     const limit = cursor || mustRead || jobs.length <= REPORT_JOBS_MAX ? REPORT_JOBS_MAX : 1;
-    const page = await insist(() => client.children(job, { name, cursor, limit }));
+    const page = await insist((signal) => client.children(job, { name, cursor, limit }, { signal }));
     if (page.unfinished && !mustRead) return undefined;
     const found = [...page.jobs.map((job) => ({ id: job.id, job })), ...(page.gone ?? []).map((id) => ({ id }))];
     children.push(...found.sort((one, other) => one.id - other.id));
@@ -106,7 +111,8 @@ export function outcomesOf(name: string, children: readonly Child[], failed: Fai
   const bits = BigInt(`0x${failed?.bits ?? 0}`);
   return children.map(({ id, job }, at) => {
     if ((bits >> BigInt(at)) & 1n) return new ChildFailed(id, at, job);
-    if (!hasResult(job)) throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the job from this step`);
+    if (!hasResult(job))
+      throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the job from this step`);
     return job.result ?? null;
   });
 }

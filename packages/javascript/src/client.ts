@@ -1,24 +1,39 @@
 /** `Client`: a method for each call about jobs, and `call` for all other routes. docs/javascript.md is the guide. */
-import { setTimeout as sleep } from "node:timers/promises";
 import type * as api from "./api.js";
 import type { Json, Routes } from "./api.js";
-import { Batcher } from "./batcher.js";
+import { ARRAY, between, BOOLEAN, check, checked, isObject, OBJECT, type Rule } from "./checks.js";
+import { now, sleep } from "./clock.js";
+import { Enqueues } from "./enqueues.js";
 import { JobFailed, JobNotFinished, ParentsGone } from "./errors.js";
+import type {
+  AsJson,
+  Enqueued,
+  IfDeclared,
+  JobTypes,
+  NewJob,
+  PayloadOf,
+  ResultOf,
+  TypeOf,
+  Undeclared,
+} from "./job-types.js";
 import { encode, Job, jobsOf, membersOf } from "./jobs.js";
-import { type Answer, type Call, type CallOptions, RetryPolicy, type Settings } from "./retry.js";
+import { type Answer, type Call, CALL_RULES, type CallOptions, RetryPolicy } from "./retry.js";
+import { callOf, checkFields } from "./routes.js";
+import { checkedClientSettings, checkedNodes, CONSUMER, type Nodes, type Settings } from "./settings.js";
 
+/** The id of a job, also as the text of a URL or the `bigint` of a database. */
+export type Id = number | bigint | string;
 /** A job that was dequeued, whose lease token is sent along; or what `enqueue` returned; or a bare id. */
-export type WhichJob = { id: number; lease_token?: number } | number;
+export type WhichJob = { id: Id; lease_token?: number | undefined } | Id;
 /** The fields of a new job, and how to call. */
 export type JobOptions = Omit<api.EnqueueBody, "payload"> & CallOptions;
 /** Which jobs to take, and under which name. */
-export type Take = api.DequeueBody & { consumer?: string } & CallOptions;
+export type Take = Omit<api.DequeueBody, "count"> & { consumer?: string } & CallOptions;
 /** The fields of a report, and how to call. */
 export type Report<Body> = Omit<Body, "next"> & CallOptions;
 
 type Lease = { lease_token?: number | undefined; log?: unknown };
 type Settled = { results: api.ResultAnswer[]; next: Job[] };
-type Result = { id: number; lease_token?: number; result?: Json };
 
 const WAIT_SECONDS_MAX = 60;
 /** How long to repeat a report that brings jobs, before the worker checks whether it still holds the job. */
@@ -28,15 +43,32 @@ const FINISHED = new Set(["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]);
 const IDEMPOTENT = new Set(["conclude", "extend", "progress"]);
 /** Larger jobs are sent on their own. */
 const JOB_CHARS_MAX = 20_000;
+/** The fields of each report that a copy of a job, such as `{ ...job, result }`, may bring along. */
+const BROUGHT: Record<string, readonly string[]> = {
+  conclude: ["result", "enqueue"],
+  fail: ["error", "retryable", "retry_in_seconds"],
+  release: ["delay_seconds", "wait_for", "begun"],
+  extend: ["lease_seconds"],
+};
+const ID: Rule = {
+  expected: "a job or its id",
+  fits: (id) => Number.isInteger(id) || typeof id === "bigint" || (typeof id === "string" && /^\d+$/.test(id)),
+};
+const NUMBER = { ...between(-Infinity, Infinity), expected: "a number" };
+const TAKE_RULES = { ...CALL_RULES, consumer: CONSUMER };
 
-/** A client of a node or a cluster. */
-export class Client {
+/** A client of a node or a cluster. Jobs: the program's declaration of its jobs, see `JobTypes`. */
+export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   readonly #policy: RetryPolicy;
-  readonly #enqueues = new Batcher((_, jobs) => this.#add(jobs.length > 1 ? `[${jobs}]` : jobs[0]!));
+  readonly #enqueues: Enqueues;
 
   /** nodes: URLs or `host:port`, as an array or with commas; default: `CQUEUE_NODE`, or localhost:3000. */
-  constructor(nodes?: string | readonly string[], settings: Settings = {}) {
-    this.#policy = new RetryPolicy(nodes ?? (process.env["CQUEUE_NODE"] || "localhost:3000"), settings);
+  constructor(nodes?: Nodes, settings: Settings = {}) {
+    this.#policy = new RetryPolicy(checkedNodes(nodes), checkedClientSettings(settings));
+    this.#enqueues = new Enqueues(
+      (jobs, options) => this.#add(jobs.length > 1 ? `[${jobs}]` : jobs[0]!, options),
+      this.#policy.timeoutSeconds,
+    );
   }
 
   /** The highest index seen, for `min_index` of a stale read. */
@@ -60,8 +92,16 @@ export class Client {
   }
 
   /** Add a job. Calls at the same time share requests; each has its own result or error. */
-  async enqueue(payload?: Json, options: JobOptions = {}): Promise<api.EnqueuedAnswer> {
-    const { key, signal, ...fields } = options;
+  enqueue<Type extends TypeOf<Jobs>>(
+    ...job: IfDeclared<
+      Jobs,
+      [payload: PayloadOf<Jobs, Type>, options: JobOptions & { type: Type }],
+      [payload?: Json, options?: JobOptions]
+    >
+  ): Promise<Enqueued<AsJson<ResultOf<Jobs, Type>>>>;
+  async enqueue(payload?: Json, options: JobOptions = {}): Promise<Enqueued> {
+    const [{ key, signal }, fields] = split(options);
+    if ("payload" in fields) throw new TypeError("payload: expected as the first argument, not among the options");
     const job = encode({ ...fields, payload });
     // Dependencies may be positions, which would be those of other calls.
     const isAlone = key !== undefined || signal || fields.depends_on || job.length > JOB_CHARS_MAX;
@@ -69,8 +109,11 @@ export class Client {
   }
 
   /** Add many jobs: all or none. */
-  async enqueueMany(jobs: readonly api.EnqueueBody[], options: CallOptions = {}): Promise<api.EnqueuedAnswer[]> {
-    return jobs.length ? this.#add(encode(jobs), options) : [];
+  async enqueueMany(jobs: readonly NewJob<Jobs>[], options: CallOptions = {}): Promise<api.EnqueuedAnswer[]> {
+    check("jobs", jobs, ARRAY);
+    jobs.forEach(checkFields);
+    const how = checkedOptions(options);
+    return jobs.length ? this.#add(encode(jobs), how) : [];
   }
 
   /** Take the next job; null: there is none. */
@@ -81,8 +124,14 @@ export class Client {
 
   /** Take up to `count` jobs, at most 1,000. */
   async dequeueMany(count: number, which: Take = {}): Promise<Job[]> {
-    const { value, text } = await this.#take("/jobs/dequeue", { ...which, count });
-    return jobsOf((value as api.JobsAnswer).jobs, () => membersOf(text).get("jobs")!);
+    check("count", count, NUMBER);
+    return jobsIn(await this.#take("/jobs/dequeue", which, { count }));
+  }
+
+  /** @internal For the worker: `dequeueMany`, with all options of a call. */
+  async take(takes: api.DequeueBody, options: Partial<Call>): Promise<Job[]> {
+    const how = { ...options, again: "always", takes, waitSeconds: takes.wait } as const;
+    return jobsIn(await this.#send("POST", "/jobs/dequeue", takes, how));
   }
 
   /** Mark a job as done. */
@@ -111,6 +160,7 @@ export class Client {
 
   /** Answer all jobs that match, such as `{ queue, unique_key }`. `matched` is 0 if no job has taken the answer. */
   async answerWhere(filter: api.FilterBody, name: string, value: Json): Promise<api.FilteredAnswer> {
+    check("filter", filter, OBJECT);
     const total = { matched: 0, done: false, refused: {} as Record<string, number> };
     for (let after: number | undefined; !total.done;) {
       const part = (await this.#call("POST /jobs/answer", {}, { filter, name, value, after }))
@@ -141,23 +191,24 @@ export class Client {
   readonly extendMany = this.#reporterOfMany<api.ExtendBody>("extend");
 
   /** Read a job. */
-  async get(job: WhichJob): Promise<Job> {
-    return jobIn(await this.#call("GET /jobs/{id}", { id: idOf(job) }));
+  async get(job: WhichJob, options: CallOptions = {}): Promise<Job> {
+    return jobIn(await this.#call("GET /jobs/{id}", { id: idOf(job) }, undefined, options));
   }
 
   /** What the consumers of a job have logged. */
-  log(job: WhichJob): Promise<api.LogAnswer> {
-    return this.call("GET /jobs/{id}/log", { id: idOf(job) });
+  async log(job: WhichJob, options: CallOptions = {}): Promise<api.LogAnswer> {
+    return (await this.#call("GET /jobs/{id}/log", { id: idOf(job) }, undefined, options)).value as api.LogAnswer;
   }
 
   /** Delete a job. force: even if a consumer holds it. */
-  async purge(job: WhichJob, { force, ...options }: api.PurgeBody & CallOptions = {}): Promise<void> {
-    await this.call("POST /jobs/{id}/purge", { id: idOf(job) }, { force }, options);
+  async purge(job: WhichJob, options: api.PurgeBody & CallOptions = {}): Promise<void> {
+    const { force, ...how } = checked("options", options, { ...CALL_RULES, force: BOOLEAN });
+    await this.#call("POST /jobs/{id}/purge", { id: idOf(job) }, { force }, how);
   }
 
   /** All jobs that match, page by page. */
   iterJobs(which: Routes["GET /jobs"]["parameters"] = {}): AsyncGenerator<Job, void> {
-    return pages((cursor) => this.#call("GET /jobs", { ...which, cursor }));
+    return pages((cursor) => this.#call("GET /jobs", { ...which, cursor: cursor ?? which.cursor }));
   }
 
   /** The jobs that a job depends on. Throws `ParentsGone` if some are no longer kept. */
@@ -178,33 +229,52 @@ export class Client {
   async children(
     job: WhichJob,
     which: { name?: string; cursor?: string | undefined; limit?: number } = {},
+    options: CallOptions = {},
   ): Promise<Omit<api.PageAnswer, "jobs"> & { jobs: Job[] }> {
-    const { value, text } = await this.#call("GET /jobs/{id}/children", { id: idOf(job), ...which });
+    const { value, text } = await this.#call(
+      "GET /jobs/{id}/children",
+      { id: idOf(job), ...which },
+      undefined,
+      options,
+    );
     const page = value as api.PageAnswer;
     return { ...page, jobs: jobsOf(page.jobs, () => membersOf(text).get("jobs")!) };
   }
 
-  /** For the worker: a report with the JSON of new jobs. It is not repeated while the queue has no room for them. */
-  async bring(job: WhichJob, verb: "conclude" | "progress", fields: object, jobs: readonly string[]): Promise<void> {
+  /** @internal For the worker: a report with the JSON of new jobs. It is not repeated while the queue is full. */
+  async bring(
+    job: WhichJob,
+    verb: "conclude" | "progress",
+    fields: object,
+    jobs: readonly string[],
+    signal: AbortSignal,
+  ): Promise<void> {
     const body = `${encode({ ...leaseOf(job), ...fields }).slice(0, -1)},"enqueue":[${jobs.join()}]}`;
-    const options = { again: "always", timeoutSeconds: BRING_SECONDS, finalCode: "queue_full" } as const;
+    const options = { again: "always", timeoutSeconds: BRING_SECONDS, finalCode: "queue_full", signal } as const;
     await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, options);
   }
 
   /** Wait until a job has finished or is a dead letter, and return it as it is then. */
-  async wait(job: WhichJob, seconds = 60, { signal }: CallOptions = {}): Promise<Job> {
-    const untilMs = performance.now() + seconds * 1000;
+  async wait(job: WhichJob, seconds = 60, options: CallOptions = {}): Promise<Job> {
+    check("seconds", seconds, NUMBER);
+    const { signal } = checkedOptions(options);
+    const untilMs = now() + seconds * 1000;
     for (;;) {
-      const leftSeconds = Math.max(0, Math.ceil(untilMs - performance.now()) / 1000);
+      const leftSeconds = Math.max(0, Math.ceil(untilMs - now()) / 1000);
       const which = { id: idOf(job), wait: Math.min(leftSeconds, WAIT_SECONDS_MAX), until: "finished" } as const;
       const found = jobIn(await this.#call("GET /jobs/{id}", which, undefined, { signal }));
-      if (isOver(found) || performance.now() >= untilMs) return found;
+      if (isOver(found) || now() >= untilMs) return found;
       await sleep(50); // a node that is stopping answers at once
     }
   }
 
   /** Wait for the result of a job. Throws `JobFailed` if it ended without one, and `JobNotFinished` after the time. */
-  async result<Result = Json>(job: WhichJob, timeoutSeconds = 60, options: CallOptions = {}): Promise<Result> {
+  result<Result = Json>(
+    job: Enqueued<Result> | WhichJob,
+    timeoutSeconds?: number,
+    options?: CallOptions,
+  ): Promise<Result>;
+  async result<Result>(job: WhichJob, timeoutSeconds = 60, options: CallOptions = {}): Promise<Result> {
     const found = await this.wait(job, timeoutSeconds, options);
     if (!isOver(found)) throw new JobNotFinished(found);
     if (found.status !== "CONCLUDED") throw new JobFailed(found);
@@ -220,7 +290,7 @@ export class Client {
   }
 
   /** jobs: the JSON of one, or of an array. */
-  async #add(jobs: string, options: CallOptions = {}): Promise<api.EnqueuedAnswer[]> {
+  async #add(jobs: string, options: Partial<Call>): Promise<api.EnqueuedAnswer[]> {
     const { value } = await this.#send("PUT", "/jobs/enqueue", jobs, options);
     if ("id" in (value as object)) return [value as api.EnqueuedAnswer];
     const { ids, duplicates = [], replaced = [] } = value as api.EnqueuedManyAnswer;
@@ -230,65 +300,73 @@ export class Client {
     return added;
   }
 
-  #call(route: string, parameters: object, body?: unknown, options: CallOptions = {}): Promise<Answer> {
-    let [method, path] = route.split(" ") as [string, string];
-    // These take no key. All but a transfer, each of which goes to another node, may be repeated.
-    const isKeyless =
-      /^\/(cluster\/|queues\/|jobs\/left)/.test(path) || Object.hasOwn(Object(body) as object, "filter");
-    const again = path === "/cluster/transfer" ? "never" : isKeyless ? "always" : undefined;
-    const query = new URLSearchParams();
-    for (const [name, value] of Object.entries(parameters)) {
-      if (path.includes(`{${name}}`)) path = path.replace(`{${name}}`, () => encodeURIComponent(String(value)));
-      else for (const each of [value].flat()) if (each !== undefined) query.append(name, String(each));
-    }
-    const { wait: waitSeconds } = parameters as { wait?: number };
-    if (query.size > 0) path += `?${query}`;
-    return this.#send(method, path, body, { ...options, ...(again && { again }), waitSeconds });
+  async #call(route: string, parameters: object = {}, body?: unknown, options: CallOptions = {}): Promise<Answer> {
+    const { method, target, ...how } = callOf(route, parameters, body);
+    checkFields(body);
+    return this.#send(method, target, body, { ...checkedOptions(options), ...how });
   }
 
   #send(method: string, target: string, body: unknown, options: Partial<Call>): Promise<Answer> {
-    const again = method === "POST" || target === "/jobs/enqueue" ? "with key" : "always";
     const sent = body === undefined ? {} : { body: typeof body === "string" ? body : encode(body) };
-    return this.#policy.run({ again, ...options, method, target, ...sent });
+    return this.#policy.run({ again: "with key", ...options, method, target, ...sent });
   }
 
-  #take(target: string, { key, signal, consumer, wait = 0, ...which }: Take, report?: object): Promise<Answer> {
-    const takes = { ...which, wait };
+  /** report: on the job that is settled with the same request. */
+  #take(target: string, take: Take, { count, report }: { count?: number; report?: object } = {}): Promise<Answer> {
+    const [options, { consumer, wait = 0, ...which }] = split(take);
+    if ("count" in which && count === undefined) throw new TypeError("count: only dequeueMany takes several jobs");
+    const how = checked("options", { ...options, consumer }, TAKE_RULES);
+    const takes = { ...which, count, wait };
     const body = report ? { ...report, next: takes } : takes;
-    const again = key === undefined ? "always" : "with key"; // without a key, lost jobs return to the queue
-    return this.#send("POST", target, body, { key, signal, consumer, again, takes, waitSeconds: wait });
+    const again = how.key === undefined ? "always" : "with key"; // without a key, lost jobs return to the queue
+    return this.#send("POST", target, body, { ...how, again, takes, waitSeconds: Number(wait) || 0 });
   }
 
   /** holds: whether only the consumer that holds the job may call this, with its lease token. */
   #reporter<Body>(verb: string, holds = true) {
     return async (job: WhichJob, options = {} as Report<Body>): Promise<Job> => {
-      const { key, signal, ...fields } = options as Report<Lease>;
-      const report = { ...(holds && leaseOf(job)), ...fields };
-      const again = againOf(verb, [report]);
-      return jobIn(await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, report, { key, signal, again }));
+      const [how, fields] = split(options);
+      const target = `/jobs/${idOf(job)}/${verb}`;
+      const report = { ...(holds && leaseOf(job)), ...broughtBy(job, verb), ...fields };
+      return jobIn(await this.#send("POST", target, report, { ...how, again: againOf(verb, [report]) }));
     };
   }
 
   #reporterAndNext<Body>(verb: string) {
-    return async (job: WhichJob, options = {} as Omit<Body, "next"> & { next?: Take }): Promise<Job | null> => {
-      const { next = {}, ...fields } = options;
-      const { value, text } = await this.#take(`/jobs/${idOf(job)}/${verb}`, next, { ...leaseOf(job), ...fields });
+    return async (job: WhichJob, options = {} as Report<Body> & { next?: Take }): Promise<Job | null> => {
+      const [how, { next = {}, ...fields }] = split(options);
+      check("next", next, OBJECT);
+      const target = `/jobs/${idOf(job)}/${verb}`;
+      const report = { ...leaseOf(job), ...broughtBy(job, verb), ...fields };
+      const { value, text } = await this.#take(target, { ...how, ...next }, { report });
       const found = (value as { next: api.JobAnswer | null }).next;
       return found && new Job(found, () => membersOf(text).get("next")!);
     };
   }
 
+  /** The options hold for all jobs, and an item such as `{ id, lease_token, result }` has fields of its own. */
   #reporterOfMany<Body>(verb: string) {
-    return async (jobs: readonly (WhichJob | Result)[], options = {} as Report<Body>): Promise<api.ResultAnswer[]> => {
-      const { key, signal, ...fields } = options as Report<Lease>;
-      const reports = jobs.map((job) => {
-        const result = verb === "conclude" && typeof job === "object" ? (job as Result).result : undefined;
-        return { id: idOf(job), ...leaseOf(job), ...fields, result };
-      });
+    type Item = WhichJob | ({ id: Id } & Omit<Body, "next">);
+    return async (jobs: readonly Item[], options = {} as Report<Body>): Promise<api.ResultAnswer[]> => {
+      check("jobs", jobs, ARRAY);
+      const [how, fields] = split(options);
+      const reports = jobs.map((job) => ({ ...leaseOf(job), ...fields, ...fieldsOfItem(job, verb), id: idOf(job) }));
       if (reports.length === 0) return [];
-      return (await this.settle(verb, reports.map(encode), { key, signal, again: againOf(verb, reports) })).results;
+      return (await this.settle(verb, reports.map(encode), { ...how, again: againOf(verb, reports) })).results;
     };
   }
+}
+
+function checkedOptions(options: CallOptions): CallOptions {
+  return checked("options", options, CALL_RULES);
+}
+
+/** How to call, and the fields to send. A node refuses the fields that it does not know, by their names. */
+function split<Options extends CallOptions>(options: Options): [CallOptions, Omit<Options, keyof CallOptions>] {
+  check("options", options, OBJECT);
+  const { key, signal, ...fields } = options;
+  checkFields(fields);
+  return [key === undefined && signal === undefined ? {} : checkedOptions({ key, signal }), fields];
 }
 
 /** All jobs of the pages that `read` gets. */
@@ -306,12 +384,34 @@ function jobIn({ value, text }: Answer): Job {
   return new Job(value as api.JobAnswer, () => text);
 }
 
-function idOf(job: WhichJob): number {
-  return typeof job === "number" ? job : job.id;
+function jobsIn({ value, text }: Answer): Job[] {
+  return jobsOf((value as api.JobsAnswer).jobs, () => membersOf(text).get("jobs")!);
+}
+
+function idOf(job: WhichJob): number | bigint {
+  const id: unknown = isObject(job) ? job.id : job;
+  check("job", id, ID);
+  return typeof id === "string" ? BigInt(id) : (id as number | bigint);
 }
 
 function leaseOf(job: WhichJob): Lease {
-  return typeof job === "number" ? {} : { lease_token: job.lease_token };
+  return isObject(job) ? { lease_token: job.lease_token } : {};
+}
+
+/** The fields of a report that the program has added to a job. */
+function broughtBy(job: WhichJob, verb: string): object {
+  return definedFields(job, (name) => BROUGHT[verb]?.includes(name) ?? false);
+}
+
+/** The fields of one item of a report on many jobs. Of an item that is no job, all are sent, also misspelt ones. */
+function fieldsOfItem(item: WhichJob, verb: string): object {
+  if (isObject(item) && "status" in item) return broughtBy(item, verb);
+  return definedFields(item, (name) => name !== "duplicate" && name !== "replaced"); // `enqueue` returns those
+}
+
+function definedFields(job: WhichJob, isWanted: (name: string) => boolean): object {
+  const entries = Object.entries(isObject(job) ? job : {});
+  return Object.fromEntries(entries.filter(([name, value]) => value !== undefined && isWanted(name)));
 }
 
 /** Without the token, a repeated report could concern a later attempt of another consumer. */

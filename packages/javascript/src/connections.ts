@@ -2,16 +2,17 @@
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import { clearTimeout, setImmediate, setTimeout } from "./clock.js";
 import { OutcomeUnknown, Unavailable } from "./errors.js";
 
 /** Paths of PEM files. */
 export interface Tls {
   /** CA certificates to trust; default: those of Node.js. */
-  caFile?: string;
+  caFile?: string | undefined;
   /** The client's certificate. */
-  certFile?: string;
+  certFile?: string | undefined;
   /** Its private key; default: it is in `certFile`. */
-  keyFile?: string;
+  keyFile?: string | undefined;
 }
 
 /** One request to one node. */
@@ -23,6 +24,8 @@ export interface Send {
   body: Buffer | undefined;
   /** How long the node may be silent. */
   silenceMs: number;
+  /** How long the request may wait for a connection while all are in use. */
+  queueMs: number;
   signal: AbortSignal | undefined;
 }
 
@@ -54,39 +57,53 @@ export class Connections {
   }
 
   /** Send a request. waits: whether the node may hold it back. Throws `Unavailable` or `OutcomeUnknown`. */
-  send({ url, method, headers, body, silenceMs, signal }: Send, waits: boolean): Promise<Reply> {
+  send({ url, method, headers, body, silenceMs, queueMs, signal }: Send, waits: boolean): Promise<Reply> {
     const protocol = url.slice(0, url.indexOf(":") + 1) as "http:" | "https:";
     const agent = this.#agents[waits ? `${protocol}waits` : protocol];
     return new Promise((resolve, reject) => {
       let isSent = false;
       let isOver = false;
-      const request = this.#modules[protocol].request(url, { method, headers, agent, signal });
+      const request = this.#modules[protocol].request(url, { method, headers, agent });
+      // A request that still waits for a connection would emit its error only when it gets one.
+      const cut = (why: string) => {
+        lose(new Error(why));
+        request.destroy();
+      };
+      const onAbort = () => cut("the call was stopped");
+      signal?.addEventListener("abort", onAbort);
+      let timer = setTimeout(() => cut(`all ${SOCKETS_MAX} connections are in use`), queueMs);
+      const end = () => {
+        isOver = true;
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", onAbort);
+      };
       const lose = (error: Error) => {
+        end();
         const node = new URL(url).origin;
         const why = error.message || String(error);
         if (isSent) reject(new OutcomeUnknown(`${node} did not answer to the end: ${why}`, "no_answer"));
         else reject(new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 }));
       };
       request.on("socket", (socket) => {
+        clearTimeout(timer);
         isSent = !socket.connecting;
-        if (isSent) return;
-        const timer = setTimeout(() => request.destroy(new Error("timed out while connecting")), CONNECT_MS_MAX);
-        socket.once("close", () => clearTimeout(timer));
+        if (isSent || isOver) return;
+        // If the program has blocked its event loop, the connection may be there, and is noticed before this.
+        timer = setTimeout(() => setImmediate(() => isSent || cut("timed out while connecting")), CONNECT_MS_MAX);
         socket.once(protocol === "https:" ? "secureConnect" : "connect", () => {
           clearTimeout(timer);
           isSent = true;
         });
       });
-      const giveUp = () => request.destroy(new Error(`no answer within ${silenceMs / 1000} s`));
-      // If the program has blocked its event loop, the answer may be there, and is read before this.
-      request.setTimeout(silenceMs, () => setImmediate(() => isOver || giveUp()));
+      // The same holds for the answer.
+      request.setTimeout(silenceMs, () => setImmediate(() => isOver || cut(`no answer within ${silenceMs / 1000} s`)));
       request.on("error", lose);
       request.on("response", (response) => {
         const parts: Buffer[] = [];
         response.on("data", (part: Buffer) => parts.push(part));
         response.on("error", lose);
         response.on("end", () => {
-          isOver = true;
+          end();
           resolve({ status: response.statusCode!, headers: response.headers, text: Buffer.concat(parts).toString() });
         });
       });

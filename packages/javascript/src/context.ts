@@ -1,10 +1,27 @@
 /** `Context`, which a handler receives with its job. */
-import type { EnqueueBody, Json } from "./api.js";
+import { format, types } from "node:util";
+import type { Json } from "./api.js";
+import {
+  ARRAY,
+  between,
+  BOOLEAN,
+  check,
+  checked,
+  FUNCTION,
+  OBJECT,
+  type Rule,
+  SECONDS_MAX,
+  wholeBetween,
+} from "./checks.js";
 import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
+import { messageOf } from "./error-text.js";
 import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
+import { Floating } from "./floating.js";
+import type { AsJson, NewJob, Undeclared } from "./job-types.js";
 import { encode, type Job } from "./jobs.js";
-import { checkRange } from "./ranges.js";
-import { type Answered, type Outcome, type Retries, type StepHost, Steps } from "./steps.js";
+import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
+import { checkFields } from "./routes.js";
+import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
 
 /** Why a handler has to stop. */
 export type Reason = "cancelled" | "lease_lost" | "timed_out" | "stopping";
@@ -23,21 +40,35 @@ export interface Host extends StepHost {
 
 const UNITS = { days: 86_400, hours: 3_600, minutes: 60, seconds: 1 };
 const WAIT_OPTIONS = new Set(["timeoutSeconds", "parse"]);
+const STEP_RULES = { maxAttempts: wholeBetween(1, Infinity), backoff: OBJECT, retryIf: FUNCTION, parse: FUNCTION };
+const BACKOFF_RULES: Record<string, Rule> = {
+  kind: { expected: "fixed, linear or exponential", fits: (kind) => /^(fixed|linear|exponential)$/.test(String(kind)) },
+  seconds: between(0, SECONDS_MAX),
+  cap_seconds: between(0, SECONDS_MAX),
+  jitter: between(0, 100),
+};
+const GATHER_RULES = { parse: FUNCTION, returnErrors: BOOLEAN };
+const PERCENT = between(0, 100);
 const NOTE_CHARS_MAX = 1_024;
+const NOTE_LENGTH = between(0, NOTE_CHARS_MAX);
 const LOG_LINES_MAX = 100; // in one report
 const LOG_LINE_CHARS_MAX = 1_000;
 const LOG_KEPT_LINES_MAX = 200;
 
 /** Lets a handler store steps, wait, report progress, log, read the results of parents, and notice when to stop. */
-export class Context {
+export class Context<Jobs = Undeclared> {
   readonly #job: Job;
   readonly #host: Host;
   #reason: Reason | undefined;
   #controller: AbortController | undefined;
   #progress: Progress | undefined;
+  #hasDroppedProgress = false;
   #lines: string[] = [];
   #steps: Steps | undefined;
-  /** For the worker: the JSON of the jobs that `enqueueNext` has got. */
+  #floating: Floating | undefined;
+  /** Whether the handler was left because the job sleeps or waits. Middleware reads this after `next`. */
+  isWaiting = false;
+  /** @internal For the worker: the JSON of the jobs that `enqueueNext` has got. */
   nextJobs: string[] | undefined;
 
   constructor(job: Job, host: Host) {
@@ -76,26 +107,37 @@ export class Context {
    *
    * Throws `Dead` if the result cannot be stored or parsed, or another step has this name.
    */
-  async step<Value = Json>(
+  step<Value>(name: string, run: () => unknown, options: Retries & { parse: Parse<Value> }): Promise<Value>;
+  step<Result = Json>(
     name: string,
-    run: () => unknown,
-    options: Retries & { parse?: Parse<Value> } = {},
-  ): Promise<Value> {
-    return this.#parsed(name, await this.#ownSteps.run(name, run, options), options.parse);
+    run: () => Result | PromiseLike<Result>,
+    options?: Retries & { parse?: undefined },
+  ): Promise<AsJson<Awaited<Result>>>;
+  step(name: string, run: () => unknown, options: Retries & { parse?: Parse<unknown> } = {}): Promise<unknown> {
+    return this.watched(async () => {
+      check("the function of the step", run, FUNCTION);
+      const { parse, backoff = {}, ...retries } = checked("options of a step", options, STEP_RULES);
+      const given = { ...retries, backoff: checked("fields of a backoff", backoff, BACKOFF_RULES) };
+      return this.#parsed(name, await this.#ownSteps.run(name, run, given), parse);
+    });
   }
 
   /** Let the job wait without a worker: the handler goes no further, and is called again after this time. */
-  async sleep(name: string, duration: Duration): Promise<void> {
-    const parts = Object.entries(duration).map(([unit, count]) => numberOf(count) * UNITS[unit as keyof Duration]);
-    const seconds = parts.reduce((sum, part) => sum + part, parts.length > 0 ? 0 : NaN);
-    if (Number.isNaN(seconds)) throw new TypeError("duration: expected such as { days: 3 }");
-    await this.#ownSteps.waitFor([name], seconds, { isSleep: true });
+  sleep(name: string, duration: Duration): Promise<void> {
+    return this.watched(async () => {
+      const parts = Object.entries(duration).map(([unit, count]) => numberOf(count) * UNITS[unit as keyof Duration]);
+      const seconds = parts.reduce((sum, part) => sum + part, parts.length > 0 ? 0 : NaN);
+      if (Number.isNaN(seconds)) throw new TypeError("duration: expected such as { days: 3 }");
+      await this.#ownSteps.waitFor([name], seconds, { isSleep: true });
+    });
   }
 
   /** Like `sleep`, until a time. If the time has passed, the job goes on at once. */
-  async sleepUntil(name: string, time: Date): Promise<void> {
-    if (!(time instanceof Date)) throw new TypeError("time: expected a Date");
-    await this.#ownSteps.waitFor([name], (time.getTime() - Date.now()) / 1000, { isSleep: true });
+  sleepUntil(name: string, time: Date): Promise<void> {
+    return this.watched(async () => {
+      if (!types.isDate(time) || Number.isNaN(time.getTime())) throw new TypeError("time: expected a valid Date");
+      await this.#ownSteps.waitFor([name], (time.getTime() - Date.now()) / 1000, { isSleep: true });
+    });
   }
 
   /**
@@ -103,16 +145,23 @@ export class Context {
    *
    * Until then the job waits without a worker: the handler goes no further, and is called again.
    */
-  async waitFor<Answer = Json>(
+  waitFor<Answer = Json>(
     name: string,
     options: { timeoutSeconds?: number; parse?: Parse<Answer> } = {},
   ): Promise<Answer | null> {
-    const value = (await this.waitForAny([name], options))?.value ?? null;
-    return value === null ? null : this.#parsed(name, value, options.parse);
+    return this.watched(async () => {
+      const value = (await this.#waitForAny([name], options))?.value ?? null;
+      return value === null ? null : this.#parsed(name, value, options.parse);
+    });
   }
 
   /** Like `waitFor`, but gives the name and the value of the first answer under any of these names. */
   waitForAny(names: readonly string[], options: { timeoutSeconds?: number } = {}): Promise<Answered | null> {
+    return this.watched(async () => this.#waitForAny(names, options));
+  }
+
+  #waitForAny(names: readonly string[], options: { timeoutSeconds?: number }): Promise<Answered | null> {
+    check("names", names, ARRAY);
     const { timeoutSeconds } = options;
     const isKnown = typeof options === "object" && Object.keys(options).every((name) => WAIT_OPTIONS.has(name));
     if (!isKnown || (timeoutSeconds !== undefined && Number.isNaN(numberOf(timeoutSeconds)))) {
@@ -129,50 +178,67 @@ export class Context {
    */
   gather<Result = Json>(
     name: string,
-    jobs: readonly EnqueueBody[],
+    jobs: readonly NewJob<Jobs>[],
     options?: { parse?: Parse<Result>; returnErrors?: false },
   ): Promise<Result[]>;
   gather<Result = Json>(
     name: string,
-    jobs: readonly EnqueueBody[],
+    jobs: readonly NewJob<Jobs>[],
     options: { parse?: Parse<Result>; returnErrors: boolean },
   ): Promise<(Result | ChildFailed)[]>;
-  async gather(
+  gather(
     name: string,
-    jobs: readonly EnqueueBody[],
-    { parse, returnErrors = false }: { parse?: Parse<unknown>; returnErrors?: boolean } = {},
+    jobs: readonly NewJob<Jobs>[],
+    options: { parse?: Parse<unknown>; returnErrors?: boolean } = {},
   ): Promise<unknown[]> {
-    const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX));
-    const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
-    // If this error ends the attempt, the stored one is removed.
-    if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });
-    return results;
+    return this.watched(async () => {
+      const { parse, returnErrors } = checked("options of gather", options, GATHER_RULES);
+      const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX));
+      const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
+      // If this error ends the attempt, the stored one is removed.
+      if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });
+      return results;
+    });
   }
 
   /** Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once. */
-  enqueueNext(jobs: readonly EnqueueBody[]): void {
+  enqueueNext(jobs: readonly NewJob<Jobs>[]): void {
     this.#steps?.checkOutside("enqueueNext");
     const before = this.nextJobs ?? [];
     this.nextJobs = [...before, ...encoded(jobs, REPORT_JOBS_MAX - before.length)];
   }
 
-  /** Report progress, within 0.1 s. percent: 0 to 100. Throws if the handler has to stop. */
+  /**
+   * Report progress, within 0.1 s. percent: 0 to 100.
+   *
+   * Throws if the handler has to stop, or if an argument is invalid, but only in code that the handler awaits. In a
+   * callback, where an error would end the process, the report is left out instead.
+   */
   progress(percent?: number, note?: string): void {
-    this.check();
-    checkRange("percent", percent ?? 0, 0, 100);
-    checkRange("length of the note", note?.length ?? 0, 0, NOTE_CHARS_MAX);
-    this.#progress = { percent: percent && Math.round(percent), note };
+    try {
+      this.check();
+      check("percent", Number(percent ?? 0), PERCENT);
+      const text = note === undefined || note === null ? undefined : String(note).toWellFormed();
+      check("length of the note", text?.length ?? 0, NOTE_LENGTH);
+      this.#progress = { percent: percent && Math.round(percent), note: text };
+    } catch (error) {
+      if (isAwaitedByHandler()) throw error;
+      if (this.#reason || this.#hasDroppedProgress) return;
+      this.#hasDroppedProgress = true;
+      this.log(`a report of progress was left out: ${messageOf(error)}`);
+    }
   }
 
   /** Add lines to the log of the job, which are there before its result. */
   log(text: string): void {
-    const lines = text.split(/\r?\n/).map((line) => line.slice(0, LOG_LINE_CHARS_MAX).toWellFormed());
+    const whole = Buffer.isBuffer(text) ? text.toString() : format(text); // streams pass their chunks
+    const lines = whole.split(/\r?\n/).map((line) => line.slice(0, LOG_LINE_CHARS_MAX).toWellFormed());
     this.#lines = [...this.#lines, ...lines].slice(-LOG_KEPT_LINES_MAX);
   }
 
   /** The jobs that this one depends on, with their results. Throws `ParentsGone` if some are no longer kept. */
   parents(): Promise<Job[]> {
-    return this.#host.parents(this.#job);
+    return this.watched(() => this.#host.parents(this.#job));
   }
 
   get #ownSteps(): Steps {
@@ -187,9 +253,29 @@ export class Context {
     }
   }
 
-  /** For the worker, after the handler has ended: see `Steps.end`. undefined: the handler has used no step. */
-  endSteps(outcome: Outcome): Promise<void> | undefined {
-    return this.#steps?.end(outcome);
+  /** @internal The promise of a function, for code that may forget to await it. */
+  watched<Value>(act: () => Promise<Value>): Promise<Value> {
+    return (this.#floating ??= new Floating()).watch(act());
+  }
+
+  /**
+   * @internal For the worker, after the handler has ended: the outcome of the attempt, when its steps are stored.
+   * undefined: the handler has got no promise from its context, so its own outcome counts.
+   */
+  conclusionOf(outcome: Outcome): Promise<Outcome> | undefined {
+    return this.#floating && this.#conclusionOf(outcome, this.#floating);
+  }
+
+  async #conclusionOf(own: Outcome, floating: Floating): Promise<Outcome> {
+    await this.#steps?.settle();
+    const outcome = ("result" in own && (await floating.forgotten())) || own;
+    await this.#steps?.end(outcome);
+    return outcome;
+  }
+
+  /** @internal For the worker: the attempt has ended. */
+  close(): void {
+    this.#floating?.close();
   }
 
   /** For the worker: ask the handler to stop. */
@@ -209,12 +295,14 @@ export class Context {
 }
 
 /** The JSON of each new job, as it is now. If there is none, the job becomes DEAD: another attempt would not help. */
-function encoded(jobs: readonly EnqueueBody[], countMax: number): string[] {
+function encoded(jobs: readonly object[], countMax: number): string[] {
+  check("jobs", jobs, ARRAY);
   if (jobs.length > countMax) throw new Dead(`expected up to ${countMax} new jobs, but got ${jobs.length}`);
   try {
+    jobs.forEach(checkFields);
     return jobs.map(encode);
   } catch (error) {
-    throw new Dead(`a new job cannot be encoded: ${String(error)}`);
+    throw new Dead(`a new job cannot be encoded: ${messageOf(error)}`);
   }
 }
 

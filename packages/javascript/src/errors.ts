@@ -6,10 +6,13 @@
  *     ├── Unavailable      retry after `retryAfterSeconds`: nothing was done
  *     └── OutcomeUnknown   retry with the same key: it may have been done
  */
+import { ANYTHING, between, checked, SECONDS_MAX } from "./checks.js";
+import { identify } from "./identity.js";
 import type { Job } from "./jobs.js";
-import { checkRange, SECONDS_MAX } from "./ranges.js";
 
-type Details = Partial<Pick<Unavailable, "pointer" | "requestId" | "retryAfterSeconds">>;
+type Details = Partial<Pick<Unavailable, "pointer" | "requestId" | "retryAfterSeconds">> & { cause?: unknown };
+
+const RETRY_RULES = { inSeconds: between(0, SECONDS_MAX), cause: ANYTHING };
 
 /** Base class; docs/errors.md lists the codes. */
 export class CqueueError extends Error {
@@ -25,10 +28,6 @@ export class CqueueError extends Error {
   ) {
     super(message);
     Object.assign(this, details);
-  }
-
-  override get name(): string {
-    return this.constructor.name;
   }
 }
 
@@ -63,15 +62,19 @@ export class JobNotFinished extends CqueueError {
 export class Retry extends Error {
   readonly inSeconds: number | undefined;
 
-  constructor(error = "", { inSeconds }: { inSeconds?: number } = {}) {
-    super(error);
-    checkRange("inSeconds", inSeconds ?? 0, 0, SECONDS_MAX);
+  constructor(error = "", options: { inSeconds?: number | undefined; cause?: unknown } = {}) {
+    const { inSeconds, ...withCause } = checked("options of Retry", options, RETRY_RULES);
+    super(error, withCause);
     this.inSeconds = inSeconds;
   }
 }
 
 /** Throw this in a handler to fail the job without further attempts: it becomes DEAD. */
-export class Dead extends Error {}
+export class Dead extends Error {
+  constructor(error = "", options?: { cause?: unknown }) {
+    super(error, options);
+  }
+}
 
 /** Some parents of a job are no longer kept. Unless a handler catches this, its job becomes DEAD. */
 export class ParentsGone extends Dead {
@@ -107,7 +110,7 @@ export class ChildrenFailed extends Dead {
   constructor(
     name: string,
     readonly results: unknown[],
-    options?: ErrorOptions,
+    options?: { cause?: unknown },
   ) {
     const errors = results.filter((each) => each instanceof ChildFailed);
     const named = errors.slice(0, NAMED_MAX).map(({ message }) => message);
@@ -136,4 +139,22 @@ export class FailedPositions extends Error {
 /** The reason of `context.signal`, thrown by `context.check`. Its name is that of all errors after an abort. */
 export class Cancelled extends Error {
   override readonly name = "AbortError";
+}
+
+for (const [name, kind] of Object.entries({
+  CqueueError,
+  Refused,
+  Unavailable,
+  OutcomeUnknown,
+  JobFailed,
+  JobNotFinished,
+  Retry,
+  Dead,
+  ParentsGone,
+  ChildFailed,
+  ChildrenFailed,
+  FailedPositions,
+  Cancelled,
+})) {
+  identify(kind, name);
 }

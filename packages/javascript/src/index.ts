@@ -1,10 +1,13 @@
 /** The client and worker of cqueue for Node.js. docs/javascript.md is the guide. */
 export type * from "./api.js";
-export { Client, type JobOptions, type Report, type Take, type WhichJob } from "./client.js";
+export { Client, type Id, type JobOptions, type Report, type Take, type WhichJob } from "./client.js";
 export type { Context, Duration, Parse, Reason } from "./context.js";
 export * from "./errors.js";
+export type { AsJson, Enqueued, JobTypes, NewJob, PayloadOf, ResultOf } from "./job-types.js";
 export type { Job } from "./jobs.js";
-export type { CallOptions, Log, Settings } from "./retry.js";
+export type { Middleware } from "./middleware.js";
+export type { CallOptions } from "./retry.js";
+export type { Log, Nodes, Settings, WorkerSettings } from "./settings.js";
 export type { ErrorClass } from "./step-errors.js";
 export type { Answered, Retries } from "./steps.js";
-export { type Handler, type HandlerOptions, Worker, type WorkerSettings } from "./worker.js";
+export { type Handler, type HandlerOf, type HandlerOptions, Worker } from "./worker.js";

@@ -1,5 +1,7 @@
 /** `Job`, and the JSON text of payloads and results, which is exact where a `number` is not: above 2^53. */
+import { randomUUID } from "node:crypto";
 import type { JobAnswer, Json } from "./api.js";
+import { isError } from "./identity.js";
 
 /** A job as it was when the node answered. docs/api/jobs.md has its fields. */
 export interface Job<Payload = Json, Result = Json> extends JobAnswer {
@@ -62,8 +64,8 @@ export function encode(value: unknown): string {
   try {
     return JSON.stringify(value) ?? "null";
   } catch (error) {
-    if (!(error instanceof TypeError) || !error.message.includes("BigInt")) throw error;
-    const mark = `bigint-${crypto.randomUUID()}:`;
+    if (!isError(error) || !error.message.includes("BigInt")) throw error;
+    const mark = `bigint-${randomUUID()}:`;
     const text = JSON.stringify(value, (_, each: unknown) => (typeof each === "bigint" ? `${mark}${each}` : each));
     return text.replaceAll(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
   }

@@ -8,45 +8,29 @@
  *     Refused                    throw it
  */
 import { randomBytes } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
+import { unescape } from "node:querystring";
 import type { DequeueBody, ProblemBody } from "./api.js";
-import { Connections, type Reply, type Tls } from "./connections.js";
+import { check, NAME, type Rule } from "./checks.js";
+import { clearTimeout, now, setTimeout, sleep } from "./clock.js";
+import { Connections, type Reply } from "./connections.js";
+import { messageOf } from "./error-text.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
 import { encode } from "./jobs.js";
-import { checkRange } from "./ranges.js";
 import { Session } from "./sessions.js";
-
-/** Reports an event of the client or worker, such as `job_failed`. */
-export type Log = (event: string, fields: Record<string, unknown>) => void;
-
-/** Prints events as warnings. */
-export const logDefault: Log = (event, fields) => console.warn(`cqueue: ${event}`, fields);
-
-/** The settings of a client. */
-export interface Settings extends Tls {
-  /** API token or JWT. */
-  token?: string;
-  /** Name shown in the jobs that it takes. */
-  consumer?: string;
-  /** For how long a call is tried again, up to 300; default 60. */
-  timeoutSeconds?: number;
-  /** How long a node may be silent, beside a requested wait; default 15. */
-  answerSeconds?: number;
-  /** Whether to send idempotency keys, so that repeats take effect once; default true. */
-  keys?: boolean;
-  /** Whether it also takes jobs with errors of steps, as workers do; default false. */
-  knowsStepErrors?: boolean;
-  /** Default: `console.warn`. */
-  log?: Log;
-}
+import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
 
 /** What calls have in common. */
 export interface CallOptions {
   /** Your own `Idempotency-Key`. */
-  key?: string;
+  key?: string | undefined;
   /** Stops the call. Jobs that it may have taken return to the queue. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
 }
+
+export const CALL_RULES: Record<keyof CallOptions, Rule> = {
+  key: { expected: "a text of printable ASCII characters", fits: (value) => NAME.fits(value) && TOKEN.fits(value) },
+  signal: { expected: "an AbortSignal", fits: (value) => "throwIfAborted" in Object(value) },
+};
 
 /** One call. */
 export interface Call extends CallOptions {
@@ -63,6 +47,10 @@ export interface Call extends CallOptions {
   finalCode?: string | undefined;
   /** Which jobs it takes, if any. */
   takes?: DequeueBody;
+  /** Also stops the request that gives back the jobs of a stopped call. */
+  closing?: AbortSignal;
+  /** Is asked after each failure, with the error so far and the time of the next try. */
+  givesUp?: (error: CqueueError, nextMs: number) => boolean;
 }
 
 /** A successful answer, and its JSON; `null` without a body. */
@@ -71,7 +59,6 @@ export interface Answer {
   text: string;
 }
 
-const TIMEOUT_SECONDS_MAX = 300; // half the time for which a node remembers a key
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 2_000;
 const WARN_AFTER_MS = 1_000;
@@ -81,10 +68,12 @@ const NOT_PASSED_ON = new Set([408, 425]); // RFC 9110, 15.5.9; RFC 8470, 5.2
 const MISDIRECTED = new Set(["http_200", "http_404"]);
 /** A proxy will refuse the same body again. */
 const TOO_LARGE = "http_413";
+/** Refusals of a token from a function whose earlier tokens were accepted. Its next token may be valid again. */
+const renewable = new WeakSet<Refused>();
 
 /** Whether trying again cannot help. Other errors of a proxy in front of a node may be temporary. */
 export function isFinal(error: unknown): boolean {
-  if (!(error instanceof Refused)) return false;
+  if (!(error instanceof Refused) || renewable.has(error)) return false;
   return !error.code.startsWith("http_") || MISDIRECTED.has(error.code) || error.code === TOO_LARGE;
 }
 
@@ -110,21 +99,21 @@ export class RetryPolicy {
   /** The highest `X-Cqueue-Index` seen. */
   index = 0;
   readonly #log: Log;
-  readonly nodes: string[];
+  readonly timeoutSeconds: number;
+  readonly #nodes: readonly Address[];
   readonly #connections: Connections;
   readonly #settings: Settings;
-  readonly #timeoutSeconds: number;
   readonly #dequeueKeys: DequeueKeys[] = [];
   #preferred = 0;
   #hasAnswered = false;
+  #hasSucceeded = false;
   #hasWarned = false;
 
-  constructor(nodes: string | readonly string[], settings: Settings) {
-    this.nodes = urlsOf(typeof nodes === "string" ? nodes.split(",") : nodes);
+  constructor(nodes: readonly string[], settings: Settings) {
+    this.#nodes = addressesOf(nodes);
     this.#settings = settings;
-    this.#timeoutSeconds = settings.timeoutSeconds ?? 60;
-    checkRange("timeoutSeconds", this.#timeoutSeconds, 0, TIMEOUT_SECONDS_MAX);
-    this.#log = settings.log ?? logDefault;
+    this.timeoutSeconds = settings.timeoutSeconds ?? 60;
+    this.#log = logOf(settings);
     this.#connections = new Connections(settings);
   }
 
@@ -140,7 +129,7 @@ export class RetryPolicy {
     try {
       return await this.#triesInSession(call, keys);
     } catch (error) {
-      if (call.signal?.aborted) await this.#release(call, keys);
+      if (call.signal?.aborted && !call.closing?.aborted) await this.#release(call, keys);
       throw error;
     } finally {
       this.#dequeueKeys.push(keys);
@@ -148,10 +137,16 @@ export class RetryPolicy {
   }
 
   /** Give back the jobs of a dequeue that was stopped, which may be on their way. */
-  async #release({ takes, consumer }: Call, keys: DequeueKeys): Promise<void> {
+  async #release({ takes, consumer, closing }: Call, keys: DequeueKeys): Promise<void> {
     const body = encode({ ...takes, count: 0, wait: 0 });
     const call: Call = { method: "POST", target: "/jobs/dequeue", body, again: "always", consumer };
-    await this.#tries({ ...call, timeoutSeconds: RELEASE_SECONDS_MAX }, keys).catch(() => undefined);
+    const limit = new AbortController(); // a silent node must not hold up a caller that has stopped
+    const abort = () => limit.abort();
+    const timer = setTimeout(abort, RELEASE_SECONDS_MAX * 1000);
+    closing?.addEventListener("abort", abort);
+    await this.#tries({ ...call, signal: limit.signal }, keys).catch(() => undefined);
+    closing?.removeEventListener("abort", abort);
+    clearTimeout(timer);
   }
 
   /**
@@ -176,51 +171,67 @@ export class RetryPolicy {
   async #tries(call: Call, keys?: DequeueKeys, session?: Session): Promise<Answer> {
     const { method, target, signal, waitSeconds = 0 } = call;
     const waitMs = waitSeconds * 1000;
-    const dueMs = performance.now() + waitMs;
-    const untilMs = dueMs + (call.timeoutSeconds ?? this.#timeoutSeconds) * 1000;
-    const silenceMs = (this.#settings.answerSeconds ?? 15) * 1000 + waitMs;
+    const dueMs = now() + waitMs;
+    const untilMs = dueMs + (call.timeoutSeconds ?? this.timeoutSeconds) * 1000;
+    const { token, answerSeconds = 15 } = this.#settings;
+    const silenceMs = answerSeconds * 1000 + waitMs;
     const body = call.body === undefined ? undefined : Buffer.from(call.body);
     const headers = { ...this.#headersOf(call, body), ...session?.nextHeaders() };
     const mayRepeat = call.again === "always" || "Idempotency-Key" in headers;
     let doubt: OutcomeUnknown | undefined;
     let pauseMs = Infinity;
+    let mayRenew = typeof token === "function";
+    const checkTime = (error: CqueueError, nextMs: number) => {
+      if (call.givesUp?.(error, nextMs) || nextMs >= untilMs) throw error;
+    };
     for (let number = 1; ; number++) {
+      const current =
+        typeof token === "function"
+          ? await tokenOf(token, answerSeconds, signal).catch((error: unknown) => Promise.reject(doubt ?? error))
+          : token;
       signal?.throwIfAborted();
       const at = this.#preferred;
-      const url = this.nodes[at]! + target;
+      const { origin, login } = this.#nodes[at]!;
+      const authorization = current ? `Bearer ${current}` : login;
+      if (authorization) headers["Authorization"] = authorization;
       if (keys) headers["Dequeue-Key"] = keys.next();
       let error: unknown;
       try {
-        const request = { url, method, headers, body, silenceMs, signal };
+        const queueMs = Math.max(untilMs - now(), silenceMs);
+        const request = { url: origin + target, method, headers, body, silenceMs, queueMs, signal };
         return this.#read(await this.#connections.send(request, waitMs > 0), keys);
       } catch (caught) {
         error = caught;
       }
       signal?.throwIfAborted();
+      if (typeof token === "function" && error instanceof Refused && error.code === "invalid_token") {
+        if (this.#hasSucceeded) renewable.add(error);
+        if (!mayRenew) throw doubt ?? error;
+        mayRenew = false; // the token may have expired on its way
+        continue;
+      }
       if (error instanceof OutcomeUnknown && mayRepeat) doubt = error;
       else if (!(error instanceof Unavailable) || error.code === call.finalCode) throw error;
       else if (error.code !== "unreachable") pauseMs = Math.min(pauseMs, error.retryAfterSeconds * 1000);
-      if (performance.now() >= untilMs) throw doubt ?? error;
-      if (this.#preferred === at) this.#preferred = (at + 1) % this.nodes.length; // else another call has moved on
-      if (number % this.nodes.length > 0) continue;
+      if (this.#preferred === at) this.#preferred = (at + 1) % this.#nodes.length; // else another call has moved on
+      checkTime(doubt ?? error, now());
+      if (number % this.#nodes.length > 0) continue;
 
-      this.#warn(error as CqueueError, dueMs);
+      this.#warn(error, dueMs);
       if (!(pauseMs > 0 && pauseMs < Infinity)) {
-        const longestMs = Math.min(PAUSE_MS_MIN * 2 ** (number / this.nodes.length), PAUSE_MS_MAX);
+        const longestMs = Math.min(PAUSE_MS_MIN * 2 ** (number / this.#nodes.length), PAUSE_MS_MAX);
         pauseMs = (0.5 + Math.random() / 2) * longestMs;
       }
-      if (performance.now() + pauseMs >= untilMs) throw doubt ?? error;
+      checkTime(doubt ?? error, now() + pauseMs);
       await sleep(pauseMs, undefined, { signal }).catch(() => signal?.throwIfAborted());
       pauseMs = Infinity;
     }
   }
 
   #headersOf(call: Call, body?: Buffer): Record<string, string> {
-    const { token } = this.#settings;
     const consumer = call.consumer ?? this.#settings.consumer;
     const headers: Record<string, string> = {};
     if (body) Object.assign(headers, { "Content-Type": "application/json", "Content-Length": String(body.length) });
-    if (token !== undefined) headers["Authorization"] = `Bearer ${token}`;
     // Headers are sent as Latin-1; names of consumers are UTF-8.
     if (consumer !== undefined) headers["Consumer-Id"] = Buffer.from(consumer).toString("latin1");
     if (call.takes && this.#settings.knowsStepErrors) headers["Consumer-Knows"] = "step-errors";
@@ -235,7 +246,7 @@ export class RetryPolicy {
       const value = parsed(text);
       if (value !== undefined) {
         this.index = Math.max(this.index, Number(index ?? 0));
-        this.#hasAnswered = true;
+        this.#hasAnswered = this.#hasSucceeded = true;
         this.#hasWarned = false;
         return { value, text };
       }
@@ -249,9 +260,33 @@ export class RetryPolicy {
 
   #warn(error: CqueueError, dueMs: number): void {
     const isSilent = error.code === "unreachable" || error.code === "no_answer";
-    if (this.#hasWarned || !isSilent || performance.now() < dueMs + WARN_AFTER_MS) return;
+    if (this.#hasWarned || !isSilent || now() < dueMs + WARN_AFTER_MS) return;
     this.#hasWarned = true;
-    this.#log("no_node_reached", { nodes: this.nodes, why: error.message });
+    this.#log("no_node_reached", { nodes: this.#nodes.map(({ origin }) => origin), why: error.message });
+  }
+}
+
+/** What the program's function returns. It has as much time as a node has for its answer. */
+async function tokenOf(get: () => string | Promise<string>, seconds: number, signal?: AbortSignal): Promise<string> {
+  let abort = () => {};
+  let timer: NodeJS.Timeout | undefined;
+  try {
+    signal?.throwIfAborted();
+    const limit = new Promise<never>((_, reject) => {
+      abort = () => reject(new Error(`no token within ${seconds} s`));
+      timer = setTimeout(abort, seconds * 1000);
+      signal?.addEventListener("abort", abort);
+    });
+    const token = await Promise.race([get(), limit]);
+    check("its result", token, TOKEN);
+    return token;
+  } catch (cause) {
+    signal?.throwIfAborted();
+    const details = { cause, retryAfterSeconds: 1 };
+    throw new Unavailable(`the function for the token has failed: ${messageOf(cause)}`, "no_token", details);
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
   }
 }
 
@@ -279,18 +314,21 @@ function parsed(text: string): unknown {
   }
 }
 
-function urlsOf(nodes: readonly string[]): string[] {
+/** login: the header for a name and a password in the address, which are for a proxy. */
+type Address = { origin: string; login: string | undefined };
+
+function addressesOf(nodes: readonly string[]): Address[] {
   let protocol = "http:"; // that of the last address also counts for those without one
-  return nodes
-    .map((node) => node.trim())
-    .filter((node) => node !== "" || nodes.length === 1)
-    .map((node) => {
-      const address = node.includes("://") ? node : `${protocol}//${node}`;
-      const url = URL.canParse(address) ? new URL(address) : undefined;
-      if (!url || !/^https?:$/.test(url.protocol) || url.pathname !== "/" || url.search || url.username) {
-        throw new TypeError(`${JSON.stringify(node)} is not the address of a node, such as localhost:3000`);
-      }
-      protocol = url.protocol;
-      return url.origin;
-    });
+  const given = nodes.map((node) => node.trim()).filter((node) => node !== "");
+  return (given.length > 0 ? given : [""]).map((node) => {
+    const address = node.includes("://") ? node : `${protocol}//${node}`;
+    const url = URL.canParse(address) ? new URL(address) : undefined;
+    if (!url || !/^https?:$/.test(url.protocol) || url.pathname !== "/" || url.search) {
+      const shown = JSON.stringify(node.replace(/[^/]*@/, "")); // without a password
+      throw new TypeError(`${shown} is not the address of a node, such as localhost:3000`);
+    }
+    protocol = url.protocol;
+    const secret = Buffer.from(`${unescape(url.username)}:${unescape(url.password)}`).toString("base64");
+    return { origin: url.origin, login: url.username ? `Basic ${secret}` : undefined };
+  });
 }

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Json } from "./api.js";
 import * as own from "./errors.js";
+import { classNameOf, isError } from "./identity.js";
 
 /** A class of errors, which `instanceof` can test for. */
 export type ErrorClass = abstract new (...args: never[]) => Error;
@@ -40,7 +41,7 @@ const BUILT_IN = [Error, AggregateError, EvalError, RangeError, ReferenceError, 
 
 /** The record of an error. Of a property such as a response, it has the parts that are JSON, such as the status. */
 export function recordOf(error: unknown, depth = 0): ErrorRecord {
-  if (!(error instanceof Error)) {
+  if (!isError(error)) {
     return jsonOf(error, VALUES_CHARS_MAX) ? { class: "", thrown: error } : { class: "a value that is no JSON" };
   }
   const missing: string[][] = [];
@@ -60,7 +61,13 @@ export function recordOf(error: unknown, depth = 0): ErrorRecord {
   };
   const message = String(error.message).slice(0, MESSAGE_CHARS_MAX).toWellFormed();
   const attributes = storable(error, []);
-  const record: ErrorRecord = { class: error.constructor.name, name: String(error.name), message, attributes, missing };
+  const record: ErrorRecord = {
+    class: classNameOf(error.constructor),
+    name: String(error.name),
+    message,
+    attributes,
+    missing,
+  };
   if (depth < DEPTH_MAX && error.cause !== undefined) record.cause = recordOf(error.cause, depth + 1);
   if (depth < DEPTH_MAX && error instanceof AggregateError && Array.isArray(error.errors)) {
     record.errors = error.errors.slice(0, AGGREGATED_MAX).map((each) => recordOf(each, depth + 1));
@@ -113,7 +120,7 @@ export function rebuild(
 ): { error: unknown; isStandIn: boolean } {
   if ("thrown" in record) return { error: record.thrown, isStandIn: false };
   const kinds: readonly ErrorClass[] = [...listed, ...BUILT_IN, DOMException, ...Object.values(own)];
-  const kind = kinds.find(({ name }) => name === record.class);
+  const kind = kinds.find((each) => classNameOf(each) === record.class);
   const error =
     kind === DOMException
       ? new DOMException(record.message, record.name)
@@ -124,8 +131,9 @@ export function rebuild(
     cause: record.cause && other(record.cause),
     errors: record.errors?.map(other),
   };
+  const attributes = JSON.parse(JSON.stringify(record.attributes ?? {})) as object; // a copy, which the handler may change
   // Defined, not assigned: the class may have a getter or a setter under the same name.
-  for (const [name, value] of Object.entries({ ...hidden, ...structuredClone(record.attributes) })) {
+  for (const [name, value] of Object.entries({ ...hidden, ...attributes })) {
     const enumerable = Object.hasOwn(record.attributes ?? {}, name);
     if (value !== undefined)
       Object.defineProperty(error, name, { value, enumerable, writable: true, configurable: true });
@@ -141,7 +149,7 @@ export function rebuild(
 export function causesOf(error: unknown): Set<unknown> {
   const causes = new Set([error]);
   for (const each of causes) {
-    if (each instanceof Error && each.cause !== undefined) causes.add(each.cause);
+    if (isError(each) && each.cause !== undefined) causes.add(each.cause);
     if (each instanceof AggregateError && Array.isArray(each.errors)) for (const one of each.errors) causes.add(one);
   }
   return causes;

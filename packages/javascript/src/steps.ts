@@ -9,12 +9,14 @@
  * `Context` has the methods for handlers. cqueue/worker/steps.py has the same rules.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import type { BackoffBody, Json, ProgressBody, StepAnswer, WaitBody } from "./api.js";
+import { between, check, SECONDS_MAX } from "./checks.js";
 import { checkAll, checkSame, type Child, type Gathering, outcomesOf } from "./children.js";
+import { nextTurn, now, sleep } from "./clock.js";
+import { messageOf } from "./error-text.js";
 import { Cancelled, Dead, FailedPositions, Retry } from "./errors.js";
 import { encode, type Job } from "./jobs.js";
-import { checkRange, SECONDS_MAX } from "./ranges.js";
+import { type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
   ofCall,
@@ -135,7 +137,6 @@ export class Steps {
 
   /** The stored outcome of a step, or else that of its function. */
   async run(name: string, act: () => unknown, retries: Retries): Promise<Json> {
-    checkRange("maxAttempts", retries.maxAttempts ?? 1, 1, Infinity);
     if (this.#isOver) return new Promise(() => {});
     this.#begin([name]);
     if (this.#asked.has(name) || this.#waited.has(name)) this.die(`the handler has two steps with the name ${name}`);
@@ -165,7 +166,8 @@ export class Steps {
       if (!isBackingOff && (await this.#storeErrors())) {
         const outcome = await inside.run(this, outcomeOf, act);
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
-        else if (await this.#storeResult(name, outcome.result)) return JSON.parse(encode(outcome.result)) as Json;
+        else if (await this.#storeResult(name, outcome.result ?? null))
+          return JSON.parse(encode(outcome.result)) as Json;
       }
     } finally {
       this.#running--;
@@ -178,7 +180,7 @@ export class Steps {
     try {
       encode(value);
     } catch (error) {
-      this.die(`the result of the step ${name} cannot be stored: ${String(error)}`);
+      this.die(`the result of the step ${name} cannot be stored: ${messageOf(error)}`);
     }
     // Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
     // queue keeps an error by itself, but not the record of a retry.
@@ -220,7 +222,7 @@ export class Steps {
 
   #noteOutcome(): void {
     this.#outcomes++;
-    this.#outcomeMs = performance.now();
+    this.#outcomeMs = now();
   }
 
   // -- errors of steps
@@ -349,7 +351,7 @@ export class Steps {
 
   /** The first answer under these names; null: the time was over. seconds: negative ones are over at once. */
   async waitFor(names: readonly string[], seconds = SECONDS_MAX, { isSleep = false } = {}): Promise<Answered | null> {
-    checkRange("seconds", Math.max(seconds, 0), 0, SECONDS_MAX);
+    check("seconds", Math.max(seconds, 0), between(0, SECONDS_MAX));
     if (this.#isOver) return new Promise(() => {});
     this.#begin(names);
     const used = names.find((name) => this.#asked.has(name) || this.#errors.has(name));
@@ -405,8 +407,8 @@ export class Steps {
   async #leave(wait: WaitBody): Promise<never> {
     this.#waits.push(wait);
     const hasBegun = !wait.number && this.#job.waits?.some(({ names }) => names.join("\n") === wait.names.join("\n"));
-    const calledMs = performance.now();
-    const isQuiet = () => !hasBegun || performance.now() - Math.max(calledMs, this.#outcomeMs) >= LOST_RACE_MS;
+    const calledMs = now();
+    const isQuiet = () => !hasBegun || now() - Math.max(calledMs, this.#outcomeMs) >= LOST_RACE_MS;
     do {
       await sleep(POLL_MS);
       if (this.#running === 0 && !this.#isOver) await this.#storeErrors();
@@ -431,7 +433,7 @@ export class Steps {
   }
 
   #begin(names: readonly string[]): void {
-    if (names.length === 0 || !names.every((name) => NAMES.test(name))) {
+    if (names.length === 0 || !names.every((name) => typeof name === "string" && NAMES.test(name))) {
       throw new RangeError("name: expected 1 to 128 printable characters");
     }
     if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
@@ -456,13 +458,20 @@ export class Steps {
 
   // -- the end of the attempt
 
-  /** After the handler has ended: wait until the running steps are stored, and throw what it must not catch. */
-  async end(outcome: Outcome): Promise<void> {
+  /** After the handler has ended: wait until the running steps are stored. */
+  async settle(): Promise<void> {
     this.#isOver = true;
-    const mayStore = () => this.#owner.reason === undefined || this.#owner.reason === "stopping";
-    while (this.#running > 0 && mayStore()) await sleep(POLL_MS, undefined, { ref: false });
+    while (this.#running + this.#replays.length > 0 && this.#mayStore) await sleep(POLL_MS, undefined, { ref: false });
+  }
+
+  get #mayStore(): boolean {
+    return this.#owner.reason === undefined || this.#owner.reason === "stopping";
+  }
+
+  /** After `settle`: store or remove the errors of steps, and throw what the handler must not catch. */
+  async end(outcome: Outcome): Promise<void> {
     if (!("error" in outcome) || (this.#owner.reason && (outcome.error as Error | undefined)?.name === "AbortError")) {
-      if (mayStore()) await this.#storeErrors().catch(() => undefined);
+      if (this.#mayStore) await this.#storeErrors().catch(() => undefined);
     } else if (!this.#left) {
       await this.#removePassed(outcome.error);
     }
@@ -486,17 +495,6 @@ export class Steps {
     }
     const names = new Set(passed.map(({ name }) => name).filter((name) => this.#errors.has(name)));
     await Promise.allSettled([...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })));
-  }
-}
-
-/** How a function has ended. */
-export type Outcome = { result: unknown } | { error: unknown };
-
-async function outcomeOf(act: () => unknown): Promise<Outcome> {
-  try {
-    return { result: (await act()) ?? null };
-  } catch (error) {
-    return { error };
   }
 }
 

@@ -1,0 +1,42 @@
+// Builds dist/ from src/. `npm run build` and `npm pack` run this.
+//
+//     dist/*.js          ES modules, for `import` and for bundlers
+//     dist/cjs/*.js      CommonJS, for `require`
+//     dist/cjs/*.d.ts    the types of both formats, so that a `Client` of one format fits where the other is expected
+//
+// Comments go only into the types, where editors show them.
+import { execSync } from "node:child_process";
+import { existsSync, rmSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { basename, join } from "node:path";
+import { fileURLToPath } from "node:url";
+
+process.chdir(fileURLToPath(new URL(".", import.meta.url)));
+// The Makefile keeps the tools outside of the package, and names their folder.
+const tools = process.env.CQUEUE_NODE_MODULES ?? join(process.cwd(), "node_modules");
+if (!existsSync(join(tools, "typescript"))) {
+  // The settings of the npm that has called this script are inherited. Its stdout is for the name of the tarball.
+  execSync("npm ci --include=dev --no-dry-run --no-global --no-audit --no-fund", { stdio: ["ignore", 2, 2] });
+}
+const ts = createRequire(import.meta.url)(join(tools, "typescript"));
+
+const { config } = ts.readConfigFile("tsconfig.json", ts.sys.readFile);
+const { options, fileNames } = ts.parseJsonConfigFileContent(config, ts.sys, process.cwd());
+const program = ts.createProgram(fileNames, { ...options, typeRoots: [join(tools, "@types")] });
+const mistakes = ts.getPreEmitDiagnostics(program);
+if (mistakes.length > 0) {
+  console.error(ts.formatDiagnostics(mistakes, ts.createCompilerHost(options)));
+  process.exit(1);
+}
+
+rmSync("dist", { recursive: true, force: true });
+program.emit();
+for (const file of fileNames) {
+  for (const [folder, module] of Object.entries({ dist: ts.ModuleKind.ES2022, "dist/cjs": ts.ModuleKind.CommonJS })) {
+    const compilerOptions = { module, target: options.target, esModuleInterop: true, removeComments: true };
+    const { outputText } = ts.transpileModule(program.getSourceFile(file).text, { compilerOptions });
+    writeFileSync(join(folder, `${basename(file, ".ts")}.js`), outputText);
+  }
+}
+writeFileSync("dist/cjs/package.json", '{ "type": "commonjs" }\n');
+writeFileSync("dist/index.d.ts", 'export * from "./cjs/index.js";\n');

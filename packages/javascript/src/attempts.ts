@@ -1,0 +1,53 @@
+/** `Attempt`: what a worker knows about a job that it holds. */
+import { now } from "./clock.js";
+import type { Context } from "./context.js";
+import { Cancelled, Dead } from "./errors.js";
+import type { Job } from "./jobs.js";
+import { type Outcome, outcomeOf } from "./outcomes.js";
+
+/** A job that the worker has leased. */
+export interface Attempt {
+  readonly job: Job;
+  readonly context: Context;
+  readonly takenMs: number;
+  /** When its lease was last extended. */
+  extendedMs: number;
+  isExtending: boolean;
+  /** Whether its handler has a place among those that run. */
+  isRunning: boolean;
+  timer?: NodeJS.Timeout;
+  /** Whether it has an outcome, which the queue may not have yet, or has lost its lease. */
+  hasEnded: boolean;
+  /** Whether its conclusion with new jobs is under way, whose answer says whether the lease was lost. */
+  isConcluding?: boolean;
+  /** Settled when the queue has what the handler has reported. */
+  reported?: Promise<void>;
+  /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
+  leave?: ((outcome: Outcome) => void) | undefined;
+  isLeft?: boolean;
+}
+
+/** Whether a job has reached its deadline while it waited here. The clock of this machine does not matter. */
+export function hasExpired({ job, takenMs }: Attempt, leaseSeconds: number): boolean {
+  if (!job.expires_at) return false;
+  const leftMs = Date.parse(job.expires_at) - Date.parse(job.lease_expires_at!) + leaseSeconds * 1000;
+  return now() >= takenMs + leftMs;
+}
+
+/** A call of the handler that `attempt.leave` can end, for the middleware that waits for it. */
+export function leavable(attempt: Attempt, call: () => unknown): () => Promise<unknown> {
+  return async () => {
+    const outcome = await new Promise<Outcome>((resolve) => {
+      attempt.leave = resolve;
+      void outcomeOf(call).then(resolve);
+    });
+    if ("error" in outcome) throw outcome.error;
+    return outcome.result;
+  };
+}
+
+/** Whether an error comes from an aborted signal. axios has a name of its own, and other libraries wrap the reason. */
+export function isAbort(error: unknown): boolean {
+  const { name, cause } = Object(error) as Partial<Error>;
+  return name === "AbortError" || name === "CanceledError" || (cause instanceof Cancelled && !(error instanceof Dead));
+}

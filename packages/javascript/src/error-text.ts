@@ -1,0 +1,84 @@
+/** The text that a job keeps of an error: its message, its stack trace and its causes. Nothing here throws. */
+import { inspect } from "node:util";
+import { FailedPositions } from "./errors.js";
+import { isError } from "./identity.js";
+import { CALLER } from "./outcomes.js";
+
+const ERROR_CHARS_MAX = 65_536;
+/** Errors in one text: the first, its causes, and those of an `AggregateError`. */
+const ERRORS_MAX = 20;
+const FRAME = /^\s+at /;
+/** The folder of this package. In a bundle it has none, and its frames cannot be told from those of the program. */
+const FOLDER = /at (?:[^(\n]*\()?(.*[\\/])error-text\.js:\d/.exec(String(new Error().stack))?.[1];
+
+/** The stack trace of an error, with its causes, and without the frames of Node.js and of this package. */
+export function traceOf(error: unknown): string {
+  return chainOf(error).map(ownTraceOf).join("\nCaused by: ");
+}
+
+/** The message of an error that a handler throws on purpose, with the stack traces of its causes. */
+export function reasonOf(error: unknown): string {
+  const [, ...causes] = chainOf(error);
+  return [messageOf(error), ...causes.map(ownTraceOf)].join("\nCaused by: ");
+}
+
+/** The message of anything that was thrown. */
+export function messageOf(error: unknown): string {
+  return readable(() => textOf(isError(error) ? error.message : error));
+}
+
+/** A text that a node accepts. Of a long one, the start has the message, and the end has the frames and causes. */
+export function shortened(text: string, charsMax = ERROR_CHARS_MAX): string {
+  const half = Math.floor(charsMax / 2);
+  return (text.length > charsMax ? `${text.slice(0, half)}…${text.slice(1 - half)}` : text).toWellFormed();
+}
+
+/** An error and its causes, each of them once. */
+function chainOf(error: unknown): unknown[] {
+  const chain = new Set([error]);
+  for (const each of chain) {
+    try {
+      if (!isError(each)) continue;
+      const { cause, errors } = each as AggregateError;
+      const isAggregate = each instanceof AggregateError || each.name === "AggregateError";
+      for (const below of [cause, ...(isAggregate ? errors : [])]) {
+        if (below != null && !(below instanceof FailedPositions) && chain.size < ERRORS_MAX) chain.add(below);
+      }
+    } catch {
+      // A getter has thrown, so the causes of this error stay unknown.
+    }
+  }
+  return [...chain];
+}
+
+function ownTraceOf(error: unknown): string {
+  return readable(() => {
+    if (!isError(error)) return textOf(error);
+    const message = messageOf(error);
+    const stack = readable(() => (typeof error.stack === "string" ? error.stack : ""));
+    const lines = stack.split("\n").filter((line) => !isOwnFrame(line));
+    if (FRAME.test(lines[0]!) || stack === "" || !stack.includes(message)) {
+      // A library has replaced the stack, or the message has changed since the error was made.
+      const head = message ? `${String(error.name)}: ${message}` : String(error.name);
+      return [head, ...lines.filter((line) => FRAME.test(line))].join("\n");
+    }
+    return lines.join("\n");
+  });
+}
+
+function isOwnFrame(line: string): boolean {
+  if (!FRAME.test(line)) return false;
+  return /[ (]node:/.test(line) || line.includes(CALLER) || (FOLDER !== undefined && line.includes(FOLDER));
+}
+
+function textOf(value: unknown): string {
+  return typeof value === "string" ? value : inspect(value);
+}
+
+function readable(read: () => string): string {
+  try {
+    return read();
+  } catch {
+    return "an error that cannot be read";
+  }
+}

@@ -1,0 +1,156 @@
+/** The settings of clients and workers, and their rules. */
+import { between, BOOLEAN, check, checked, FUNCTION, isObject, NAME, type Rule, TEXT, wholeBetween } from "./checks.js";
+import type { Tls } from "./connections.js";
+import type { ErrorClass } from "./step-errors.js";
+
+/** URLs or `host:port`, as an array or with commas. */
+export type Nodes = string | readonly string[];
+
+/** Reports an event of the client or worker, such as `job_failed`. */
+export type Log = (event: string, fields: Record<string, unknown>) => void;
+
+/** The settings of a client. */
+export interface Settings extends Tls {
+  /** API token or JWT; or a function that returns the current one, which is called before each request. */
+  token?: string | (() => string | Promise<string>) | undefined;
+  /** Name shown in the jobs that it takes. */
+  consumer?: string | undefined;
+  /** For how long a call is tried again, up to 300; default 60. */
+  timeoutSeconds?: number | undefined;
+  /** How long a node may be silent, beside a requested wait; default 15. */
+  answerSeconds?: number | undefined;
+  /** Whether to send idempotency keys, so that repeats take effect once; default true. */
+  keys?: boolean | undefined;
+  /** Whether it also takes jobs with errors of steps, as workers do; default false. */
+  knowsStepErrors?: boolean | undefined;
+  /** Default: `console.warn`. */
+  log?: Log | undefined;
+}
+
+/** The settings of a worker, and those of its client. */
+export interface WorkerSettings extends Omit<
+  Settings,
+  "timeoutSeconds" | "answerSeconds" | "keys" | "knowsStepErrors"
+> {
+  /** One queue, several in order of preference, or weights such as `{ urgent: 5, mail: 1 }`; default: `default`. */
+  queues?: string | readonly string[] | Record<string, number> | undefined;
+  /** Take only jobs with all of these tags. */
+  tags?: Record<string, string> | undefined;
+  /** Handlers at a time, 1 to 1,000; default 8. */
+  concurrency?: number | undefined;
+  /** Jobs held beside those that run, up to 10,000; default: as many as end in 0.25 s. */
+  prefetch?: number | undefined;
+  /** How long a job stays leased if this process is killed, 1 to 86,400; default 30. */
+  leaseSeconds?: number | undefined;
+  /** Time limit of a handler, up to 24 days; default: none. */
+  timeoutSeconds?: number | undefined;
+  /** How long handlers may go on when the worker stops; default 20. */
+  graceSeconds?: number | undefined;
+  /** How long they may take after they were asked to stop; default 2. */
+  cleanupSeconds?: number | undefined;
+  /** The classes of errors that steps throw and handlers catch, so that `instanceof` works when a job goes on. */
+  errors?: readonly ErrorClass[] | undefined;
+  /** Whether SIGTERM and SIGINT stop the worker; default true. Without them, the program calls `stop`. */
+  signals?: boolean | undefined;
+}
+
+const DAY_SECONDS = 86_400;
+/** Half the time for which a node remembers a key. */
+const RETRY_SECONDS_MAX = 300;
+/** A timer of Node.js counts up to 2^31 ms, which is a little more. */
+export const TIME_LIMIT = between(0.001, 24 * DAY_SECONDS);
+
+/** The text of a token. A line break, as at the end of a file, cannot be part of a header. */
+export const TOKEN: Rule = {
+  expected: "a text of printable ASCII characters, without a line break",
+  fits: (value) => typeof value === "string" && /^[ -~]*$/.test(value),
+  isSecret: true,
+};
+export const CONSUMER: Rule = {
+  expected: "a text without control characters",
+  fits: (value) => typeof value === "string" && !/\p{Cc}/u.test(value),
+};
+/** `readFileSync` takes a URL, too. A secret, because the mistake to expect is a key in place of its path. */
+const PATH: Rule = {
+  expected: "the path of a PEM file",
+  fits: (value) => (typeof value === "string" && !value.includes("-----BEGIN")) || value instanceof URL,
+  isSecret: true,
+};
+const NODES: Rule = {
+  expected: 'an address such as "localhost:3000", or an array of addresses; settings are the second argument',
+  fits: (value) => typeof value === "string" || isListOf(TEXT, value),
+  isSecret: true,
+};
+const WEIGHT = wholeBetween(1, Infinity);
+
+const CONNECTION_RULES: Record<string, Rule> = {
+  token: {
+    ...TOKEN,
+    expected: `${TOKEN.expected}, or a function`,
+    fits: (value) => TOKEN.fits(value) || FUNCTION.fits(value),
+  },
+  caFile: PATH,
+  certFile: PATH,
+  keyFile: PATH,
+  consumer: CONSUMER,
+  answerSeconds: between(0.001, DAY_SECONDS),
+  keys: BOOLEAN,
+  log: FUNCTION,
+};
+const CLIENT_RULES = { ...CONNECTION_RULES, timeoutSeconds: between(0, RETRY_SECONDS_MAX), knowsStepErrors: BOOLEAN };
+const WORKER_RULES: Record<string, Rule> = {
+  queues: {
+    expected: "a name, an array of names, or an object with a whole weight for each name",
+    fits: (value) => NAME.fits(value) || isListOf(NAME, isObject(value) ? weighted(value) : value),
+  },
+  tags: {
+    expected: "an object whose values are texts",
+    fits: (value) => isObject(value) && Object.values(value).every(TEXT.fits),
+  },
+  concurrency: wholeBetween(1, 1_000),
+  prefetch: wholeBetween(0, 10_000),
+  leaseSeconds: between(1, DAY_SECONDS),
+  timeoutSeconds: TIME_LIMIT,
+  graceSeconds: between(0, DAY_SECONDS),
+  cleanupSeconds: between(0, DAY_SECONDS),
+  errors: { expected: "an array of classes", fits: (value) => Array.isArray(value) && value.every(FUNCTION.fits) },
+  signals: BOOLEAN,
+  ...CONNECTION_RULES,
+};
+
+/** The addresses that a program has given, or those of its environment. */
+export function checkedNodes(nodes: Nodes | undefined): readonly string[] {
+  const given = nodes ?? (process.env["CQUEUE_NODE"] || "localhost:3000");
+  check("nodes", given, NODES);
+  return [given].flat().flatMap((several) => several.split(","));
+}
+
+export function checkedClientSettings(settings: Settings): Settings {
+  return checked("settings of a client", settings, CLIENT_RULES);
+}
+
+export function checkedWorkerSettings(settings: WorkerSettings): WorkerSettings {
+  return checked("settings of a worker", settings, WORKER_RULES);
+}
+
+/** The program's function for events. If that function fails, the event is printed, and the work goes on. */
+export function logOf(settings: Pick<Settings, "log">): Log {
+  const print: Log = (event, fields) => console.warn(`cqueue: ${event}`, fields);
+  const { log = print } = settings;
+  return async (event, fields) => {
+    try {
+      await log(event, fields);
+    } catch (error) {
+      if (log !== print) print(event, { ...fields, log_failed: error });
+    }
+  };
+}
+
+function isListOf(rule: Rule, value: unknown): boolean {
+  return Array.isArray(value) && value.length > 0 && value.every(rule.fits);
+}
+
+/** The names of queues, or undefined if one of them has no valid weight. */
+function weighted(weights: Record<string, unknown>): string[] | undefined {
+  return Object.values(weights).every(WEIGHT.fits) ? Object.keys(weights) : undefined;
+}
