@@ -105,7 +105,8 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     const job = encode({ ...fields, payload });
     // Dependencies may be positions, which would be those of other calls.
     const isAlone = key !== undefined || signal || fields.depends_on || job.length > JOB_CHARS_MAX;
-    return isAlone ? (await this.#add(job, { key, signal }))[0]! : this.#enqueues.add(fields.queue ?? "default", job);
+    if (isAlone) return (await this.#add(job, { key, signal }))[0]!;
+    return this.#enqueues.add(fields.queue ?? "default", job, Boolean(fields.unique_key) && !fields.order_key);
   }
 
   /** Add many jobs: all or none. */

@@ -4,7 +4,7 @@
  *
  *     answer to a batch   next step
  *     refused             halve the batch until the job at fault is alone
- *     no room             the same; the jobs that do not fit are sent again after a pause
+ *     no room             the same; the first job that does not fit, and the jobs after it, go on after a pause
  *     other errors        repeat the request; a call whose time is over leaves with the error
  *
  * Each queue has one request at a time under way, so its jobs arrive in the order of the calls.
@@ -19,8 +19,8 @@ type Send = (jobs: string[], options: Pick<Call, "timeoutSeconds" | "givesUp">) 
 
 interface Enqueue extends Item<EnqueuedAnswer> {
   untilMs: number;
-  /** Whether the queue has had no room for this job alone. */
-  hasMetFull?: boolean;
+  /** Whether the job is worth one try in a full queue. */
+  mayOvertake: boolean;
 }
 
 /** What the parts of one batch have found out. */
@@ -48,10 +48,10 @@ export class Enqueues {
     this.#timeoutMs = timeoutSeconds * 1000;
   }
 
-  /** Add the job with this JSON. */
-  add(queue: string, json: string): Promise<EnqueuedAnswer> {
+  /** Add the job with this JSON. mayOvertake: it may be a duplicate, which needs no room, and has no order to keep. */
+  add(queue: string, json: string, mayOvertake: boolean): Promise<EnqueuedAnswer> {
     return new Promise((resolve, reject) => {
-      const call = { json, resolve, reject, untilMs: now() + this.#timeoutMs };
+      const call = { json, resolve, reject, mayOvertake, untilMs: now() + this.#timeoutMs };
       const waiting = this.#waiting.get(queue);
       if (waiting) waiting.push(call);
       else void this.#sendAll(queue, [call]);
@@ -71,7 +71,8 @@ export class Enqueues {
   }
 
   async #sendSome(calls: Enqueue[], round: Round): Promise<void> {
-    if (round.full && calls.every(({ hasMetFull }) => hasMetFull)) return putOff(calls, round.full, round);
+    const isWorthATry = ({ mayOvertake, untilMs }: Enqueue) => mayOvertake && untilMs > now();
+    if (round.full && !calls.some(isWorthATry)) return putOff(calls, round.full, round);
     let doubt: OutcomeUnknown | undefined;
     const givesUp = (error: CqueueError, nextMs: number): boolean => {
       if (error instanceof OutcomeUnknown) doubt = error;
@@ -94,7 +95,7 @@ export class Enqueues {
       if (calls.length > 1 && (isFull || dependsOnItems(error))) {
         for (const half of halves(calls)) await this.#sendSome(half, round);
       } else if (isFull) {
-        calls[0]!.hasMetFull = true;
+        calls[0]!.mayOvertake = false;
         round.full = error;
         round.againMs = now() + Math.max(error.retryAfterSeconds * 1000, PAUSE_MS_MIN);
         putOff(calls, error, round);

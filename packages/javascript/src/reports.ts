@@ -63,7 +63,7 @@ export class Reports {
         const lacksUpgrade = isNewer(fields) && codeOf(error) === NOT_UPGRADED;
         if (this.#closing.aborted || lacksUpgrade || isRefused(error)) throw error;
       }
-      await sleep(PAUSE_MS, undefined, { signal: this.#closing });
+      await sleep(PAUSE_MS, { signal: this.#closing });
     }
   }
 

@@ -223,7 +223,7 @@ export class RetryPolicy {
         pauseMs = (0.5 + Math.random() / 2) * longestMs;
       }
       checkTime(doubt ?? error, now() + pauseMs);
-      await sleep(pauseMs, undefined, { signal }).catch(() => signal?.throwIfAborted());
+      await sleep(pauseMs, { signal });
       pauseMs = Infinity;
     }
   }

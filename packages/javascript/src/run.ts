@@ -447,7 +447,7 @@ export class Run {
         } else if (isRefused(error) || !(error instanceof CqueueError)) throw error;
         else {
           this.#log(event, { id: job.id, code });
-          await sleep(PAUSE_MS);
+          await sleep(PAUSE_MS, { signal: this.#closing.signal });
         }
       }
     }
@@ -497,7 +497,7 @@ export class Run {
       } catch (error) {
         if (error instanceof Dead) throw error;
         if (isRefused(error)) throw new Dead(`the step ${name} was refused: ${(error as Error).message}`);
-        await sleep(PAUSE_MS);
+        await sleep(PAUSE_MS, { signal: this.#closing.signal });
       }
     }
     throw new Cancelled(attempt?.context.reason ?? "lease_lost");

@@ -26,6 +26,7 @@ class Signals {
   #isOverdue = false;
 
   add(stop: () => void): () => void {
+    if (this.#isOverdue && this.#stops.size === 0) return () => {}; // the last signal is on its way
     // In front, because Node.js removes a listener of `once` before it calls that listener.
     if (this.#stops.size === 0) for (const signal of SIGNALS) process.prependListener(signal, this.#onSignal);
     this.#stops.add(stop);
@@ -52,7 +53,7 @@ class Signals {
 
   #raise(signal: Signal): void {
     if (this.#isClaimed(signal)) return;
-    this.#isOverdue = this.#stops.size > 0;
+    this.#isOverdue ||= this.#stops.size > 0;
     process.kill(process.pid, signal);
   }
 

@@ -461,7 +461,7 @@ export class Steps {
   /** After the handler has ended: wait until the running steps are stored. */
   async settle(): Promise<void> {
     this.#isOver = true;
-    while (this.#running + this.#replays.length > 0 && this.#mayStore) await sleep(POLL_MS, undefined, { ref: false });
+    while (this.#running + this.#replays.length > 0 && this.#mayStore) await sleep(POLL_MS, { ref: false });
   }
 
   get #mayStore(): boolean {
