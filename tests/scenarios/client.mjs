@@ -1,4 +1,5 @@
 // Does with the client for Node.js what client.py does with that for Python.
+import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, CqueueError, Dead, Retry, Worker } from "cqueue-client";
@@ -8,23 +9,38 @@ const camelKeys = (fields) => Object.fromEntries(Object.entries(fields).map(([na
 const plain = (value) =>
   Array.isArray(value) ? value.map(plain) : value?.payloadJson ? { ...value, payload_json: value.payloadJson } : value;
 
-async function call(nodes, settings) {
+const snake = (name) => name.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+const tenant = new AsyncLocalStorage();
+
+async function call() {
   const known = {};
   const resolve = (value) =>
     Array.isArray(value) ? value.map(resolve) : /^\$/.test(value) ? known[value.slice(1)] : value;
-  const client = new Client(nodes, camelKeys(settings));
-  for await (const line of createInterface(process.stdin)) {
-    const [name, given, target] = JSON.parse(line);
-    let outcome;
+  let client;
+  // The calls that are no methods here.
+  const others = {
+    open(nodes, settings) {
+      client?.close();
+      client = new Client(nodes, camelKeys(settings));
+    },
+    make_worker: (settings) => void new Worker(undefined, camelKeys(settings)),
+    together: (...calls) => Promise.all(calls.map((each) => outcomeOf(...each))),
+    delete_queue: (name) => client.call("DELETE /queues/{name}", { name }),
+    delete_schedule: (name) => client.call("DELETE /schedules/{name}", { name }),
+    run_schedule: (name) => client.call("POST /schedules/{name}/run", { name }),
+  };
+  async function outcomeOf(name, given, target) {
     try {
-      known[target] = await client[camel(name)](...resolve(given));
-      outcome = { result: plain(known[target]) ?? null };
+      const result = await (others[name] ?? client[camel(name)].bind(client))(...resolve(given));
+      known[target] = result;
+      return { result: plain(result) ?? null };
     } catch (error) {
-      if (!(error instanceof CqueueError)) throw error;
-      outcome = { error: error.name, code: error.code };
+      if (error instanceof CqueueError) return { error: error.name, code: error.code };
+      return { error: "invalid", argument: snake(error.message.split(":")[0]).replace(/(?<!lease)_seconds$/, "_s") };
     }
-    console.log(JSON.stringify(outcome));
   }
+  for await (const line of createInterface(process.stdin))
+    console.log(JSON.stringify(await outcomeOf(...JSON.parse(line))));
 }
 
 const actions = {
@@ -42,6 +58,23 @@ const actions = {
   sleep: ([name, seconds], job, context) => context.sleep(name, { seconds }),
   wait_for: ([name, timeoutSeconds], job, context) => context.waitFor(name, { timeoutSeconds }),
   parents: async (_, job, context) => (await context.parents()).map(({ result }) => result),
+  gather: ([name, jobs], job, context) => context.gather(name, jobs),
+  enqueue_next: (jobs, job, context) => context.enqueueNext(jobs),
+  report_for_ever: async (_, job, context) => {
+    for (; ; await sleep(20)) context.progress(1);
+  },
+  tenant: (name) => {
+    const before = tenant.getStore() ?? "none";
+    tenant.enterWith(name);
+    return { before };
+  },
+  text: (_, job) => "x".repeat(job.payload),
+  circle: () => {
+    const value = [];
+    value.push(value);
+    return value;
+  },
+  later: (inSeconds) => Promise.reject(new Retry("later", { inSeconds })),
   echo: (_, job) => job.payload,
   return: (value) => value,
   retry: (error) => Promise.reject(new Retry(error, { inSeconds: 0 })),
@@ -50,8 +83,20 @@ const actions = {
 };
 
 async function work(nodes, settings, types) {
-  const { untilEmpty, ...others } = camelKeys(settings);
+  const { untilEmpty, middleware = [], ...others } = camelKeys(settings);
   const worker = new Worker(nodes, others);
+  for (const name of middleware) {
+    worker.middleware(async (job, context, next) => {
+      console.log(`${name}:before`);
+      try {
+        await next();
+      } catch (error) {
+        throw error instanceof TypeError ? new Dead(`${name} has caught ${error.message}`) : error;
+      } finally {
+        console.log(`${name}:after`);
+      }
+    });
+  }
   for (const [type, steps] of Object.entries(types)) {
     worker.job(type, async (job, context) => {
       let result;
@@ -62,5 +107,5 @@ async function work(nodes, settings, types) {
   await worker.run({ untilEmpty });
 }
 
-const [mode, nodes, ...settings] = process.argv.slice(2);
-await { call, work }[mode](nodes, ...settings.map((text) => JSON.parse(text)));
+const [mode, ...settings] = process.argv.slice(2);
+await { call, work }[mode](...settings.map((text) => JSON.parse(text)));

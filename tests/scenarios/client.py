@@ -1,6 +1,6 @@
 """Does with the Python client what tests/scenarios/test_scenarios.py asks for: calls, or a worker that runs.
 
-client.py call NODES SETTINGS         a line of JSON for each call on stdin, and for each outcome on stdout
+client.py call                        a line of JSON for each call on stdin, and for each outcome on stdout
 client.py work NODES SETTINGS TYPES   runs a worker; TYPES has the actions of each handler
 """
 
@@ -9,13 +9,18 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from threading import Barrier
 from typing import Any, Final
 
 import msgspec
 
 from cqueue import Client, Context, Dead, Job, Retry, Worker
 from cqueue.errors import CqueueError
+
+TENANT: Final[ContextVar[str | None]] = ContextVar("tenant", default=None)
 
 
 def say(line: object) -> None:
@@ -39,21 +44,74 @@ def plain(value: Any) -> Any:
     return {**made, "payload_json": value.payload_json.decode()} if isinstance(value, Job) else made
 
 
-def call(nodes: str, settings: dict[str, Any]) -> None:
+class Caller:
+    """Makes the calls of one scenario after the other, which saves the start of a process for each."""
+
+    def __init__(self) -> None:
+        self._client = Client()
+        self._known: dict[str, Any] = {}
+
+    def outcome_of(self, name: str, arguments: list[Any], target: str = "") -> dict[str, Any]:
+        """The result or the error of a call. target: the name under which later calls get the result."""
+        try:
+            self._known[target] = result = self._call(name, arguments)
+        except CqueueError as error:
+            return {"error": type(error).__name__, "code": error.code}
+        except (TypeError, ValueError) as error:
+            return {"error": "invalid", "argument": str(error).partition(":")[0]}
+        return {"result": plain(result)}
+
+    def _call(self, name: str, arguments: list[Any]) -> Any:
+        if name == "together":
+            return self._together(arguments)
+        options = arguments.pop() if arguments and isinstance(arguments[-1], dict) else {}
+        options |= options.pop("next", {})
+        if name == "open":
+            self._client.close()
+            self._client = Client(*arguments, **options)
+            return None
+        if name == "make_worker":
+            Worker(**options)
+            return None
+        return getattr(self._client, name)(*resolve(arguments, self._known), **options)
+
+    def _together(self, calls: list[list[Any]]) -> list[dict[str, Any]]:
+        start = Barrier(len(calls))
+
+        def run(call: list[Any]) -> dict[str, Any]:
+            start.wait()
+            return self.outcome_of(*call)
+
+        with ThreadPoolExecutor(len(calls)) as pool:
+            return list(pool.map(run, calls))
+
+
+def call() -> None:
     """Make the calls on stdin."""
-    known: dict[str, Any] = {}
-    with Client(nodes, **settings) as client:
-        for line in sys.stdin:
-            name, arguments, target = json.loads(line)
-            options = arguments.pop() if arguments and isinstance(arguments[-1], dict) else {}
-            options |= options.pop("next", {})
-            try:
-                result = getattr(client, name)(*resolve(arguments, known), **options)
-                outcome = {"result": plain(result)}
-                known[target] = result
-            except CqueueError as error:
-                outcome = {"error": type(error).__name__, "code": error.code}
-            say(json.dumps(outcome))
+    caller = Caller()
+    for line in sys.stdin:
+        say(json.dumps(caller.outcome_of(*json.loads(line))))
+
+
+def report_for_ever(context: Context) -> None:
+    """Report progress until that raises."""
+    while True:
+        context.progress(1)
+        time.sleep(0.02)
+
+
+def circle() -> list[Any]:
+    """A value that has no JSON."""
+    value: list[Any] = []
+    value.append(value)
+    return value
+
+
+def swap_tenant(name: str) -> str | None:
+    """Set a variable of the context, and return what it was."""
+    before = TENANT.get()
+    TENANT.set(name)
+    return before
 
 
 def wait_for_stop(context: Context) -> None:
@@ -80,6 +138,13 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "sleep": lambda value, _job, context: context.sleep(*value),
     "wait_for": lambda value, _job, context: context.wait_for(*value),
     "parents": lambda _value, _job, context: [parent.result for parent in context.parents()],
+    "gather": lambda value, _job, context: context.gather(*value),
+    "enqueue_next": lambda value, _job, context: context.enqueue_next(value),
+    "report_for_ever": lambda _value, _job, context: report_for_ever(context),
+    "tenant": lambda value, _job, _context: {"before": swap_tenant(value) or "none"},
+    "text": lambda _value, job, _context: "x" * job.payload,
+    "circle": lambda _value, _job, _context: circle(),
+    "later": lambda value, _job, _context: fail(Retry("later", in_seconds=value)),
     "echo": lambda _value, job, _context: job.payload,
     "return": lambda value, _job, _context: value,
     "retry": lambda value, _job, _context: fail(Retry(value, in_seconds=0)),
@@ -101,14 +166,31 @@ def handler_of(actions: list[dict[str, Any]]) -> Callable[[Job, Context], Any]:
     return run
 
 
+def middleware_of(name: str) -> Callable[[Job, Context], Iterator[None]]:
+    """Middleware that prints when it begins and ends, and makes the job of a `TypeError` dead."""
+
+    def around(_job: Job, _context: Context) -> Iterator[None]:
+        say(f"{name}:before")
+        try:
+            yield
+        except TypeError as error:
+            raise Dead(f"{name} has caught {error}") from None
+        finally:
+            say(f"{name}:after")
+
+    return around
+
+
 def work(nodes: str, settings: dict[str, Any], types: dict[str, list[dict[str, Any]]]) -> None:
     """Run a worker."""
-    until_empty = settings.pop("until_empty")
+    until_empty, middleware = settings.pop("until_empty"), settings.pop("middleware", [])
     worker = Worker(nodes, **settings)
+    for name in middleware:
+        worker.middleware(middleware_of(name))
     for name, actions in types.items():
         worker.job(name)(handler_of(actions))
     worker.run(until_empty=until_empty)
 
 
 if __name__ == "__main__":
-    {"call": call, "work": work}[sys.argv[1]](sys.argv[2], *map(json.loads, sys.argv[3:]))
+    {"call": call, "work": work}[sys.argv[1]](*map(json.loads, sys.argv[2:]))

@@ -1,33 +1,61 @@
-"""A server in front of a node that loses answers, as a broken connection does."""
+"""A server in front of a node that loses answers, as a broken connection does, and refuses requests like a proxy."""
 
 from __future__ import annotations
 
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
-from typing import Any
+from threading import Lock, Thread
+from typing import Any, Final
 from urllib.parse import urlsplit
+
+POLL_S: Final = 0.05
+"""How long `shutdown` may take."""
 
 
 class LossyServer(ThreadingHTTPServer):
     """Passes requests on to a node.
 
-    losing: how many of the next answers to lose. paths: of all requests. bytes_max: larger bodies are refused.
+    losing: how many of the next answers to lose. refusals: its own answers to the requests after those, each with a
+    `status` and perhaps `headers`. bytes_max: larger bodies are refused. login: the `Authorization` that it requires.
+    blocked: requests with these bytes are refused. paths: of all requests.
     """
 
     daemon_threads = True
+    request_queue_size = 128
 
     def __init__(self, node: str, bytes_max: int | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.node = urlsplit(node).netloc
         self.losing, self.bytes_max = 0, bytes_max
+        self.refusals: list[dict[str, Any]] = []
+        self.login: str | None = None
+        self.blocked: bytes | None = None
         self.paths: list[str] = []
-        Thread(target=self.serve_forever, daemon=True).start()
+        self.lock = Lock()
+        Thread(target=self.serve_forever, args=[POLL_S], daemon=True).start()
 
     @property
     def url(self) -> str:
         """Its address."""
         return f"http://127.0.0.1:{self.server_port}"
+
+    def refusal_of(self, body: bytes, login: str | None) -> dict[str, Any] | None:
+        """The server's own answer to a request; None: the request is passed on."""
+        if self.bytes_max is not None and len(body) > self.bytes_max:
+            return {"status": 413}
+        if self.login not in {None, login}:
+            return {"status": 401}
+        if self.blocked is not None and self.blocked in body:
+            return {"status": 403}
+        with self.lock:
+            return self.refusals.pop(0) if self.refusals and self.losing == 0 else None
+
+    def loses_next(self) -> bool:
+        """Whether to lose an answer."""
+        with self.lock:
+            loses = self.losing > 0
+            self.losing -= loses
+            return loses
 
     def handle_error(self, *_: Any) -> None:
         """A client that has hung up is no error."""
@@ -35,33 +63,39 @@ class LossyServer(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
     server: LossyServer
 
     def _pass_on(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.paths.append(self.path)
-        if self.server.bytes_max is not None and len(body) > self.server.bytes_max:
-            self.send_error(413)
+        if refusal := self.server.refusal_of(body, self.headers.get("Authorization")):
+            headers = {"Content-Type": "text/html", **refusal.get("headers", {})}
+            self._answer(refusal["status"], list(headers.items()), b"<h1>A page of the proxy</h1>")
             return
+        if self.server.login is not None:
+            del self.headers["Authorization"]
         node = HTTPConnection(self.server.node, timeout=60)
         node.request(self.command, self.path, body, dict(self.headers))
         answer = node.getresponse()
         content = answer.read()
         node.close()
-        if self.server.losing > 0:
-            self.server.losing -= 1
+        if self.server.loses_next():
             self.close_connection = True
-            return
-        self.send_response_only(answer.status)
-        for name, value in answer.getheaders():
+        else:
+            self._answer(answer.status, answer.getheaders(), content)
+
+    def _answer(self, status: int, headers: list[tuple[str, str]], content: bytes) -> None:
+        self.send_response_only(status)
+        for name, value in headers:
             if name.lower() not in {"content-length", "connection", "transfer-encoding"}:
                 self.send_header(name, value)
-        if answer.status != 204:
+        if status != 204:
             self.send_header("Content-Length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
 
-    do_GET = do_PUT = do_POST = _pass_on  # noqa: N815 - the names that http.server calls
+    do_GET = do_PUT = do_POST = do_DELETE = _pass_on  # noqa: N815 - the names that http.server calls
 
     def log_message(self, *_: Any) -> None:
         pass

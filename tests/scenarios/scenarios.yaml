@@ -2,10 +2,14 @@
 # options; or one of these:
 #
 #     work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
-#           with `until_empty: false` until `stop`
+#           with `until_empty: false` until `stop`. With `fails`, it ends with an error
 #     stop: send it SIGTERM, and compare what its handlers have printed
+#     insist: send it SIGTERM until it has ended with an error
 #     hear: wait until its handlers have printed these lines
 #     lose: so many answers from now on
+#     proxy: what the server of `lossy` and `login` does from now on; tests/scenarios/lossy.py has the names
+#     together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome
+#     open, make_worker: make a client or a worker with these settings
 #     fill: add so many jobs of the type `echo`, each of which has one attempt
 #     kill: the leader of the nodes
 #     concluded: wait until so many jobs are
@@ -79,6 +83,147 @@
   steps:
     - {enqueue: [1, {queue: $queue, priority: -1}], raises: {error: Refused, code: invalid_field}}
 
+- name: A misspelt field is refused
+  steps:
+    - {enqueue: [1, {queue: $queue, prio: 1}], raises: {error: Refused, code: invalid_field}}
+    - {enqueue: [1, {queue: $queue}], as: added}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {conclude_many: [[{id: $added.id, results: 1}]], raises: {error: Refused, code: invalid_field}}
+    - {get: [$added], gives: {status: IN_PROGRESS}}
+
+- name: A setting out of range is named
+  steps:
+    - {open: [localhost, {timeout_s: 301}], raises: {error: invalid, argument: timeout_s}}
+    - {open: [localhost, {answer_s: 0}], raises: {error: invalid, argument: answer_s}}
+    - {make_worker: [{concurrency: 0}], raises: {error: invalid, argument: concurrency}}
+    - {make_worker: [{prefetch: -1}], raises: {error: invalid, argument: prefetch}}
+    - {make_worker: [{lease_seconds: 0}], raises: {error: invalid, argument: lease_seconds}}
+    - {make_worker: [{grace_s: -1}], raises: {error: invalid, argument: grace_s}}
+    - {make_worker: [{timeout_s: 0}], raises: {error: invalid, argument: timeout_s}}
+    - {make_worker: [{concurrency: "8"}], raises: {error: invalid}}
+    - {make_worker: [{concurency: 8}], raises: {error: invalid}}
+
+- name: Each of many jobs is concluded with its own result
+  steps:
+    - {enqueue: [1, {queue: $queue}], as: first}
+    - {enqueue: [2, {queue: $queue}], as: second}
+    - {dequeue_many: [2, {queue: $queue}]}
+    - {conclude_many: [[{id: $first.id, result: one}, {id: $second.id, result: two}]]}
+    - {result: [$first], gives: one}
+    - {result: [$second], gives: two}
+
+- name: A job that cannot be settled takes no next one
+  steps:
+    - {enqueue_many: [[{queue: $queue, payload: 1}, {queue: $queue, payload: 2}]]}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {release: [$job]}
+    - {conclude_and_next: [$job, {next: {queue: $queue}}], raises: {error: Refused, code: lease_lost}}
+    - {dequeue_many: [5, {queue: $queue}], gives: [{attempt: 1}, {attempt: 1}]}
+
+- name: A key of the caller makes a call take effect once
+  steps:
+    - {enqueue: [1, {queue: $queue, key: $queue}]}
+    - {enqueue: [1, {queue: $queue, key: $queue}]}
+    - {enqueue: [2, {queue: $queue, key: $queue}], raises: {error: Refused, code: key_reused}}
+    - {dequeue_many: [5, {queue: $queue}], gives: [{payload: 1}]}
+
+- name: A dead letter has failed
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
+    - {enqueue: [1, {queue: $queue}], as: added}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {fail: [$job, {retryable: false}]}
+    - {result: [$added], raises: {error: JobFailed}}
+
+- name: The time for an answer begins after the requested wait
+  realtime: true
+  settings: {timeout_s: 0.1, answer_s: 1}
+  steps:
+    - {dequeue: [{queue: $queue, wait: 1.5}], gives: null}
+
+# -- enqueues at the same time
+
+- name: Enqueues at the same time fill a queue as far as it has room
+  settings: {timeout_s: 0.2}
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"max_depth": 5}']}
+    - {together: [12, enqueue, [1, {queue: $queue}]], beside: [[enqueue, [1, {queue: $queue-other}]]], gives: {done: 6, queue_full: 7}}
+
+- name: An invalid job does not fail the enqueues beside it
+  steps:
+    - {together: [12, enqueue, [1, {queue: $queue}]], beside: [[enqueue, [1, {queue: $queue, priority: -1}]]], gives: {done: 12, invalid_field: 1}}
+
+- name: Enqueues at the same time add one job each although answers are lost
+  nodes: [lossy]
+  steps:
+    - {lose: 3}
+    - {together: [12, enqueue, [1, {queue: $queue}]], gives: {done: 12}}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 12}}
+
+- name: Enqueues that are too large for a proxy together are sent apart
+  nodes: [lossy]
+  steps:
+    - {proxy: {bytes_max: 100}}
+    - {together: [12, enqueue, [1, {queue: $queue}]], gives: {done: 12}}
+
+- name: Enqueues that wait for each other all end with their time limit
+  nodes: [closed]
+  settings: {timeout_s: 0.3}
+  steps:
+    - {together: [12, enqueue, [1, {queue: $queue}]], gives: {unreachable: 12}}
+
+# -- proxies
+
+- name: A request that a proxy has not passed on is repeated, even without keys
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {proxy: {refusals: [{status: 408}, {status: 503, headers: {Retry-After: "0"}}]}}
+    - {enqueue: [1, {queue: $queue}]}
+
+- name: An error of a proxy leaves the outcome unknown
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {proxy: {refusals: [{status: 502}, {status: 504}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: http_502}}
+    - {dequeue: [{queue: $queue}], gives: null}
+
+- name: A refusal of a proxy is raised
+  nodes: [lossy]
+  steps:
+    - {proxy: {refusals: [{status: 403}, {status: 413}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_403}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_413}}
+
+- name: The page of another server is refused, unless the address has led to a node before
+  nodes: [lossy]
+  steps:
+    - {proxy: {refusals: [{status: 404}, {status: 200}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_404}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_200}}
+    - {enqueue: [1, {queue: $queue}]}
+    - {proxy: {refusals: [{status: 404}, {status: 200}]}}
+    - {enqueue: [2, {queue: $queue}]}
+
+- name: A call does not begin a pause that is longer than its time limit
+  nodes: [lossy]
+  steps:
+    - {proxy: {refusals: [{status: 429, headers: {Retry-After: "3600"}}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Unavailable, code: http_429}}
+
+- name: An outcome stays unknown although later tries did nothing
+  nodes: [lossy]
+  steps:
+    - {proxy: {losing: 1, refusals: [{status: 503, headers: {Retry-After: "3600"}}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: no_answer}}
+
+- name: A name and a password in the address are for a proxy
+  nodes: [login]
+  steps:
+    - {proxy: {login: Basic YW5uOnNlQGNyZXQ=}}
+    - {enqueue: [1, {queue: $queue}]}
+
 # -- nodes that fail
 
 - name: A node that cannot be reached is skipped
@@ -117,6 +262,37 @@
     - {lose: 1}
     - {conclude_and_next: [$job, {next: {queue: $queue}}], gives: {payload: 2, attempt: 1}}
 
+- name: A report whose answer is lost takes effect once
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, backoff: {seconds: 0}}], as: added}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {lose: 1}
+    - {progress: [$job, {log: [once]}]}
+    - {lose: 1}
+    - {fail: [$job, {error: busy}], gives: {errors: [{error: busy}]}}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {lose: 1}
+    - {conclude: [$job, {result: 1}], gives: {status: CONCLUDED}}
+    - {log: [$added], gives: {lines: [{text: once}]}}
+
+- name: A deletion whose answer is lost has succeeded
+  nodes: [lossy]
+  steps:
+    - {send: [PUT, /schedules/$queue, '{"cron": "0 6 1 1 *", "job": {"queue": "$queue"}}']}
+    - {send: [PATCH, /queues/$queue, '{"max_depth": 5}']}
+    - {lose: 1}
+    - {run_schedule: [$queue]}
+    - {dequeue_many: [5, {queue: $queue}], as: jobs, gives: [{attempt: 1}]}
+    - {release_many: [$jobs]}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {lose: 1}
+    - {purge: [$job, {force: true}]}
+    - {lose: 1}
+    - {delete_schedule: [$queue]}
+    - {lose: 1}
+    - {delete_queue: [$queue]}
+
 # -- workers
 
 - name: A worker runs the handler of each type
@@ -140,6 +316,103 @@
     - {get: [$retried], gives: {status: DEAD, errors: [{error: busy}, {error: busy}]}}
     - {get: [$dead], gives: {status: DEAD, attempt: 1, errors: [{error: no address}]}}
     - {get: [$thrown], gives: {attempt: 2, status: CONCLUDED}}
+
+- name: A mistake of one handler fails only its own job
+  steps:
+    - {enqueue: [1, {queue: $queue, type: circle}], as: circle}
+    - {enqueue: [1, {queue: $queue, type: progress, max_attempts: 1}], as: progress}
+    - {enqueue: [1, {queue: $queue, type: twice}], as: twice}
+    - {enqueue: [1, {queue: $queue, type: later}], as: later}
+    - {enqueue: [1, {queue: $queue, type: echo}], as: echo}
+    - work: {queues: $queue}
+      types: {circle: [{circle: true}], progress: [{progress: [101]}], twice: [{step: [a, 1]}, {step: [a, 2]}], later: [{later: 3600}], echo: [{echo: true}]}
+    - {get: [$circle], gives: {status: DEAD, attempt: 1}}
+    - {get: [$progress], gives: {status: DEAD}}
+    - {get: [$twice], gives: {status: DEAD, attempt: 1}}
+    - {get: [$later], gives: {status: SCHEDULED, errors: [{error: later}]}}
+    - {get: [$echo], gives: {status: CONCLUDED}}
+
+- name: A worker takes jobs by the order of its queues and by tags
+  steps:
+    - {enqueue: [1, {queue: $queue-low, type: low, tags: {shop: north}}]}
+    - {enqueue: [1, {queue: $queue, type: high, tags: {shop: south}}], as: other}
+    - {enqueue: [1, {queue: $queue, type: high, tags: {shop: north}}]}
+    - {work: {queues: [$queue, $queue-low], tags: {shop: north}, concurrency: 1, prefetch: 0}, types: {low: [{say: low}], high: [{say: high}]}}
+    - {hear: [high, low]}
+    - {get: [$other], gives: {status: QUEUED}}
+
+- name: A worker with the address of another server ends with an error
+  nodes: [lossy]
+  steps:
+    - {proxy: {refusals: [{status: 404}, {status: 404}, {status: 404}]}}
+    - {work: {queues: $queue}, types: {echo: []}, fails: true}
+
+- name: Middleware runs around a handler that returns, fails or waits
+  steps:
+    - {enqueue: [1, {queue: $queue, type: echo}], as: echo}
+    - {enqueue: [1, {queue: $queue, type: throw}], as: thrown}
+    - {enqueue: [1, {queue: $queue, type: sleep}], as: asleep}
+    - work: {queues: $queue, concurrency: 1, prefetch: 0, middleware: [outer, inner]}
+      types: {echo: [{say: handler}, {echo: true}], throw: [{throw: odd}], sleep: [{sleep: [night, 3600]}]}
+    - {hear: ["outer:before", "inner:before", handler, "inner:after", "outer:after"]}
+    - {hear: ["outer:before", "inner:before", "inner:after", "outer:after"]}
+    - {hear: ["outer:before", "inner:before", "inner:after", "outer:after"]}
+    - {get: [$echo], gives: {result: 1}}
+    - {get: [$thrown], gives: {status: DEAD, errors: [{error: inner has caught odd}]}}
+    - {get: [$asleep], gives: {waiting_for: night}}
+
+- name: What a handler sets in its context ends with its job
+  steps:
+    - {enqueue: [1, {queue: $queue, type: sleep}]}
+    - {enqueue: [1, {queue: $queue, type: tenant}], as: first}
+    - {enqueue: [1, {queue: $queue, type: tenant}], as: second}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 5}, types: {sleep: [{tenant: acme}, {sleep: [night, 3600]}], tenant: [{tenant: other}]}}
+    - {result: [$first], gives: {before: none}}
+    - {result: [$second], gives: {before: none}}
+
+- name: A job gathers its children, and adds the next job with its result
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: added}
+    - work: {queues: $queue}
+      types:
+        parent: [{enqueue_next: [{queue: $queue-next, payload: next}]}, {gather: [parts, [{queue: $queue, type: echo, payload: 1}, {queue: $queue, type: echo, payload: 2}]]}]
+        echo: [{echo: true}]
+    - {get: [$added], gives: {result: [1, 2]}}
+    - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: next}]}
+
+- name: A result that is too large for a proxy fails only its own job
+  nodes: [lossy]
+  steps:
+    - {enqueue: [20000, {queue: $queue, type: text}], as: large}
+    - {enqueue: [3, {queue: $queue, type: text}], as: small}
+    - {proxy: {bytes_max: 10000}}
+    - {work: {queues: $queue}, types: {text: [{text: true}]}}
+    - {get: [$large], gives: {status: DEAD, attempt: 1}}
+    - {get: [$small], gives: {result: xxx}}
+
+- name: A worker outlasts the refusals of a proxy
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: echo, max_attempts: 1}], as: added}
+    - {proxy: {refusals: [{status: 403}, {status: 502}]}}
+    - {work: {queues: $queue}, types: {echo: [{echo: true}]}}
+    - {get: [$added], gives: {status: CONCLUDED}}
+
+- name: A report of progress ends a handler whose job was cancelled
+  steps:
+    - {enqueue: [1, {queue: $queue, type: busy}], as: added}
+    - {work: {queues: $queue, until_empty: false}, types: {busy: [{report_for_ever: true}]}}
+    - {get: [$added], eventually: true, gives: {progress: {percent: 1}}}
+    - {cancel: [$added]}
+    - {get: [$added], eventually: true, gives: {status: CANCELLED}}
+    - {stop: []}
+
+- name: A second signal ends a worker at once
+  steps:
+    - {enqueue: [1, {queue: $queue, type: slow}]}
+    - {work: {queues: $queue, grace_s: 3600, until_empty: false}, types: {slow: [{say: began}, {pause: 3600}]}}
+    - {hear: [began]}
+    - {insist: true}
 
 - name: Progress and log lines arrive before the result
   steps:

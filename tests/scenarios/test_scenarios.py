@@ -7,8 +7,10 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from functools import cache
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -28,7 +30,9 @@ SCENARIOS: Final = yaml.safe_load((FOLDER / "scenarios.yaml").read_text(encoding
 CLIENTS: Final = ("python", "javascript")
 STOP_S: Final = 30
 """Until a worker that is stopped has ended, as Kubernetes wants it."""
-STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types"}
+SECOND_SIGNAL_S: Final = 1.5
+"""Signals within a second count as one."""
+STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside"}
 _NUMBERS: Final = count(1)
 
 pytestmark = pytest.mark.cluster
@@ -43,47 +47,74 @@ def matches(value: Any, wanted: Any) -> bool:
     return bool(value == wanted)
 
 
-class Scenario:
-    """One run of a scenario with one client."""
+class Driver:
+    """The program that uses one client. All scenarios share its process for calls, and each opens a new client."""
 
-    def __init__(
-        self, client: str, scenario: dict[str, Any], nodes: Sequence[Node], folder: Path, cleanup: ExitStack
-    ) -> None:
-        self._nodes, self._cleanup = list(nodes), cleanup
-        self._known: dict[str, Any] = {}
-        self._queue = f"{client}-{next(_NUMBERS)}"
-        self._lossy = LossyServer(nodes[0].url)
-        cleanup.callback(self._lossy.server_close)
-        cleanup.callback(self._lossy.shutdown)
-        closed = cleanup.enter_context(closing(Ports()))
-        urls = ",".join(node.url for node in nodes)
-        places = {"node": urls, "cluster": urls, "lossy": self._lossy.url, "closed": f"{HOST}:{closed.reserve()}"}
-        self._address = ",".join(places[name] for name in scenario.get("nodes", ["node"]))
+    def __init__(self, client: str, folder: Path, cleanup: ExitStack) -> None:
+        self.client = client
         if client == "javascript":
             program = installed(folder) / "client.mjs"
             program.write_bytes((FOLDER / "client.mjs").read_bytes())
             self._command = ["node", str(program)]
         else:
             self._command = [sys.executable, "-m", "tests.scenarios.client"]
-        self._worker: subprocess.Popen[str] | None = None
-        self._caller = self._start("call", scenario.get("settings", {}))
+        self._caller = self.start("call", [], cleanup)
 
-    def _start(self, mode: str, *settings: Any) -> subprocess.Popen[str]:
-        command = [*self._command, mode, self._address, *map(json.dumps, settings)]
+    def start(self, mode: str, arguments: list[Any], cleanup: ExitStack) -> subprocess.Popen[str]:
+        """Start the program."""
+        command = [*self._command, mode, *map(json.dumps, arguments)]
         process = subprocess.Popen(
             command, env=environment(), cwd=FOLDER.parents[1], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        self._cleanup.callback(process.communicate)
-        self._cleanup.callback(process.kill)
+        cleanup.callback(process.communicate)
+        cleanup.callback(process.kill)
         return process
+
+    def call(self, name: str, arguments: list[Any], target: str = "") -> dict[str, Any]:
+        """The outcome of a call."""
+        print(json.dumps([name, arguments, target]), file=self._caller.stdin, flush=True)
+        return json.loads(self._caller.stdout.readline())
+
+
+@pytest.fixture(scope="module")
+def driver_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Driver]]:
+    """Gives the driver of a client."""
+    with ExitStack() as stack:
+        yield cache(lambda client: Driver(client, tmp_path_factory.getbasetemp(), stack))
+
+
+class Scenario:
+    """One run of a scenario with one client."""
+
+    def __init__(self, driver: Driver, scenario: dict[str, Any], nodes: Sequence[Node], cleanup: ExitStack) -> None:
+        self._driver, self._nodes, self._cleanup = driver, list(nodes), cleanup
+        self._known: dict[str, Any] = {}
+        self._queue = f"{driver.client}-{next(_NUMBERS)}"
+        self._lossy = LossyServer(nodes[0].url)
+        cleanup.callback(self._lossy.server_close)
+        cleanup.callback(self._lossy.shutdown)
+        closed = cleanup.enter_context(closing(Ports()))
+        urls = ",".join(node.url for node in nodes)
+        places = {"node": urls, "cluster": urls, "lossy": self._lossy.url, "closed": f"{HOST}:{closed.reserve()}"}
+        places["login"] = self._lossy.url.replace("//", "//ann:se%40cret@")
+        self._address = ",".join(places[name] for name in scenario.get("nodes", ["node"]))
+        self._worker: subprocess.Popen[str] | None = None
+        assert driver.call("open", [self._address, scenario.get("settings", {})]) == {"result": None}
 
     def run(self, step: dict[str, Any]) -> None:
         """Do one step, and compare its outcome."""
         name = next(iter(step.keys() - STEP_KEYS))
-        given = json.loads(json.dumps(step[name]).replace("$queue", self._queue))
+        step = json.loads(json.dumps(step).replace("$queue", self._queue))
+        given = step[name]
         match name:
             case "lose":
                 self._lossy.losing = given
+            case "proxy":
+                vars(self._lossy).update(given)
+            case "together":
+                count, *call = given
+                outcomes = self._driver.call(name, [call] * count + step.get("beside", []))["result"]
+                assert Counter(each.get("code", "done") for each in outcomes) == step["gives"], outcomes
             case "send":
                 self._known[step.get("as", "")] = answer = self._send(*given)
                 assert matches(answer, step.get("gives", {})), answer
@@ -97,19 +128,30 @@ class Scenario:
             case "concluded":
                 path = f"/jobs/count?status=CONCLUDED&queue={self._queue}"
                 eventually(lambda: self._nodes[0].call("GET", path).body["matched"] >= given, within_s=START_S)
+            case "work" | "stop" | "insist" | "hear":
+                self._steer_worker(name, given, step)
+            case _:
+                self._check_call(name, given, step)
+
+    def _steer_worker(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        match name:
             case "work":
-                self._worker = self._start("work", {"until_empty": True, **given}, step["types"])
+                arguments = [self._address, {"until_empty": True, **given}, step["types"]]
+                self._worker = self._driver.start("work", arguments, self._cleanup)
                 if given.get("until_empty", True):
-                    assert self._worker.wait(START_S) == 0
+                    assert (self._worker.wait(START_S) != 0) == step.get("fails", False)
             case "stop":
-                assert self._worker is not None
                 self._worker.send_signal(signal.SIGTERM)
                 printed, _ = self._worker.communicate(timeout=STOP_S)
                 assert (printed.split(), self._worker.returncode) == (given, 0)
+            case "insist":
+                assert eventually(self._signal_again, within_s=START_S, ignoring=subprocess.TimeoutExpired)
             case "hear":
                 assert [self._worker.stdout.readline().strip() for _ in given] == given
-            case _:
-                self._check_call(name, given, step)
+
+    def _signal_again(self) -> int:
+        self._worker.terminate()
+        return self._worker.wait(SECOND_SIGNAL_S)
 
     def _check_call(self, name: str, given: list[Any], step: dict[str, Any]) -> None:
         if step.get("eventually"):
@@ -121,15 +163,15 @@ class Scenario:
         assert "raises" in step or "result" in outcome, f"{name}: {outcome}"
 
     def _call(self, name: str, arguments: list[Any], step: dict[str, Any]) -> dict[str, Any]:
-        assert self._caller.stdin is not None
-        assert self._caller.stdout is not None
-        known = [self._id(each) for each in arguments]
-        print(json.dumps([name, known, step.get("as", "")]), file=self._caller.stdin, flush=True)
-        outcome: dict[str, Any] = json.loads(self._caller.stdout.readline())
+        outcome = self._driver.call(name, self._id(arguments), step.get("as", ""))
         self._known[step.get("as", "")] = outcome.get("result")
         return outcome
 
     def _id(self, argument: Any) -> Any:
+        if isinstance(argument, list):
+            return [self._id(each) for each in argument]
+        if isinstance(argument, dict):
+            return {name: self._id(each) for name, each in argument.items()}
         found = re.fullmatch(r"\$(\w+)\.id", argument) if isinstance(argument, str) else None
         return self._known[found[1]]["id"] if found else argument
 
@@ -155,7 +197,6 @@ def test_every_client_behaves_alike(
         nodes = request.getfixturevalue("start_cluster")().nodes
     else:
         nodes = [request.getfixturevalue("node")]
-    folder = request.getfixturevalue("tmp_path_factory").getbasetemp()
-    run = Scenario(client, scenario, nodes, folder, cleanup)
+    run = Scenario(request.getfixturevalue("driver_of")(client), scenario, nodes, cleanup)
     for step in scenario["steps"]:
         run.run(step)
