@@ -6,25 +6,30 @@ import type { Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 
 /** A job that the worker has leased. */
-export interface Attempt {
-  readonly job: Job;
-  readonly context: Context;
-  readonly takenMs: number;
+export class Attempt {
   /** When its lease was last extended. */
   extendedMs: number;
-  isExtending: boolean;
+  isExtending = false;
   /** Whether its handler has a place among those that run. */
-  isRunning: boolean;
+  isRunning = false;
   timer?: NodeJS.Timeout;
   /** Whether it has an outcome, which the queue may not have yet, or has lost its lease. */
-  hasEnded: boolean;
+  hasEnded = false;
   /** Whether its conclusion with new jobs is under way, whose answer says whether the lease was lost. */
-  isConcluding?: boolean;
+  isConcluding = false;
   /** Settled when the queue has what the handler has reported. */
   reported?: Promise<void>;
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
   leave?: ((outcome: Outcome) => void) | undefined;
-  isLeft?: boolean;
+  isLeft = false;
+
+  constructor(
+    readonly job: Job,
+    readonly context: Context,
+    readonly takenMs: number,
+  ) {
+    this.extendedMs = takenMs;
+  }
 }
 
 /** Whether a job has reached its deadline while it waited here. The clock of this machine does not matter. */

@@ -2,7 +2,7 @@
 import { AsyncResource } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import type { DequeueBody, LeftAnswer, ProgressBody, WaitBody } from "./api.js";
-import { type Attempt, hasExpired, isAbort, leavable } from "./attempts.js";
+import { Attempt, hasExpired, isAbort, leavable } from "./attempts.js";
 import { gather } from "./children.js";
 import type { Client } from "./client.js";
 import { clearInterval, clearTimeout, now, setInterval, setTimeout, sleep } from "./clock.js";
@@ -241,9 +241,7 @@ export class Run {
     this.#isTaking = false;
     const takenMs = now();
     for (const job of jobs) {
-      const context = new Context(job, this.#host);
-      const state = { isExtending: false, isRunning: false, hasEnded: false };
-      const attempt = { job, context, takenMs, extendedMs: takenMs, ...state };
+      const attempt = new Attempt(job, new Context(job, this.#host), takenMs);
       this.#held.set(job, attempt);
       this.#waiting.push(attempt);
     }
@@ -371,7 +369,8 @@ export class Run {
     this.#ended++;
     if (this.isStopping) this.#lastEndedMs = now();
     try {
-      await this.#tellProgress(attempt); // a job that has ended takes none
+      const reported = this.#tellProgress(attempt);
+      if (reported) await reported; // a job that has ended takes no progress
       const { code } = await this.#reports.deliver(attempt.job, verb, fields); // takes the next jobs, too
       if (code && verb !== "release") this.#log("job_not_settled", { id: attempt.job.id, code });
     } catch (error) {
