@@ -12,6 +12,7 @@ from typing import Final
 
 import cqueue
 from tests.cluster.harness import environment
+from tests.docs.examples import DOCS, FENCE
 from tests.javascript.types import PACKAGE
 from tests.support import do_without
 
@@ -19,12 +20,24 @@ TOOLS: Final = PACKAGE.parents[1] / ".sdks" / "javascript" / "node_modules"
 """What `make javascript` installs to build and test it."""
 TARBALL: Final = TOOLS.parent / f"cqueue-client-{cqueue.__version__}.tgz"
 """What `npm pack` has built and packed."""
+GUIDE: Final = DOCS / "javascript.md"
 ENVIRONMENT: Final = {
     **os.environ,
     "npm_config_audit": "false",
     "npm_config_fund": "false",
     "npm_config_offline": "true",
 }
+
+
+def blocks_of(page: Path, language: str) -> list[str]:
+    """The blocks of a page in this language."""
+    parts = FENCE.split(page.read_text(encoding="utf-8"))
+    return [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language]
+
+
+def block_with(page: Path, text: str) -> str:
+    """The first program of a page that has this text."""
+    return next(code for code in blocks_of(page, "js") + blocks_of(page, "ts") if text in code)
 
 
 def npm(*arguments: str, folder: Path) -> str:

@@ -10,6 +10,17 @@ from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S
 from tests.javascript.package import start
 
+HEAD = """
+import { createServer } from "node:http";
+import { Client, Retry, Worker } from "cqueue-client";
+
+const client = new Client();
+/** The address of a server that stands in for a node. */
+const serve = (listener) => new Promise((resolve) => {
+  const server = createServer(listener).unref();
+  server.listen(0, "127.0.0.1", () => resolve(`127.0.0.1:${server.address().port}`));
+});
+"""
 PROGRAM = """
 import { Client } from "cqueue-client";
 
@@ -37,3 +48,85 @@ def test_enqueues_at_the_same_time_have_outcomes_of_their_own(q: LocalQueue, pro
     assert sorted(outcomes[:1] + outcomes[3:]) == [2, 3, 4]
     assert outcomes[1:3] == [["queue_full", None], ["invalid_field", "/priority"]]
     assert sorted(payloads) == ["1", "12345678901234567890", "5"]
+
+
+def printed_by(program: str, q: LocalQueue, project: Path, cleanup: ExitStack) -> list[str]:
+    """The lines that a program prints."""
+    process = start(HEAD + program, q.address, project, cleanup)
+    printed, _ = process.communicate(timeout=START_S)
+    assert process.returncode == 0
+    return printed.splitlines()
+
+
+def test_a_wrong_argument_is_named(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
+    """And nothing is sent."""
+    mistakes = {
+        'new Worker(undefined, { queue: "mail" })': "queue",
+        'new Worker({ queues: "mail" })': "nodes",
+        'new Worker("mail", () => {})': "settings of a worker",
+        "new Worker(undefined, { queues: [undefined] })": "queues",
+        "new Worker(undefined, { timeoutSeconds: Infinity })": "timeoutSeconds",
+        'new Worker(undefined, { signals: "false" })': "signals",
+        'new Worker().job("mail")': "handler",
+        "new Worker().job(() => {}, { timeout: 1 })": "timeout",
+        "new Worker().job(() => {}).run({ until_empty: true })": "until_empty",
+        'new Client(undefined, { token: "from a file\\n" })': "token",
+        'new Retry("busy", { inSeconds: "30" })': "inSeconds",
+        'client.call("POST /queues/{name}/pause", {})': "name",
+        'client.call("POST /jobs/purge", {}, { filter: { queue: undefined } })': "queue",
+        "client.enqueue(1, { max_attempts: NaN })": "max_attempts",
+        'client.enqueue(1, { run_at: new Date("soon") })': "run_at",
+        'client.enqueueMany([{}], { queue: "mail" })': "queue",
+        "client.dequeue({ count: 2 })": "count",
+        "client.get(undefined)": "job",
+        "client.result(1, { timeoutSeconds: 1 })": "seconds",
+    }
+    program = "".join(
+        f"try {{ await {each}; }} catch (error) {{ console.log(error.message.split(':')[0]); }}\n" for each in mistakes
+    )
+    assert printed_by(program, q, project, cleanup) == list(mistakes.values())
+    assert not list(q.iter_queues())
+
+
+def test_dates_ids_and_shared_results_arrive(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
+    """A date in a body and in a query; an id as a text and as a `bigint`."""
+    program = """
+        const later = await client.enqueue(0, { run_at: new Date(Date.now() + 3_600_000) });
+        for await (const job of client.iterJobs({ created_from: new Date(0) })) console.log(job.status);
+        await client.enqueueMany([{}, {}, {}]);
+        const [first, ...others] = await client.dequeueMany(3);
+        await client.concludeMany([{ ...first, result: "own" }, others[0], "4"], { result: "shared" });
+        console.log(...(await Promise.all([2, "3", 4n].map((id) => client.result(id)))));
+    """
+    assert printed_by(program, q, project, cleanup) == ["SCHEDULED", "own shared shared"]
+
+
+def test_the_time_limit_covers_the_wait_for_earlier_enqueues(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
+    """A job whose time is over before its turn is not sent, so its outcome is known."""
+    program = """
+        let second;
+        const address = await serve((request) => {
+          second ??= short.enqueue(2).catch((error) => error.name);
+          setTimeout(() => request.destroy(), 20);
+        });
+        const short = new Client(address, { timeoutSeconds: 0.01, log() {} });
+        console.log(await short.enqueue(1).catch((error) => error.name), await second);
+    """
+    assert printed_by(program, q, project, cleanup) == ["OutcomeUnknown Unavailable"]
+
+
+def test_a_function_gives_the_token_of_each_request(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
+    """It is asked again after a refusal. A worker outlasts tokens that have expired."""
+    program = """
+        const address = await serve(({ headers }, response) => {
+          if (headers.authorization === "Bearer valid") return response.end('{"id": 1, "jobs": []}');
+          response.writeHead(401).end('{"code": "invalid_token", "detail": "expired"}');
+        });
+        const from = (...tokens) => ({ token: async () => tokens.shift() ?? Promise.reject(new Error("no issuer")) });
+        const renewing = new Client(address, from("old", "valid", "old", "old"));
+        for (const _ of "123") console.log(await renewing.enqueue().then(({ id }) => id, ({ code }) => code));
+        const log = (event, { code }) => (console.log(event, code), worker.stop());
+        const worker = new Worker(address, { ...from("valid", "old", "old"), log });
+        await worker.job(() => {}).run();
+    """
+    assert printed_by(program, q, project, cleanup) == ["1", "invalid_token", "no_token", "taking_failed invalid_token"]

@@ -14,12 +14,11 @@ import urllib3
 
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S, Ports
-from tests.docs.examples import DOCS, FENCE
-from tests.javascript.package import TARBALL, TOOLS, start
+from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with, blocks_of, start
 from tests.javascript.types import PACKAGE
 from tests.support import eventually
 
-PAGES: Final = (PACKAGE / "README.md", DOCS / "javascript.md")
+PAGES: Final = (PACKAGE / "README.md", GUIDE)
 SUMS: Final = """
 import { Worker } from "cqueue-client";
 
@@ -35,12 +34,6 @@ def express(project: Path) -> None:
     link = project / "node_modules" / "express"
     if not link.exists():
         link.symlink_to(TOOLS / "express")
-
-
-def blocks_of(page: Path, language: str) -> list[str]:
-    """The blocks of a page in this language."""
-    parts = FENCE.split(page.read_text(encoding="utf-8"))
-    return [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language]
 
 
 @pytest.mark.usefixtures("project")
@@ -63,7 +56,7 @@ def test_the_main_example_prints_its_result(page: Path, q: LocalQueue, project: 
 
 def test_the_sample_with_steps_sleeps_and_takes_an_answer(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
     """In three days, and when it comes."""
-    start(blocks_of(PAGES[1], "js")[1], q.address, project, cleanup)
+    start(block_with(GUIDE, "cooling-off"), q.address, project, cleanup)
     added = q.enqueue({"card": "5555 4444"}, queue="orders", type="order")
     eventually(lambda: q.get(added).waiting_for == "cooling-off", within_s=START_S)
     q.advance(3 * 86_400)
@@ -76,7 +69,7 @@ def test_the_sample_with_steps_sleeps_and_takes_an_answer(q: LocalQueue, project
 def test_the_sample_for_express_adds_jobs(q: LocalQueue, project: Path, ports: Ports, cleanup: ExitStack) -> None:
     """And shows their results."""
     port = ports.reserve()
-    start(blocks_of(PAGES[1], "js")[2].replace("8080", str(port)), q.address, project, cleanup)
+    start(block_with(GUIDE, "express").replace("8080", str(port)), q.address, project, cleanup)
     url, sent = f"http://127.0.0.1:{port}/mails", {"to": "ada"}
     http = urllib3.PoolManager(retries=False)
     added = eventually(
@@ -110,6 +103,8 @@ def test_programs_of_all_pages_have_correct_types(project: Path) -> None:
     for page in PAGES:
         for language, ending in (("js", "mjs"), ("ts", "mts")):
             for program in blocks_of(page, language):
+                if "vitest" in program or "@nestjs" in program:
+                    continue  # test_projects.py has their tools
                 files.append(project / f"checked-{len(files)}.{ending}")
                 files[-1].write_text(program)
     assert any(file.suffix == ".mts" for file in files)

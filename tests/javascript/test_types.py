@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Final
 
 import cqueue
@@ -25,4 +26,5 @@ def test_the_package_has_the_version_of_the_server() -> None:
 
 def test_no_lock_file_names_an_index() -> None:
     """The project does not know where packages come from."""
-    assert '"resolved"' not in (PACKAGE / "package-lock.json").read_text(encoding="utf-8")
+    for folder in (PACKAGE, Path(__file__).with_name("projects")):
+        assert '"resolved"' not in (folder / "package-lock.json").read_text(encoding="utf-8")

@@ -1,0 +1,218 @@
+"""The worker as a guest in a process of Node.js. tests/scenarios has what it has in common with that for Python."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from cqueue.testing import LocalQueue
+from tests.cluster.harness import START_S
+from tests.javascript.package import start
+from tests.scenarios.lossy import LossyServer
+
+HEAD: Final = """
+import { EventEmitter } from "node:events";
+import { createServer } from "node:http";
+import { setTimeout as pause } from "node:timers/promises";
+import { Client, Dead, Retry, Worker } from "cqueue-client";
+
+const client = new Client();
+const log = () => {};
+const show = (value) => console.log(JSON.stringify(value));
+const until = async (isDone) => { while (!(await isDone())) await pause(10); };
+const fail = (text) => () => Promise.reject(new Error(text));
+/** Run one job for each handler, and give the result or the last error of each. */
+async function outcomesOf(handlers, worker = new Worker(undefined, { log })) {
+  const jobs = await client.enqueueMany(handlers.map((_, payload) => ({ payload, max_attempts: 1 })));
+  await worker.job((job, context) => handlers[job.payload](context, job)).run({ untilEmpty: true });
+  return (await Promise.all(jobs.map((job) => client.get(job)))).map((job) => job.errors?.at(-1).error ?? job.result);
+}
+"""
+
+Run = Callable[..., Any]
+
+
+@pytest.fixture
+def proxy(q: LocalQueue) -> Iterator[LossyServer]:
+    """A server in front of the queue."""
+    with LossyServer(f"http://{q.address.removeprefix('http://')}") as server:
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
+    """Runs a program to its end. Returns what the program has shown."""
+
+    def run(program: str, *, address: str = q.address, status: int = 0) -> list[Any]:
+        process = start(HEAD + program, address, project, cleanup)
+        printed, _ = process.communicate(timeout=START_S)
+        assert process.returncode == status
+        return [json.loads(line) for line in printed.splitlines()]
+
+    return run
+
+
+def test_a_step_that_is_not_awaited_fails_only_its_attempt(run: Run) -> None:
+    """Also in a function of the program. A step that is awaited late, or whose error is caught, does not."""
+    outcomes, listeners = run("""
+        show(await outcomesOf([
+          (context) => void context.step("a", fail("bare")),
+          async (context) => { context.step("a", fail("derived")).then(() => 1); await pause(50); },
+          (context) => ["a", "b"].forEach(async (name) => { await context.step(name, fail("in forEach")); }),
+          async (context) => {
+            const late = (async () => context.step("a", fail("late")))();
+            await context.step("b", () => pause(50));
+            return late.catch(() => "caught late");
+          },
+          (context) => (context.step("a", fail("ignored")).catch(() => {}), "caught"),
+        ]));
+        await pause(1);
+        show(process.listenerCount("unhandledRejection"));
+    """)
+    firsts = [each.splitlines()[0] for each in outcomes]
+    assert (firsts, listeners) == (["Error: bare", "Error: derived", "Error: in forEach", "caught late", "caught"], 0)
+
+
+def test_a_rejection_of_the_program_still_ends_its_process(run: Run) -> None:
+    """Even while the worker listens for those of a step."""
+    handler = 'async (context) => { await context.step("a", fail("step")).catch(() => {});'
+    run(f'await outcomesOf([{handler} void fail("program")(); await pause(60_000); }}]);', status=1)
+
+
+def test_progress_does_not_throw_in_a_callback(q: LocalQueue, run: Run) -> None:
+    """Neither for a percentage that is no number, nor after a cancel. In the handler itself it does."""
+    assert run("""
+        await outcomesOf([async (context, job) => {
+          const encoder = new EventEmitter().on("progress", (percent) => context.progress(percent));
+          encoder.emit("progress", 0 / 0);
+          const ticks = setInterval(() => context.progress(50), 5);
+          await client.cancel(job);
+          await until(() => context.reason);
+          await pause(20);
+          clearInterval(ticks);
+          try { context.progress(50); } catch (error) { show(error.name); }
+        }]);
+    """) == ["AbortError"]
+    assert q.get(1).status == "CANCELLED"
+    assert "percent: expected a number from 0 to 100, but got NaN" in q.log(1).lines[0].text
+
+
+def test_an_error_keeps_its_reason_whatever_its_shape(run: Run) -> None:
+    """And none ends the worker, nor does a function for the log that throws."""
+    [(*errors, unreadable)] = run("""
+        const circle = new AggregateError([], "REASON");
+        circle.errors.push(circle, circle, circle);
+        const { proxy, revoke } = Proxy.revocable({}, {});
+        revoke();
+        const errors = [
+          Object.assign(new Error("REASON"), { stack: [{ line: 3 }] }),
+          Object.assign(new Error("REASON"), { stack: new Error().stack }),
+          Object.defineProperty(new Error("REASON"), "cause", { get() { throw new Error(); } }),
+          new Error(`REASON ${"x".repeat(70_000)}`),
+          new Error("x".repeat(70_000), { cause: new Error("REASON") }),
+          new Dead("unpaid", { cause: new Error("REASON") }),
+          new Retry("busy", { cause: "REASON" }),
+          { why: "REASON" },
+          circle,
+          proxy,
+        ];
+        console.warn = () => {};
+        const worker = new Worker(undefined, { log() { throw new Error("no log"); } });
+        show(await outcomesOf(errors.map((error) => () => { throw error; }), worker));
+    """)
+    assert ["REASON" in error for error in errors] == [True] * 9
+    assert unreadable
+
+
+def test_a_report_that_a_proxy_refuses_holds_up_no_other(q: LocalQueue, proxy: LossyServer, run: Run) -> None:
+    """An error that is too large is shortened. The events have the name of the report, also with next jobs."""
+    proxy.bytes_max, proxy.blocked = 10_000, b"forbidden"
+    q.enqueue_many([{"type": kind, "max_attempts": 1} for kind in ("blocked", "next", "long", "fine")])
+    program = """
+        const events = new Set();
+        const settings = { graceSeconds: 0, cleanupSeconds: 0, log: (event, { id }) => events.add(`${event} ${id}`) };
+        const worker = new Worker(undefined, settings)
+          .job("blocked", () => "forbidden")
+          .job("next", (job, context) => context.enqueueNext([{ payload: "forbidden" }]))
+          .job("long", fail("x".repeat(20_000)))
+          .job("fine", () => "fine");
+        void worker.run();
+        show((await Promise.all([client.wait(3), client.wait(4)])).map((job) => job.status));
+        await until(() => events.has("conclude_failed 2"));
+        await worker.stop();
+    """
+    assert run(program, address=proxy.url) == [["DEAD", "CONCLUDED"]]
+
+
+def test_stop_waits_for_handlers_and_the_worker_runs_again(q: LocalQueue, run: Run) -> None:
+    """A handler that stops its worker does not wait for itself. With `signals: false` there is no listener."""
+    assert run("""
+        let began = 0;
+        const worker = new Worker(undefined, { signals: false, graceSeconds: 3_600 })
+          .job("slow", async () => { began++; await pause(100); show("ended"); })
+          .job("last", async () => { await worker.stop(); });
+        await client.enqueue(null, { type: "slow" });
+        void worker.run();
+        show(await worker.run().catch((error) => error.message.split(":")[0]));
+        await until(() => began);
+        show(process.listenerCount("SIGTERM"));
+        await worker.stop();
+        show("stopped");
+        await worker.stop();
+        await client.enqueue(null, { type: "last" });
+        await worker.run();
+    """) == ["the worker runs already", 0, "ended", "stopped"]
+    assert [job.status for job in q.iter_jobs()] == ["CONCLUDED"] * 2
+
+
+def test_an_idle_worker_stops_although_its_node_is_silent(run: Run) -> None:
+    """It waits neither for its grace nor for an answer."""
+    assert run("""
+        const silent = createServer(() => void worker.stop()).listen(0, "127.0.0.1");
+        await new Promise((resolve) => silent.on("listening", resolve));
+        const worker = new Worker(`127.0.0.1:${silent.address().port}`, { graceSeconds: 3_600, answerSeconds: 3_600 });
+        await worker.job(() => {}).run();
+        silent.close(() => show("no connection is left"));
+    """) == ["no connection is left"]
+
+
+@pytest.mark.parametrize(
+    ("own", "status"),
+    [("", -signal.SIGTERM), ('process.once("SIGTERM", () => {});', 0)],
+    ids=["without a listener", "with a listener"],
+)
+def test_a_signal_ends_a_server_unless_the_program_listens(run: Run, own: str, status: int) -> None:
+    """After `run` has resolved. All workers, of both formats, share one listener."""
+    program = f"""
+        import {{ createRequire }} from "node:module";
+        const kinds = [Worker, createRequire(import.meta.url)("cqueue-client").Worker];
+        const server = createServer().listen(0, "127.0.0.1");
+        const runs = Array.from({{ length: 12 }}, (_, at) => new kinds[at % 2]().job(() => {{}}).run());
+        show(process.listenerCount("SIGINT"));
+        {own}
+        process.kill(process.pid, "SIGTERM");
+        await Promise.all(runs);
+        show("cleaned up");
+        setTimeout(() => server.close(), 3_100); // timers fire in order, so this comes after that of the worker
+    """
+    assert run(program, status=status) == [1, "cleaned up"]
+
+
+def test_middleware_sees_a_time_limit_and_cannot_lose_a_job(run: Run) -> None:
+    """Middleware that does not await `next` still gets the job its outcome."""
+    timed_out, (limit, result, error) = run("""
+        const worker = new Worker(undefined, { log, timeoutSeconds: 0.05 }).middleware((job, context, next) =>
+          next().catch((error) => show(error.name)),
+        );
+        const [limit] = await outcomesOf([() => new Promise(() => {})], worker);
+        const hasty = new Worker(undefined, { log }).middleware((job, context, next) => void next());
+        show([limit, ...(await outcomesOf([() => pause(20, "late"), () => { throw new Dead("at once"); }], hasty))]);
+    """)
+    assert (timed_out, limit, result, error) == ("TimeoutError", "timed out after 0.05 s", "late", "at once")
