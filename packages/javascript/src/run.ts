@@ -129,6 +129,7 @@ export class Run {
   async work(untilEmpty: boolean): Promise<void> {
     if (this.isStopping) return;
     const watch = setInterval(() => this.#watch(), WATCH_MS);
+    const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     let taken: Outcome | undefined;
     this.#take(untilEmpty)
       .then(
@@ -137,7 +138,7 @@ export class Run {
       )
       .finally(() => this.stop());
     // The grace begins with the stop, and not when a silent node has let the last dequeue end.
-    await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
+    await stopped;
     await this.#finish(() => taken !== undefined);
     clearInterval(watch);
     if (taken && "error" in taken) throw taken.error;
