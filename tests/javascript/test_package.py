@@ -109,7 +109,7 @@ def test_programs_of_all_pages_have_correct_types(project: Path) -> None:
                 files[-1].write_text(program)
     assert any(file.suffix == ".mts" for file in files)
     options = ["--noEmit", "--allowJs", "--checkJs", "--strict", "--noImplicitAny", "false", "--module", "nodenext"]
-    options += ["--typeRoots", str(TOOLS / "@types")]
+    options += ["--skipDefaultLibCheck", "--typeRoots", str(TOOLS / "@types")]
     command = ["node", str(TOOLS / "typescript" / "bin" / "tsc"), *options, "--types", "node", *map(str, files)]
     checked = subprocess.run(command, check=False, capture_output=True, text=True, timeout=START_S)
     assert checked.stdout == ""
