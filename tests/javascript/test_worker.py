@@ -216,3 +216,48 @@ def test_middleware_sees_a_time_limit_and_cannot_lose_a_job(run: Run) -> None:
         show([limit, ...(await outcomesOf([() => pause(20, "late"), () => { throw new Dead("at once"); }], hasty))]);
     """)
     assert (timed_out, limit, result, error) == ("TimeoutError", "timed out after 0.05 s", "late", "at once")
+
+
+def test_a_loop_that_catches_the_end_of_its_attempt_does_not_block_the_process(run: Run) -> None:
+    """Timers still fire between the steps that it tries."""
+    assert run("""
+        show(await outcomesOf([async (context, job) => {
+          await client.cancel(job);
+          await until(() => (context.log("waits"), context.reason));
+          let hasFired = false;
+          setTimeout(() => (hasFired = true));
+          for (let tries = 0; !hasFired && tries < 1_000; tries++) await context.step("a", () => 1).catch(() => {});
+          show(hasFired);
+        }]).then(() => "ended"));
+    """) == [True, "ended"]
+
+
+def test_a_middleware_calls_its_handler_once_and_in_time(run: Run) -> None:
+    """Otherwise the attempt fails. A middleware that is stuck after a wait does not keep the worker from ending."""
+    [(twice, late, skipped, _), calls] = run("""
+        const ways = [
+          (context, next) => next().catch(next),
+          (context, next) => void setTimeout(next),
+          () => "skipped",
+          (context, next) => next().then(() => context.step("audit", () => 1)),
+        ];
+        const worker = new Worker(undefined, { log, graceSeconds: 3_600, cleanupSeconds: 0.05 });
+        worker.middleware((job, context, next) => ways[job.payload](context, next));
+        const calls = [];
+        const handle = (context, job) => {
+          calls.push(job.payload);
+          return job.payload === 3 ? context.sleep("pause", { days: 1 }) : fail("handler")();
+        };
+        show(await outcomesOf(ways.map(() => handle), worker));
+        show(calls.sort());
+    """)
+    assert ("only once" in twice, "without calling next" in late, skipped, calls) == (True, True, "skipped", [0, 3])
+
+
+def test_handlers_that_wake_at_the_same_time_can_stop_their_worker(run: Run) -> None:
+    """Node.js then runs the first handler from within the list of timers, which is no callback of the program."""
+    assert run("""
+        const worker = new Worker(undefined, { log, graceSeconds: 3_600 });
+        const handle = async () => { await pause(20); await worker.stop(); return "stopped"; };
+        show(await outcomesOf([handle, handle, handle], worker));
+    """) == [["stopped"] * 3]

@@ -101,7 +101,7 @@ export class Context<Jobs = Undeclared> {
   }
 
   /**
-   * Call a function once in the life of the job: later calls of the handler get its stored result. The result is JSON,
+   * Call a function and store its result, which later calls of the handler get instead. The result is JSON,
    * so a `Date` comes back as a string; `parse` converts it, at the first call and at later ones. If the function
    * throws and the handler goes on, later calls get that error.
    *

@@ -6,9 +6,12 @@ import type { Job } from "./jobs.js";
  * Runs around every handler. `next` calls the handler, and gives its result or throws its error. If the job sleeps or
  * waits, `next` gives `undefined`, and `context.isWaiting` is true.
  *
- * The job gets what the middleware returns or throws. If the middleware returns `undefined`, the result of `next` counts.
+ * The job gets what the middleware returns or throws. After `undefined`, the result of `next` counts.
  */
 export type Middleware = (job: Job, context: Context, next: () => Promise<unknown>) => unknown;
+
+const ONCE = "a middleware can call next only once, and only before it returns; to repeat a handler, throw Retry";
+const NEVER = "a middleware has returned without calling next; to skip the handler on purpose, return a result or null";
 
 /** The result of a job. The first middleware is the outermost. */
 export async function throughMiddleware(
@@ -27,7 +30,19 @@ export async function throughMiddleware(
       pending = undefined;
     }
   };
-  const own = await first(job, context, () => (pending = context.watched(inner)));
+  let mayCall = true;
+  const next = () => {
+    if (!mayCall) return context.watched(() => Promise.reject(new Error(ONCE)));
+    mayCall = false;
+    return (pending = context.watched(inner));
+  };
+  let own: unknown;
+  try {
+    own = await first(job, context, next);
+    if (mayCall && own === undefined) throw new Error(NEVER);
+  } finally {
+    mayCall = false;
+  }
   // Middleware in the style of Express calls `next` without waiting, and must not end the job under its handler.
   if (pending) await pending;
   return own === undefined ? result : own;

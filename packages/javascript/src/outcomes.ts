@@ -7,7 +7,9 @@ export type Outcome = { result: unknown } | { error: unknown };
 export const CALLER = "cqueueOutcomeOf";
 const FRAMES_MAX = 200;
 /** Frames of Node.js that call back, such as those of emitters and streams. */
-const CALLS_BACK = /[ (]node:(?!internal\/process\/task_queues|.*async_)/;
+const CALLS_BACK = /[ (]node:(?!.*async_)/;
+/** The frame that runs microtasks. The frames below it, such as those of another timer, have not called this code. */
+const MICROTASKS = "node:internal/process/task_queues";
 
 /** Call a function, and wait for it. This never rejects. */
 export const { cqueueOutcomeOf: outcomeOf } = {
@@ -33,5 +35,5 @@ export function isAwaitedByHandler(): boolean {
   const stack = String(new Error().stack);
   Reflect.set(Error, "stackTraceLimit", limit);
   const at = stack.indexOf(CALLER);
-  return at >= 0 && !CALLS_BACK.test(stack.slice(0, at));
+  return at >= 0 && !CALLS_BACK.test(stack.slice(0, at).split(MICROTASKS)[0]!);
 }

@@ -77,7 +77,7 @@ export class Run {
   readonly #waiting: Attempt[] = [];
   #running = 0;
   /** Attempts that have ended, and whose middleware has not. */
-  #leaving = 0;
+  readonly #leaving = new Set<Attempt>();
   #isTaking = false;
   #isBeginning = false;
   /** When the first handler of this turn of the event loop began. */
@@ -159,7 +159,7 @@ export class Run {
     const { graceSeconds, cleanupSeconds } = this.#plan;
     const beganMs = now();
     const isReported = () => this.#held.size === 0 && (hasStoppedTaking() || now() >= beganMs + GIVE_BACK_MS);
-    const haveEnded = () => this.#running + this.#leaving === 0;
+    const haveEnded = () => this.#running + this.#leaving.size === 0;
     await this.#until(() => haveEnded() && isReported(), beganMs + graceSeconds * 1000);
     if (!haveEnded()) {
       for (const attempt of this.#held.values()) if (!attempt.hasEnded) attempt.context.stop("stopping");
@@ -316,7 +316,7 @@ export class Run {
       let outcome = await new AsyncResource("cqueue.job").runInAsyncScope(outcomeOf, undefined, act);
       attempt.leave = undefined;
       if (attempt.isLeft) {
-        this.#leaving--;
+        this.#leaving.delete(attempt);
         return this.#wake();
       }
       const conclusion = context.conclusionOf(outcome);
@@ -335,7 +335,9 @@ export class Run {
   #leave(attempt: Attempt, outcome: Outcome): void {
     if (!attempt.leave || attempt.isLeft) return;
     attempt.isLeft = true;
-    this.#leaving++;
+    this.#leaving.add(attempt);
+    // A middleware that calls a step now never goes on, and must not delay the end of the worker for long.
+    setTimeout(() => this.#leaving.delete(attempt), this.#plan.cleanupSeconds * 1000).unref();
     attempt.leave(outcome);
   }
 

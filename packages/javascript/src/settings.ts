@@ -67,8 +67,8 @@ export const TOKEN: Rule = {
   isSecret: true,
 };
 export const CONSUMER: Rule = {
-  expected: "a text without control characters",
-  fits: (value) => typeof value === "string" && !/\p{Cc}/u.test(value),
+  expected: "a text that is not empty and has no control characters",
+  fits: (value) => typeof value === "string" && /^\P{Cc}+$/u.test(value),
 };
 /** `readFileSync` takes a URL, too. A secret, because the mistake to expect is a key in place of its path. */
 const PATH: Rule = {
@@ -109,7 +109,7 @@ const WORKER_RULES: Record<string, Rule> = {
   },
   concurrency: wholeBetween(1, 1_000),
   prefetch: wholeBetween(0, 10_000),
-  leaseSeconds: between(1, DAY_SECONDS),
+  leaseSeconds: wholeBetween(1, DAY_SECONDS),
   timeoutSeconds: TIME_LIMIT,
   graceSeconds: between(0, DAY_SECONDS),
   cleanupSeconds: between(0, DAY_SECONDS),

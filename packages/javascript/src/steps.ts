@@ -137,7 +137,7 @@ export class Steps {
 
   /** The stored outcome of a step, or else that of its function. */
   async run(name: string, act: () => unknown, retries: Retries): Promise<Json> {
-    if (this.#isOver) return new Promise(() => {});
+    if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
     if (this.#asked.has(name) || this.#waited.has(name)) this.die(`the handler has two steps with the name ${name}`);
     this.#asked.add(name);
@@ -292,7 +292,7 @@ export class Steps {
 
   /** The result or the `ChildFailed` of each of these children. cause: the stored error, if some have failed. */
   async gather(name: string, jobs: readonly string[]): Promise<{ outcomes: Json[]; cause?: unknown }> {
-    if (this.#isOver) return new Promise(() => {});
+    if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
     const children = await this.#children(name, jobs);
     const outcome = await outcomeOf(() => this.run(gatheredName(name), () => checkAll(children), {}));
@@ -352,7 +352,7 @@ export class Steps {
   /** The first answer under these names; null: the time was over. seconds: negative ones are over at once. */
   async waitFor(names: readonly string[], seconds = SECONDS_MAX, { isSleep = false } = {}): Promise<Answered | null> {
     check("seconds", Math.max(seconds, 0), between(0, SECONDS_MAX));
-    if (this.#isOver) return new Promise(() => {});
+    if (this.#isOver || this.#left) return this.#refuse();
     this.#begin(names);
     const used = names.find((name) => this.#asked.has(name) || this.#errors.has(name));
     if (used) this.die(`the handler has two steps with the name ${used}`);
@@ -430,6 +430,13 @@ export class Steps {
   /** Make the job DEAD, whatever the handler catches. */
   die(why: string): never {
     throw (this.#left ??= new Dead(why));
+  }
+
+  /** For a step or wait that comes too late. Without the pause, a loop that catches all would block the process. */
+  async #refuse(): Promise<never> {
+    if (this.#isOver) return new Promise(() => {});
+    await sleep(POLL_MS, { ref: false });
+    throw this.#left;
   }
 
   #begin(names: readonly string[]): void {
