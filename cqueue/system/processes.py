@@ -101,8 +101,12 @@ def restart_for_forks() -> None:
 
     Otherwise Objective-C ends a fork when the fork first uses a class, if the parent had a second thread, such as that
     of `die_with_parent`. The variable is read only when a program starts. Call this function before any other work.
+
+    A program that has changed `sys.argv` is not started again, because it would repeat what it has done so far.
     """
-    if sys.platform == "darwin" and _FORK_CHECK_VARIABLE not in os.environ:
+    arguments = sys.argv[1:]
+    is_as_started = sys.orig_argv[-len(arguments) :] == arguments
+    if sys.platform == "darwin" and is_as_started and _FORK_CHECK_VARIABLE not in os.environ:
         environment = {**os.environ, _FORK_CHECK_VARIABLE: "YES"}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606 - this same program
 
