@@ -69,6 +69,7 @@ def is_established(connection: socket.socket) -> bool:
     if sys.platform == "linux":
         return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _ESTABLISHED
     try:
+        connection.send(b"")  # fails if this end has shut down its side
         connection.recv(1, socket.MSG_PEEK)
     except OSError as error:
         return isinstance(error, BlockingIOError)

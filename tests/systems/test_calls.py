@@ -77,6 +77,19 @@ def test_the_path_of_an_open_file_shows_that_it_was_deleted(tmp_path: Path) -> N
 
 
 @needs_unix
+@pytest.mark.parametrize("closing", [0, 1], ids=["this end", "the other end"])
+def test_a_half_closed_connection_is_not_established_on_macos(closing: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node would send a release to another cluster over such a connection, and the job would stay leased."""
+    monkeypatch.setattr(sockets, "sys", SimpleNamespace(platform="darwin"))
+    ends = socket.socketpair()
+    with ends[0], ends[1]:
+        ends[0].setblocking(False)
+        assert sockets.is_established(ends[0])
+        ends[closing].shutdown(socket.SHUT_WR)
+        assert not sockets.is_established(ends[0])
+
+
+@needs_unix
 def test_a_failed_full_sync_of_macos_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only a file system without `F_FULLFSYNC` gets `fsync`, which could hide that data was lost."""
     errors, synced = [errno.EIO, errno.ENOTSUP], []
