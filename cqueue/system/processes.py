@@ -127,7 +127,7 @@ def avoid_frameworks() -> None:
 
 
 class Status(NamedTuple):
-    """What Linux tells about a process. has_ended: its parent has not reaped it yet. Source: proc_pid_stat(5)."""
+    """What Linux tells about a process. has_ended: its parent has not reaped it yet. Source: proc(5)."""
 
     has_ended: bool
     parent: int
@@ -176,7 +176,7 @@ def resident_bytes() -> int:
 
 
 def own_memory() -> dict[str, int]:
-    """Sizes of this process in bytes, by their names in proc_pid_status(5).
+    """Sizes of this process in bytes, by their names in /proc/self/status.
 
     macOS has only `RssAnon`, which includes mapped files there.
     """
@@ -184,7 +184,7 @@ def own_memory() -> dict[str, int]:
 
 
 def machine_memory() -> dict[str, int]:
-    """Sizes of the machine's memory in bytes, by their names in proc_meminfo(5).
+    """Sizes of the machine's memory in bytes, by their names in /proc/meminfo.
 
     macOS has none of them, so a node there does not notice that other programs use up the memory.
     """

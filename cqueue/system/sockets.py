@@ -53,7 +53,7 @@ def stall_options(limit_ms: int) -> list[Option]:
     """The options that close a connection whose other end takes no data for so long; 0 removes the limit.
 
     Only Linux has such an option. On macOS, a client that stops reading keeps its connection, and a link between nodes
-    that was cut stays open until TCP gives up. Source: tcp(7); tcp(4) of macOS.
+    that was cut stays open until TCP gives up. Source: tcp(4) of macOS.
     """
     if sys.platform == "linux":
         return [(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)]
