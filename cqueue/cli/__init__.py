@@ -55,10 +55,10 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
     "Manage": (("jobs", "update cancel redrive purge"), ("queues", "pause resume configure limit")),
     "Other": (("bench", "bench"), ("simulate", "simulate"), ("completion", "completion")),
 }
-"""{heading in the help: modules of `cqueue.cli`, each with commands in it}."""
+"""For each heading of `cqueue --help`: pairs of a module of `cqueue.cli` and the names of commands in that module."""
 _MODULES: Final = {name: module for homes in HOMES.values() for module, names in homes for name in names.split()}
 _FORKING: Final = frozenset({"serve", "dev", "worker", "work"})
-"""The commands whose forks use the network, or run code of the user."""
+"""Commands whose forked processes use the network or run user code. On macOS, they need `restart_for_forks`."""
 
 
 SYNONYMS: Final[Mapping[str, str]] = {
@@ -80,14 +80,14 @@ SYNONYMS: Final[Mapping[str, str]] = {
     "start": "serve",
     "set": "configure",
 }
-"""What other queues and tools call our commands."""
+"""Maps command names known from other tools to cqueue's commands, for the "Did you mean" hint."""
 
 
 class _Cli(click.Group):
     """A group that imports its commands on demand and handles the errors of all of them."""
 
     def __call__(self, *args: Any, **extra: Any) -> Any:
-        """Run as a program. Collecting garbage during imports and at the exit would take a third of a short command."""
+        """Run as a program, with less garbage collection: it would take a third of a short command's time."""
         gc.set_threshold(10_000)
         atexit.register(gc.freeze)
         if not args and _FORKING.intersection(_with_command(sys.argv[1:])[:1]):
@@ -117,7 +117,7 @@ class _Cli(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """See `click.Group`. An unknown command is refused with the one that is probably meant."""
+        """Find the command named by the first argument. For an unknown name, fail and suggest the likely command."""
         name = args[0]
         if self.get_command(ctx, name) is None and not name.startswith("-"):
             meant = SYNONYMS.get(name) or next(iter(get_close_matches(name, self.list_commands(ctx), 1)), None)
@@ -171,7 +171,7 @@ class _Cli(click.Group):
 
 
 def _with_command(args: list[str]) -> list[str]:
-    """The arguments, with `serve` before them if the first one is a setting, such as `--port`."""
+    """Return the arguments, with `serve` inserted in front if they begin with a server option, such as `--port`."""
     is_setting = args and args[0].startswith("--") and _is_setting(args[0].partition("=")[0])
     return ["serve", *args] if is_setting else args
 

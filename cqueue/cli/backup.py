@@ -163,7 +163,7 @@ def inspect(file: str, *, as_json: bool) -> None:
 
 
 def _read(file: str) -> tuple[Image, memoryview, StateMachine]:
-    """Read a backup. Returns what its header says, the encoded state, which is mapped, and the state machine."""
+    """Read and verify a backup. Returns its header, the memory-mapped encoded state, and the restored state machine."""
     from cqueue.core.snapshots import UnreadableSnapshot  # noqa: PLC0415 - as above
     from cqueue.core.state_machine import StateMachine  # noqa: PLC0415
     from cqueue.raft import snapshots  # noqa: PLC0415

@@ -23,7 +23,7 @@ _PAYLOAD_BYTES_MAX: Final = 500_000
 
 
 class _Took(NamedTuple):
-    """One call: its verb, the number of jobs, and its duration."""
+    """One timed call: its operation (enqueue, dequeue or conclude), the number of jobs, and its duration."""
 
     verb: str
     jobs: int

@@ -40,16 +40,19 @@ NODE_DEFAULT: Final = "http://127.0.0.1:3000"
 TOKEN_VARIABLE: Final = "CQUEUE_TOKEN"  # noqa: S105 - a name
 CA_VARIABLE: Final = "CQUEUE_CA"
 RETRY_S_DEFAULT: Final = 4.0
-"""Longer than the connect timeout, so that another node is tried if one does not respond."""
+"""Default of `--retry`. It exceeds the connect timeout, so that there is time to try a second node."""
 RETRY_S_MAX: Final = 300.0
 
 
 class NodeOptions(NamedTuple):
     """How to reach nodes and authenticate to them.
 
-    urls: one or more nodes of one cluster. token: API token or JWT, or None. ca: PEM file with trusted CAs; None: those
-    of the system. cert, key: PEM files with the client certificate and its key, or None. retry_s: how long a call is
-    retried, in seconds. cluster: the one to ask, of several that answer as one; None: they decide.
+    urls: one or more nodes of one cluster.
+    token: the API token or JWT; None sends no token.
+    ca: a PEM file with the trusted CAs; with None, the system's CAs are trusted.
+    cert, key: PEM files with the client certificate and its private key, if any.
+    retry_s: how long a call is retried, in seconds.
+    cluster: the cluster to ask, if several clusters share the queues; with None, the nodes route the request.
     """
 
     urls: tuple[str, ...]
@@ -65,7 +68,7 @@ class NodeOptions(NamedTuple):
 
 
 def _configured(name: str, default: Any = None) -> Callable[[], Any]:
-    """A default that comes from the user's file."""
+    """Return a function that reads an option's default from the user's `config.toml`, or falls back to `default`."""
 
     def default_now() -> Any:
         found = _read_config(config_path()).get(name)
@@ -115,7 +118,7 @@ _PARAMETERS: Final = frozenset({"urls", "token_file", "ca", "cert", "key", "retr
 
 
 def _options_for(*options: Decorator) -> Decorator:
-    """Add options to a command, which gets those of nodes as its parameter `nodes`."""
+    """Make a decorator that adds `options` to a command, and passes the connection options to it as `nodes`."""
 
     def add(command: Function) -> Function:
         @wraps(command)
@@ -132,13 +135,13 @@ json_option: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print the JSON of the response; if it is a list, one item per line."
 )
 node_option: Final = _options_for(*_NODE)
-"""`--node`, and how to authenticate. There is no option for the token itself, because process lists show arguments."""
+"""Adds `--node` and the token and TLS options. No option takes the token itself: process lists show arguments."""
 nodes_option: Final = _options_for(*_NODE, _RETRY)
-"""The same and `--retry`, for commands that `connect`."""
+"""Adds `--node`, the token and TLS options, and `--retry`, for commands that call `connect`."""
 clusters_option: Final = _options_for(*_NODE, _RETRY, _CLUSTER)
-"""The same and `--cluster`, for commands about all queues and jobs, and about settings."""
+"""Adds the connection options, `--retry` and `--cluster`, for commands about settings or about all queues and jobs."""
 change_options: Final = _options_for(*_NODE, _RETRY, _CLUSTER, json_option)
-"""The same and `--json`."""
+"""Adds the connection options, `--retry`, `--cluster` and `--json`."""
 read_options: Final = _options_for(
     click.option(
         "--stale",
@@ -149,11 +152,14 @@ read_options: Final = _options_for(
     ),
     *(*_NODE, _RETRY, _CLUSTER, json_option),
 )
-"""The same and `--stale`. The command gets its value as `freshness`, the arguments for a request."""
+"""Adds the connection options, `--retry`, `--cluster`, `--json` and `--stale`, for commands that only read.
+
+The command receives `--stale` as `freshness`, a dict of keyword arguments for its requests.
+"""
 
 
 def node_options_of(values: Mapping[str, Any]) -> NodeOptions:
-    """The `NodeOptions` for the parsed values of the options, with defaults for those that are missing."""
+    """Build `NodeOptions` from the parsed command-line options, with defaults for missing options."""
     urls = values.get("urls") or os.environ.get(NODE_VARIABLE) or _configured("node", NODE_DEFAULT)()
     named = tuple(url.strip() for url in urls.split(",") if url.strip())
     paths = (values.get("ca"), values.get("cert"), values.get("key"))
@@ -202,18 +208,18 @@ CONFIG_KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
     "key": _TEXT,
     "retry": ((int, float), "a number"),
 }
-"""{key: its types, and what errors call them}."""
+"""For each key of `config.toml`: the allowed types, and their description for error messages."""
 
 
 def config_path() -> Path:
-    """The path of the file, whether it exists or not."""
+    """The path of the user's `config.toml`, whether the file exists or not."""
     base = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
     return Path(base) / "cqueue" / "config.toml"
 
 
 @cache
 def _read_config(file: Path) -> dict[str, Any]:
-    """The content of the file; empty if there is none."""
+    """Read and validate the user's `config.toml`. Returns an empty dict if the file does not exist."""
 
     def wrong(why: str) -> Unusable:
         return Unusable(f"{file}: {why}", exit_code=Exit.USAGE)
@@ -254,9 +260,9 @@ _HINTS: Final = (
     (retry.UNREACHABLE, "", _NODE_HINT),
     ("http_400", "", _TLS_HINT),
 )
-"""Error code, substring of the detail, hint; the first match is used."""
+"""Hints to append to errors, as (error code, substring of the error's detail, hint). The first match is used."""
 _SILENT_S_MAX: Final = 2.0
-"""How long a read may take until a message says so."""
+"""Seconds that a read may stay unanswered before the command prints a note that suggests `--stale`."""
 _STALE_HINT: Final = "--stale reads the last known state of one node"
 _STALE_NOTE: Final = f"no answer yet: there may be no majority of nodes; {_STALE_HINT}"
 _WITHOUT_MAJORITY: Final = frozenset({"no_leader", "outcome_unknown", retry.NO_ANSWER})
@@ -267,7 +273,7 @@ _ADMIN_ANSWER_S_MAX: Final = 60.0
 
 
 class _HttpOfCluster(Http):
-    """Adds the parameter `cluster` to each request, unless it is None."""
+    """An HTTP transport that adds `?cluster=NAME` to each request, if its attribute `cluster` is set."""
 
     cluster: str | None = None
 
@@ -285,20 +291,20 @@ class _Client(Client):
 
 @contextmanager
 def connect(nodes: NodeOptions, *, consumer: str | None = None, keys: bool = True) -> Iterator[Client]:
-    """Open a client for these nodes. Errors raised in the context get a hint, if there is one, and their code.
+    """Open a client for these nodes. A `CqueueError` in the block gets a hint and its code added to its message.
 
-    keys: as for `Client`.
+    keys: whether the client adds idempotency keys to its calls.
 
     Raises:
         click.BadParameter: an option for the nodes is invalid.
-        CqueueError: as for `Client`.
+        CqueueError: a call of the client failed.
     """
     with _client(_Client, nodes, consumer=consumer, timeout_s=nodes.retry_s, keys=keys) as client:
         client._policy.warns = False  # the error that follows says more
         client._http.cluster = nodes.cluster
         context = click.get_current_context(silent=True)
         options = {} if context is None else context.params
-        # Only reads have the option, and some wait for a job for as long as the user wants.
+        # Only reads have `--stale`. A read with `--wait` is slow on purpose, so it gets no note.
         can_be_stale = "freshness" in options and not options["freshness"]
         note = Timer(_SILENT_S_MAX, output.words, (_STALE_NOTE,))
         note.daemon = True
@@ -344,13 +350,13 @@ def _client(kind: type[C], nodes: NodeOptions, **options: Any) -> C:
 
 
 class _EachNodeOnce(RetryPolicy):
-    """Tries each node once. Its errors are complete sentences with hints."""
+    """A retry policy that tries each node once. Its error messages are complete sentences with hints."""
 
     _unavailable: CqueueError | None = None
-    """From a node that could not serve the request: says more than that another node cannot be reached."""
+    """The first `Unavailable` answer of a node. It is reported in preference to later errors, which say less."""
 
     def is_over(self, deadline_s: float, pause_s: float = 0.0) -> bool:  # noqa: ARG002 - as its base
-        """True after all nodes were tried, when the policy would pause."""
+        """Give up as soon as the policy would pause, which happens after every node has been tried once."""
         return pause_s > 0
 
     def error_of(self, reply: SendOutcome, node: str) -> CqueueError:
@@ -383,13 +389,13 @@ def _error_in(answer: Response, node: str) -> CqueueError:
 
 _TLS_ERROR: Final = re.compile(r"\[SSL: (\w+)\] (?:certificate verify failed: )?(.*) \(_ssl")
 _UNKNOWN_CA: Final = re.compile("self.signed|local issuer|first certificate")
-"""In OpenSSL's messages for X509_V_ERR_... 18 to 21."""
+"""Matches OpenSSL's messages about a certificate from an unknown CA (X509_V_ERR_... 18 to 21)."""
 _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"})
 """OpenSSL's reasons for a response that is not TLS."""
 
 
 def _why_no_tls(why: str) -> str | None:
-    """Why the TLS handshake failed, so that the request was not sent; None for other errors."""
+    """Explain the connection error `why` if it is a failed TLS handshake, which sends no request; else return None."""
     reason, message = found.groups() if (found := _TLS_ERROR.search(why)) else ("", "")
     if reason == "CERTIFICATE_VERIFY_FAILED":
         hint = f"; {_CA_HINT}" if _UNKNOWN_CA.search(message) else ""
@@ -403,7 +409,10 @@ def _why_no_tls(why: str) -> str | None:
 
 
 class AdminClient(Client):
-    """For backups and cluster administration: uses the first available node, and repeats nothing that may be done."""
+    """A client for backups and cluster administration. It never resends a request that may have taken effect.
+
+    It uses the first available node.
+    """
 
     _policy_type = _EachNodeOnce
 
@@ -458,7 +467,7 @@ def ask(nodes: NodeOptions, call: Request[T], *, as_json: bool) -> T | None:
 def ask_each(
     nodes: NodeOptions, calls: Iterable[Request[T]], record_of: Callable[[T], output.Pairs], *, as_json: bool
 ) -> None:
-    """Run requests about one thing each, and then print the results."""
+    """Run all requests, then print each result: as JSON, or as the names and values that `record_of` returns."""
     with connect(nodes) as client:
         results = [client.run(with_body(call)) for call in calls]
     for position, (body, found) in enumerate(results):
@@ -471,7 +480,7 @@ def ask_each(
 
 
 def with_body(call: Request[T]) -> Request[tuple[bytes, T]]:
-    """The same request, with a result of (response body as received, decoded result)."""
+    """Wrap a request so that its result is the pair (raw response body, decoded result)."""
 
     def read(body: bytes) -> tuple[bytes, T]:
         return body, call.read(body)
@@ -492,7 +501,7 @@ def items_of(body: bytes, name: str) -> list[msgspec.Raw]:
 def all_items(
     nodes: NodeOptions, call: Callable[..., Request[Any]], name: str, **which: Any
 ) -> tuple[list[msgspec.Raw], list[Any]]:
-    """The items of a list, as raw JSON and decoded. The arguments are those of `pages`."""
+    """Fetch all pages of a listing, and return its items twice: as raw JSON, and decoded. See `pages` for arguments."""
     with connect(nodes) as client:
         found = list(pages(client, call, name, **which))
     return [item for raw, _ in found for item in raw], [item for _, page in found for item in getattr(page, name)]
@@ -501,10 +510,12 @@ def all_items(
 def pages(
     client: Client, call: Callable[..., Request[Any]], name: str, limit: int | None = None, **which: Any
 ) -> Iterator[tuple[list[msgspec.Raw], Any]]:
-    """Yield the pages of a list: the items as raw JSON, and the decoded page.
+    """Fetch a listing page by page, and yield for each page its items as raw JSON, and the decoded page.
 
-    call: builds the request for a page. name: the field of the response with the items. limit: maximum number of items
-    in all pages. which: other arguments of `call`.
+    call: builds the request for a page.
+    name: the field of the response that holds the items.
+    limit: the maximum number of items in all pages; None fetches all items.
+    which: further arguments for `call`.
     """
     cursor, left = None, limit
     while True:

@@ -36,7 +36,7 @@ _RESULTS: Final = {
     "differ": ("the members' states DIFFER", Exit.REFUSED),
     "incomplete": ("no states differ, but some members did not report; try again", Exit.UNAVAILABLE),
 }
-"""Result of a comparison: sentence and exit code."""
+"""For each result of `cqueue cluster verify`: the sentence to print, and the exit code."""
 _WARNING: Final = """\
 This makes {members} the whole cluster, whatever other nodes there were.
  - What only the others had is lost, though it was acknowledged: jobs, leases, conclusions.
@@ -98,7 +98,7 @@ def status(nodes: NodeOptions, *, as_json: bool) -> None:
 
 
 def _warnings(view: Cluster) -> Iterator[str]:
-    """What needs action by the operator, and the change in progress."""
+    """Yield a message for each problem that needs an operator, and for a cluster change that is in progress."""
     if view.node not in [member.id for member in view.members]:
         yield f"{view.node}, which was asked, is not a member"
     if view.leader is None:
@@ -162,7 +162,7 @@ def transfer(to: str | None, nodes: NodeOptions, *, as_json: bool) -> None:
 
 
 def _order(nodes: NodeOptions, call: Request[Members], done: str = "", *, as_json: bool) -> None:
-    """Run a request and print its result. done: what it has done; by default, names the leader."""
+    """Request a membership or leadership change, then print the message `done` (or the leader) and the members."""
     found = _ask(nodes, call, as_json=as_json)
     if not as_json:
         output.words(f"{done or f'{found.leader} leads'}; the members are {', '.join(found.members)}")
@@ -245,7 +245,7 @@ def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
 
 
 def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
-    """Make the node whose log goes furthest the whole cluster. Without `members`, the others are added to it."""
+    """Make the running node with the most up-to-date log a new cluster. Without `members`, add the other nodes."""
     found: dict[str, tuple[Cluster, NodeOptions]] = {}
     for url in nodes.urls:
         alone = nodes._replace(urls=(url,))

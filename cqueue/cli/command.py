@@ -1,7 +1,7 @@
-"""What all commands are made of: `Command`, whose help has examples and exit codes, and the stand-ins for the server's.
+"""Shared parts of all CLI commands: the `Command` class, exit codes, and placeholders for unavailable commands.
 
-The published cqueue-client has all modules of `cqueue.cli`, but of the server only what its own commands need. The one
-that pip builds from a repository has all modules, and the label `+server` in its version (pyproject.toml).
+The published cqueue-client has all modules of `cqueue.cli`, but only the server modules that client commands need.
+A cqueue-client that pip builds from a repository has all modules, and `+server` in its version (pyproject.toml).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cqueue.errors import CqueueError, OutcomeUnknown, Unavailable, Unusable
 
 
 class Exit(IntEnum):
-    """The exit codes of all commands. meaning: for `--help` and docs/cli.md.
+    """The exit codes of all commands, each with a `meaning` that `--help` and docs/cli.md show.
 
     66, 69 and 75 are from sysexits.h; codes above 128 are 128 + signal number.
     """
@@ -67,9 +67,10 @@ COMMON: Final = (*LOCAL, Exit.UNAVAILABLE, Exit.UNKNOWN, Exit.INTERRUPTED)
 
 
 class Command(click.Command):
-    """See `click.Command`.
+    """A click command whose help ends with examples and exit codes.
 
-    examples: pairs of a command line and its description. ends: exit codes of the command.
+    examples: pairs of a command line and its description.
+    ends: the exit codes that the command can return.
     """
 
     def __init__(
@@ -105,13 +106,13 @@ def with_options(command: Function, *options: Decorator) -> Function:
 def number_option(
     flag: str, text: str, default: float, least: float, most: float | None = None, *, metavar: str | None = None
 ) -> Decorator:
-    """An option for a number within a range, whole if its default is. The help shows both."""
+    """Make an option for a number in a range, an integer if `default` is. The help shows the range and the default."""
     kind = click.FloatRange if isinstance(default, float) else click.IntRange
     return click.option(flag, default=default, show_default=True, type=kind(least, most), metavar=metavar, help=text)
 
 
 def log_level_option(default: str) -> Decorator:
-    """`--log-level`."""
+    """Make the `--log-level` option."""
     from cqueue.logs import LOG_LEVELS  # noqa: PLC0415 - most commands have no log
 
     kind = click.Choice(LOG_LEVELS, case_sensitive=False)
@@ -121,14 +122,14 @@ def log_level_option(default: str) -> Decorator:
 
 
 SERVER_COMMANDS: Final = frozenset({"serve", "dev", "backup", "restore", "inspect", "token", "tls", "simulate"})
-"""Those that run parts of the server."""
+"""The commands that need the cqueue-server distribution."""
 UNIX_COMMANDS: Final = SERVER_COMMANDS - {"backup"}
-"""Those that run a node, or work on its files. `backup` only calls a node."""
+"""The commands that need Unix, because they run a node or work on its files. `backup` only calls a node."""
 _INSTALL: Final = f"pip install cqueue-server=={__version__}"
 
 
 def has_server() -> bool:
-    """Whether the server is installed. A folder would count even if pip has left only parts of it."""
+    """Whether the server is installed. Looks for a module, because pip may leave folders of a removed package."""
     return find_spec("cqueue.config") is not None
 
 
@@ -138,7 +139,7 @@ def needs_server(what: str) -> Unusable:
 
 
 def check_version() -> None:
-    """Check that both distributions have the same version: they contain parts of one program."""
+    """Raise `Unusable` if cqueue-server and cqueue-client, two parts of one program, differ in their versions."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - slow to import
 
     try:
@@ -151,7 +152,10 @@ def check_version() -> None:
 
 
 def stand_in(name: str) -> click.Command | None:
-    """If a command cannot run here: a command that takes any arguments, and fails with the remedy."""
+    """Return a placeholder for a command that needs Unix or the server where that is missing; otherwise None.
+
+    The placeholder accepts any arguments, and fails with a message that names the remedy.
+    """
     if name in UNIX_COMMANDS and not system.IS_UNIX:
         error, short_help = system.needs_unix(f"cqueue {name}"), "Needs WSL or a container."
     elif name in SERVER_COMMANDS and not has_server():

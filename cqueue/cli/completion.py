@@ -16,7 +16,7 @@ from cqueue.cli.command import Command, Exit
 
 
 class _Bash(BashComplete):
-    """Quotes completions: bash inserts them as they are, and Enter would run a command in a queue name.
+    """Bash completion that quotes its results. Otherwise bash would run shell code contained in a queue name.
 
     `compopt -o filenames` is not sufficient, because it does not quote `$` and backquotes.
     """
@@ -55,7 +55,7 @@ def _quoted(value: str, begun: str) -> str:
 
 
 class _Fish(FishComplete):
-    """Keeps commas in names: the script of click splits at each comma."""
+    """Fish completion that keeps commas in names. click's own script splits a completion at each comma."""
 
     source_template = FishComplete.source_template.replace('string split ","', 'string split -m 1 ","')
 

@@ -50,7 +50,11 @@ _KEPT: Final[list[socket.socket]] = []
 
 
 class _Node(msgspec.Struct):
-    """One node. pid: 0 if it is not running. restart_at_s: monotonic time of its next start, or None."""
+    """One node of the local cluster.
+
+    pid: the id of its process, or 0 while the node is not running.
+    restart_at_s: the monotonic time of its next start, or None if no start is planned.
+    """
 
     name: str
     colour: str
@@ -62,12 +66,12 @@ class _Node(msgspec.Struct):
 def run(port: int, addr: str, count: int, log_level: str, clock_options: str, *, with_demo: bool) -> int:
     """Run `count` nodes on `port` and the ports after it until Ctrl-C. Returns the exit code.
 
-    clock_options: those with which `cqueue dev clock` finds this cluster.
+    clock_options: the options that `cqueue dev clock` needs to find this cluster, for the welcome message.
 
     Raises:
         Unusable: a port is in use.
     """
-    from cqueue import supervisor  # noqa: PLC0415 - `cqueue dev clock` does without
+    from cqueue import supervisor  # noqa: PLC0415 - `cqueue dev clock` does not need it
 
     settings = _settings(port, addr, count, log_level)
     nodes = [
@@ -196,7 +200,10 @@ class _Terminal:
                 each.pid = self._fork(partial(_serve, each.settings, self._clock), partial(self._pass_on, each))
 
     def _fork(self, body: Callable[[int], int], take: Callable[[str], None], *, ignore_interrupt: bool = False) -> int:
-        """Run `body` in a child with the end of a pipe, and call `take` with each line from it. Returns the pid."""
+        """Fork a child that runs `body` with the write end of a pipe, and return the child's pid.
+
+        The event loop calls `take` with each line that the child writes to the pipe.
+        """
         from cqueue.processes import fork  # noqa: PLC0415 - as above
 
         reader, writer = os.pipe()
@@ -295,7 +302,7 @@ def _serve(settings: Settings, clock: _SharedClock, output: int) -> int:
 # -- the clock -------------------------------------------------------------------------------------
 
 _DAYS_MAX: Final = 3_660
-"""Maximum offset in days: the longest retention of jobs."""
+"""How many days the clock can be moved ahead in total. This equals the longest retention of jobs."""
 _AHEAD: Final = struct.Struct("<q")
 _BYTES_MAX: Final = 4_096
 _ANSWER_S_MAX: Final = 5.0
@@ -304,7 +311,7 @@ _ANSWER_S_MAX: Final = 5.0
 class _SharedClock(SystemClock):
     """A `Clock` whose wall time has an offset, shared by all forks of this process.
 
-    The offset applies to the time of the log, not to monotonic timers. Other nodes use the machine's clock.
+    The offset moves the timestamps in the Raft log, but not monotonic timers. Only `cqueue dev` uses this clock.
     """
 
     def __init__(self) -> None:
@@ -312,7 +319,7 @@ class _SharedClock(SystemClock):
 
     @property
     def ahead_s(self) -> int:
-        """The offset in seconds."""
+        """How many seconds this clock is ahead of the machine's clock."""
         ahead_s: int = _AHEAD.unpack(self._ahead[:])[0]
         return ahead_s
 
@@ -334,12 +341,12 @@ class _SharedClock(SystemClock):
 
 
 def _clock_socket(port: int) -> Path:
-    """The unix socket for commands to a `cqueue dev`, by the port of its first node."""
+    """The path of the unix socket for clock commands to the `cqueue dev` whose first node is on `port`."""
     return socket_directory() / f"cqueue-dev-{os.getuid()}" / f"{port}.sock"
 
 
 def _take_command(listener: socket.socket, clock: _SharedClock) -> None:
-    """Accept a connection, move the clock, and answer with its offset, or with why it was not moved."""
+    """Serve one `cqueue dev clock` request: move the clock, and reply with its new offset or an error message."""
     connection, _ = listener.accept()
     with connection, suppress(OSError):
         connection.settimeout(_ANSWER_S_MAX)
@@ -399,7 +406,10 @@ class _Demo:
             threading.Thread(target=body, daemon=True).start()
 
     def count(self) -> str:
-        """Check overdue jobs and return the counts. A job is done when that is confirmed."""
+        """Look up jobs that have been unfinished for long, then return a line with the counts of all demo jobs.
+
+        A job counts as done only after a node has confirmed that it is finished.
+        """
         with self._counting:
             overdue = [job_id for job_id, at_s in self._open.items() if time.monotonic() - at_s > _OVERDUE_S]
         for job_id in overdue:

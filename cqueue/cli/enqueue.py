@@ -130,9 +130,9 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
     Adds a job for each PAYLOAD, a JSON value (- reads one from stdin); without PAYLOAD, one job with the payload
     null. Several jobs are added as a whole or not at all.
 
-    With --file, adds the jobs of a file in parts and prints their number. Options apply to lines without that field,
-    and exclude a column for it. To resume after an interruption, run the same command again: no job is added twice.
-    See docs/cli.md for details.
+    With --file, adds the jobs of a file in parts and prints their number. An option such as --queue applies to lines
+    that lack that field; a table that has a column for the same field is refused. To resume after an interruption, run
+    the same command again: no job is added twice. See docs/cli.md for details.
     """
     given: Any = {name: value for name, value in options.items() if value not in (None, {}, [])}
     if file is not None:
@@ -174,7 +174,10 @@ def _enqueue(nodes: NodeOptions, payloads: list[Any], given: Any, key: str | Non
 
 
 def typed_value(typed: str, where: str, *, text: bool) -> Any:
-    """The value of the argument `where`: JSON, or with `text` a string. `-` reads it from stdin."""
+    """Parse an argument as JSON, or keep it as a string if `text` is set. The argument `-` is read from stdin.
+
+    `where` names the argument in error messages.
+    """
     typed = sys.stdin.read() if typed == _STDIN else typed
     return typed if text else json_value(typed, where, "; use --text if it is text")
 

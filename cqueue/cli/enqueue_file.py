@@ -50,14 +50,14 @@ _MARGIN_S: Final = 15.0
 _OF_A_BODY: Final = frozenset({"body_too_large", "invalid_json"})
 """Error codes about the whole request body, not about one job in it."""
 _IS_NO_JOB: Final = "unknown field"
-"""Occurs in the answer of nodes to a job with other fields."""
+"""The text in a node's error message that shows that a line has a field which jobs do not have."""
 _EXAMPLE_CHARS_MAX: Final = 1_000
 _KEYS_FULL: Final = "keys_full"
 _SEVERAL_CLUSTERS: Final = "several_clusters"
 _READ_BYTES: Final = 1 << 20
 _STDIN: Final = "-"
 PART_BYTES_MAX: Final = 1_000_000
-"""Initial limit for a body; a node accepts 1 MiB by default. `Lines.bytes_max` is lowered if it accepts less."""
+"""Initial size limit of a request body. Nodes accept 1 MiB by default; for less, `Lines.bytes_max` is lowered."""
 
 
 def enqueue(
@@ -72,8 +72,9 @@ def enqueue(
 ) -> None:
     """Add the jobs in a file and print their number.
 
-    where: path of the state file; None: keep no state. options: fields for jobs that do not have them. doubt: the
-    option `--in-doubt`.
+    where: the path of the state file, which records the progress; with None, no progress is recorded.
+    options: default values for fields that a job lacks.
+    doubt: the value of `--in-doubt`: whether to "add" or "skip" lines that an earlier run may have added.
 
     Raises:
         CqueueError: not all jobs were added. Its detail says how far the import got.
@@ -117,7 +118,7 @@ def _where(run: _Run, where: Path | None) -> str:
 
 
 def _named(error: Refused | Unavailable, lines: Lines, part: Part) -> CqueueError:
-    """Name the line in the detail of an error about one job, and the option for lines that are no jobs."""
+    """Add the file's line number to an error about one job, and suggest `--as-payload` after an unknown field."""
     if _IS_NO_JOB in error.detail:
         error.detail += f"; if each {lines.unit} is a payload, set --as-payload"
     index, _, _ = (error.pointer or "").removeprefix("/").partition("/")
@@ -180,11 +181,12 @@ def _progress(source: BinaryIO, run: _Run) -> Iterator[Callable[[], None]]:
 
 
 class State(Struct):
-    """The progress of an import: the content of the state file.
+    """The progress of an import, as stored in the state file.
 
-    run: random, part of every idempotency key. line, offset: lines and bytes of the file that are done. lines, digest,
-    sent_s: the part being sent, as its number of lines (0: none), the SHA-256 of its body, and when it was first sent
-    (Unix time in seconds).
+    run: a random id of the import, included in every idempotency key.
+    line, offset: how many lines and bytes of the file are done.
+    lines: the number of lines in the request that is being sent, or 0 if no request is pending.
+    digest, sent_s: the SHA-256 of that request's body, and when it was first sent, in Unix seconds.
     """
 
     run: str
@@ -201,9 +203,11 @@ class State(Struct):
 
 
 class _Run:
-    """One run of an import. jobs: how many it added. duplicates: how many it did not, because of unique keys.
+    """One run of an import, which sends the file in parts (batches of lines) and records its progress.
 
-    table: what the lines come from, which is described before the first job is sent; None: they are JSON.
+    jobs: how many jobs this run added.
+    duplicates: how many jobs it did not add, because their unique keys were taken.
+    table: the source table, whose columns are described to the user before the first request; None for a JSON file.
     """
 
     def __init__(self, client: Client, lines: Lines, where: Path | None, table: Table | None) -> None:
@@ -213,10 +217,10 @@ class _Run:
         self._waits = False
 
     def resume(self, doubt: str | None, sure_s: float) -> None:
-        """Continue from the state file, if there is one.
+        """Continue from the state file, if there is one, and resend the lines whose outcome is unknown.
 
-        doubt: what to do with lines that were sent more than `sure_s` seconds ago, for as long as nodes surely remember
-        the key of a part: add, skip, or None (refuse).
+        Resending is safe for `sure_s` seconds, while nodes remember the idempotency key. After that, `doubt` decides:
+        "add" resends the lines, "skip" counts them as done, and None raises `OutcomeUnknown`.
         """
         if self._where is None or not self._where.exists():
             return
@@ -246,7 +250,7 @@ class _Run:
             )
 
     def step(self) -> bool:
-        """Send the next part; False if there is none.
+        """Send the next part of the file. Returns False if no lines are left.
 
         Raises:
             CqueueError: this part was not added, or that is unknown. Earlier parts were added.
@@ -293,7 +297,7 @@ class _Run:
         self._done(part)
 
     def _describe(self, part: Part) -> None:
-        """Before the first jobs of a table are sent, print what its columns have become."""
+        """Print once, for a table, which columns set job fields and which form the payload, and the first job."""
         if self._table is not None:
             example = bytes(msgspec.json.decode(part.body, type=list[msgspec.Raw])[0]).decode()
             if len(example) > _EXAMPLE_CHARS_MAX:
@@ -331,7 +335,7 @@ class _Run:
 
 
 class _Object(Struct):
-    """Accepts any JSON object and extracts these fields."""
+    """Decodes only `depends_on` and `queue` from a line of the file, and accepts any JSON object."""
 
     depends_on: msgspec.Raw = msgspec.Raw()
     queue: msgspec.Raw = msgspec.Raw()
@@ -342,7 +346,7 @@ _payload: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def _queue_of(line: bytes) -> bytes:
-    """The queue on a line, as JSON; empty: it names none."""
+    """The `queue` field of a line, as raw JSON. The result is empty if the line has no such field or is invalid."""
     try:
         return bytes(_object(line).queue)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -350,7 +354,11 @@ def _queue_of(line: bytes) -> bytes:
 
 
 class Part(NamedTuple):
-    """Lines sent in one request. lines: as in the file, with empty ones. numbers: the line numbers of the jobs."""
+    """The lines of the file that are sent in one request.
+
+    numbers: the line number of each job in `body`.
+    lines: the lines as read from the file, including blank lines.
+    """
 
     body: bytes
     numbers: list[int]
@@ -363,10 +371,12 @@ class Part(NamedTuple):
 
 
 class Lines:
-    """Reads a file in parts.
+    """Reads a file of JSON lines in parts, each of which fits into one enqueue request.
 
-    name: of the file, for errors. options: fields for jobs that do not have them. unit: what errors call a line.
-    as_payload: each line is a payload instead of a job. of_one_queue: a part ends where the queue changes.
+    name, unit: what error messages call the file and one of its lines, such as "row".
+    options: default values for fields that a job lacks.
+    as_payload: whether each line is only a payload instead of a whole job.
+    of_one_queue: whether a part ends where the queue changes.
     """
 
     def __init__(
@@ -393,9 +403,10 @@ class Lines:
             raise Unusable(f"{self.name}: is not the file that was begun: it is shorter than what was added of it")
 
     def part(self, first: int, exactly: int = 0) -> Part:
-        """Read the next part; without lines at the end of the file.
+        """Read the next part. At the end of the file, the returned part has no lines.
 
-        first: the number of the first line. exactly: how many lines to read; 0: as many as fit.
+        first: the line number of the part's first line.
+        exactly: how many lines to read; 0 reads as many as fit into one request.
         """
         jobs: list[bytes] = []
         numbers: list[int] = []
@@ -419,7 +430,7 @@ class Lines:
         return Part(b"[" + b",".join(jobs) + b"]", numbers, lines)
 
     def at(self, number: int) -> str:
-        """The name of a line in errors."""
+        """Describe a line for an error message, as in `jobs.csv, line 7`."""
         return f"{self.name}, {self.unit} {number}"
 
     def put_back(self, part: Part) -> None:
@@ -427,7 +438,7 @@ class Lines:
         self._ahead.extendleft(reversed(part.lines))
 
     def _whole(self, line: bytes, number: int) -> bytes:
-        """The job on a line, with the options."""
+        """Validate a line and return its job as JSON, with the command-line options as defaults for missing fields."""
         if self._as_payload:
             self._decoded(_payload, line, number)
             return self._before + line + b"}"

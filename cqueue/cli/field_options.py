@@ -1,4 +1,4 @@
-"""Makes command-line options from the fields of the client's typed dictionaries: from their types and docstrings."""
+"""Builds command-line options from the types and docstrings of the fields of the client's `TypedDict` classes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _option(name: str, kind: Any, text: str) -> Callable[..., Any]:
     if "multiple" in how:
         flag, meaning = name.removesuffix("s"), f"{meaning}; repeatable"
     meaning += f".  [default: {default}]" if default else "."
-    # Only names of fields are in backquotes.
+    # These docstrings put only field names in backquotes, so each quoted name can be shown as its flag.
     return click.option(_flag(flag), name, help=re.sub("`(.+?)`", lambda field: _flag(field[1]), meaning), **how)
 
 

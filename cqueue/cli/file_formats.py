@@ -49,11 +49,15 @@ _OTHER_FILES: Final = {
     b"<html": "a web page: save the table as CSV",
     b"<?xml": "XML: save the table as CSV",
 }
-"""How files begin that are not read, and what they are."""
+"""The first bytes of unsupported file formats, each with a description and a remedy for the error message."""
 
 
 class Records(NamedTuple):
-    """The jobs in a file, as NDJSON. unit: what errors call a line. table: the table that they come from."""
+    """The jobs in a file, as a stream of NDJSON lines.
+
+    unit: the word for a line in error messages: "line", "row" or "item".
+    table: the table that the lines were converted from, or None if the file is JSON.
+    """
 
     lines: IOBase
     unit: str
@@ -61,7 +65,7 @@ class Records(NamedTuple):
 
 
 class _Converted(IOBase):
-    """Converted lines as a file, which cannot seek."""
+    """Wraps an iterator of converted lines as a file that supports `readline`, but cannot seek."""
 
     def __init__(self, lines: Iterator[bytes], text: IOBase) -> None:
         self._lines = lines
@@ -74,14 +78,14 @@ class _Converted(IOBase):
 
 
 class _Unpacked(RawIOBase):
-    """The content of a gzip file, which cannot seek."""
+    """The decompressed content of a gzip file, as a stream that cannot seek."""
 
     def __init__(self, name: str, file: BinaryIO) -> None:
         self._name = name
         self._unpack = GzipFile(fileobj=file)
 
     def readable(self) -> bool:
-        """It is."""
+        """Return True: the stream can always be read."""
         return True
 
     def readinto(self, buffer: Any) -> int:
@@ -128,7 +132,10 @@ def read(name: str, file: BinaryIO, how: Reading, options: Collection[str] = ())
 
 
 def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", "items", "lines"]:
-    """What a file has that begins with `text`: a table, JSON in any form, or JSON lines. kind: how its name ends."""
+    """Detect a file's format from its first characters, `text`, and from `kind`, its name in lower case.
+
+    "items" means a JSON array or JSON values that span lines, and "lines" means one JSON value per line.
+    """
     first = _LINE_END(text, 1)[0]
     if how.separator is not None or kind.endswith((".csv", ".xls", ".xlsx", *_WITH_TABS)):
         return "table"
@@ -167,14 +174,14 @@ def _checked(name: str, unit: str, encoding: str, lines: Iterable[str]) -> Itera
 # -- JSON ------------------------------------------------------------------------------------------
 
 ITEM_CHARS_MAX: Final = 16_000_000
-"""Limit for an item, in characters. Longer ones indicate an unclosed bracket."""
+"""Maximum length of one JSON value in a file, in characters. A longer value indicates an unclosed bracket."""
 _NEXT: Final = re.compile(r"[^ \t\r\n\ufeff]").search
 # Used only to find the end of each value, so numbers need no conversion.
 _find_end: Final = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
 
 
 class _Values:
-    """Reads one value after the other. at: the position in the buffer, which `take` and the caller advance."""
+    """Reads consecutive JSON values from a text stream. `take` and the caller advance `at`, the buffer position."""
 
     def __init__(self, text: TextIOBase) -> None:
         self._text = text
@@ -191,10 +198,10 @@ class _Values:
         return found[0]
 
     def take(self) -> str:
-        """Return the next value with its original text.
+        """Consume the next JSON value, and return its original text.
 
         Raises:
-            ValueError: there is none.
+            ValueError: no valid JSON value follows.
         """
         while True:
             try:
@@ -216,7 +223,7 @@ class _Values:
 
 
 def json_items(name: str, text: TextIOBase) -> Iterator[str]:
-    """Yield the values of an array, or values that follow each other, each on one line. name: the file, for errors."""
+    """Yield each item of a JSON array, or each of several JSON values, as one line. Errors call the file `name`."""
     values = _Values(text)
     is_array = values.sign() == "["
     values.at += is_array
@@ -249,9 +256,9 @@ CELL_CHARS_MAX: Final = 16_000_000
 """Limit for a cell, in characters. Longer ones indicate an unclosed quote."""
 SEPARATORS: Final = (",", ";", "\t", "|")
 _SEPARATOR_IN_TEXT: Final = re.compile(r"[;\t|](?=\S)").search
-"""Finds a separator in text. Sentences have a space after a semicolon."""
+"""Finds a likely column separator in a cell. One that white space follows is ignored, as in a sentence."""
 _EMPTY: Final = " \t\r\n,;|"
-"""Characters of a row without text."""
+"""A line that has only these characters, white space and separators, counts as an empty row."""
 
 
 def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
@@ -273,7 +280,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
             separator, header, after = header[4:5], "", max(after, 2)
     found = separator or _separator_of(f"{name}, line {number}", header)
     separator = found or ","
-    # People type "name, city" with a space that belongs to neither.
+    # In a header such as "name, city", the space after the separator is not part of a cell.
     is_spaced = f"{separator} " in header and all(cell[:1] == " " for cell in header.split(separator)[1:])
     csv.field_size_limit(CELL_CHARS_MAX)
     before = number - 1
@@ -294,7 +301,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
 
 
 def _check_single(where: str, cells: list[str], option: str) -> None:
-    """Refuse a row below a header without separators if it may have several columns: the header may be a title."""
+    """Raise `Refused` if a row of a one-column table seems to have several columns: the header may be just a title."""
     other = next(filter(None, map(_SEPARATOR_IN_TEXT, cells)), None)
     if other is not None:
         raise Refused(
@@ -323,7 +330,7 @@ _DIGITS: Final = 15
 
 
 def workbook_rows(name: str, file: BinaryIO, how: Reading) -> Iterator[Row]:
-    """Read the rows of a sheet with openpyxl, with cells spelled as in a CSV file. name: of the file, for errors.
+    """Read the rows of a sheet with openpyxl, with cells spelled as in a CSV file. Errors call the file `name`.
 
     Dates and times are in ISO 8601, and numbers have the leading zeros that their format shows, as in postcodes. A
     workbook stores the results of its formulas; one that a program wrote may lack them, and is refused.
@@ -354,7 +361,7 @@ def _rows_of_sheet(name: str, source: BinaryIO, how: Reading) -> Iterator[Row]:
     width = 0
     for number, cells in enumerate(sheet.iter_rows(), 1):
         if any(cell.value is None and cell.data_type == "n" and hasattr(cell, "row") for cell in cells):
-            # These cells are empty, or have a formula without a result: only another way of reading tells.
+            # These cells are empty, or have a formula without a result: only reading the formulas tells which.
             if formulas is None:
                 again = load_workbook(source, read_only=True)[sheet.title]
                 again.reset_dimensions()

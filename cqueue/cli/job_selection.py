@@ -22,7 +22,7 @@ WEIGHT_MAX: Final = 1_000
 _STDIN: Final = "-"
 _ID_MAX: Final = 2**63 - 1
 _COMPLETION_S_MAX: Final = 1.0
-"""How long a completion is retried, in seconds. It has to respond quickly."""
+"""How long shell completion retries its request for queue names, in seconds. Short, because the user is waiting."""
 
 if TYPE_CHECKING:
     _TextType = click.ParamType[str]
@@ -79,7 +79,7 @@ queues_option: Final = click.option(
     callback=parse_queues,
     help="Queue to take jobs from; repeatable, in order of preference or with weights.",
 )
-"""The queues of a dequeue."""
+"""The repeatable `--queue` option, which names the queues to take jobs from."""
 
 
 def _job(text: str) -> dict[str, int]:
@@ -96,7 +96,7 @@ def _is_id(text: str) -> bool:
 
 
 def _jobs(_ctx: click.Context, _param: click.Parameter, texts: Sequence[str]) -> list[dict[str, int]]:
-    """Parse jobs; `-` stands for the first word of each line of stdin."""
+    """Parse `ID` or `ID:LEASE_TOKEN` arguments. For `-`, parse the first word of each line of stdin."""
     found: list[dict[str, int]] = []
     for text in texts:
         found += (
@@ -110,15 +110,15 @@ def _ids(ctx: click.Context, param: click.Parameter, texts: Sequence[str]) -> li
 
 
 held_argument: Final = click.argument("held", nargs=-1, required=True, metavar="ID[:LEASE_TOKEN]...", callback=_jobs)
-"""Jobs held by a consumer, with optional lease tokens. `-` reads them from stdin, one per line."""
+"""The argument for leased jobs: ids with optional lease tokens. `-` reads them from stdin, one per line."""
 ids_argument: Final = click.argument("ids", nargs=-1, required=True, metavar="ID...", callback=_ids)
-"""Jobs by id. `-` reads them from stdin, which accepts the output of `cqueue list`."""
+"""The argument for job ids. `-` reads the ids from stdin, which may be the output of `cqueue list`."""
 JOB_ID: Final = click.IntRange(1, _ID_MAX)
 id_argument: Final = click.argument("job_id", metavar="ID", type=JOB_ID)
 
 
 names_argument: Final = click.argument("names", nargs=-1, required=True, metavar="NAME...")
-"""Schedules or limits."""
+"""The argument for one or more names of schedules or of shared limits."""
 
 
 def ids_named(_ctx: click.Context, param: click.Parameter, texts: Sequence[str]) -> list[int]:
@@ -146,7 +146,7 @@ def tags(_ctx: click.Context, param: click.Parameter, texts: Sequence[str]) -> d
 
 
 def status_option(name: str, text: str) -> Decorator:
-    """`--status`, for any of several."""
+    """Make a repeatable `--status` option, which matches any of the given statuses. `text` begins its help."""
     kind = click.Choice(STATUSES, case_sensitive=False)
     return click.option(
         "--status", name, multiple=True, type=kind, metavar="STATUS", help=f"{text}; repeatable, for any of several."
@@ -194,7 +194,7 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
         "--created-before", metavar="TIME", help="Only jobs created before this time (RFC 3339)."
     ),
 }
-"""The options by the names of their parameters, which are those of a filter in docs/protocol.md."""
+"""The options that filter jobs, keyed by parameter name. The names are the filter fields of docs/protocol.md."""
 
 
 def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) -> Function:
@@ -210,11 +210,11 @@ def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) ->
 
 
 def as_query(which: Mapping[str, Any]) -> dict[str, Any]:
-    """A filter as `GET /jobs` takes it: its parameters are repeated, and have no plural."""
+    """Convert a job filter to query parameters of `GET /jobs`: `statuses` becomes `status`, `types` becomes `type`."""
     names = {"statuses": "status", "types": "type"}
     return {names.get(name, name): value for name, value in which.items()}
 
 
 def selection(command: Function) -> Function:
-    """Add ids and the filter options to a command, which gets one of them as `ids` or `which`."""
+    """Add an argument for job ids and the filter options to a command, which receives them as `ids` and `which`."""
     return click.argument("ids", nargs=-1, metavar="[ID...]", callback=_ids)(filter_options(command))

@@ -110,7 +110,7 @@ def dequeue(
 
 
 def _for_held(verb: str, text: str, *examples: tuple[str, str], options: Sequence[Decorator] = ()) -> click.Command:
-    """Make the command that applies `verb` to held jobs. options: their values, if given, are fields of the request."""
+    """Build a command, such as `conclude`, for leased jobs. The values of `options` become fields of its request."""
     name = verb.replace("-", "_")
 
     def command(nodes: NodeOptions, held: list[dict[str, int]], *, as_json: bool, **fields: Any) -> None:
@@ -150,7 +150,7 @@ def _run_in_order(
 
 
 def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw], *, as_json: bool) -> None:
-    """Print outcomes as a table, or `raw`, their JSON as received, with `as_json`."""
+    """Print the id and the new status or error code of each job. With `as_json`, print the node's JSON, `raw`."""
     rows = ((each.id, each.status or getattr(each, "code", None)) for each in outcomes)
     output.table(("id", "outcome"), rows, json=raw if as_json else None)
     if not as_json:
@@ -158,7 +158,7 @@ def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw
 
 
 def _print_dependents(cancelled: int) -> None:
-    """Say how many other jobs a cancel has cancelled, if any."""
+    """Print how many dependent jobs were cancelled along with the selected jobs, unless the number is 0."""
     if cancelled:
         output.words(f"dependents cancelled as well: {cancelled:,}")
 
@@ -261,10 +261,10 @@ def answer(
     is_text: bool,
     as_json: bool,
 ) -> None:
-    """Answer a job that waits for the step NAME, or will do so.
+    """Send VALUE to a job that waits, now or later, for the step NAME.
 
     VALUE is a JSON value (- reads one from stdin). `cqueue show` prints for which step a job waits. With options such
-    as --unique-key instead of an ID, this prints how many jobs were answered, and fails if there is none.
+    as --unique-key instead of an ID, this prints how many jobs were answered, and fails if no job matches.
     """
     if len(ids) + bool(which) != 1:
         raise click.UsageError("select one job by ID, or jobs with options such as --unique-key")
@@ -286,7 +286,7 @@ _DEFAULTS: Final[dict[str, dict[str, Any]]] = {
     "redrive": {"died": True},
     "purge": {"status": [status for status in STATUSES if status != "IN_PROGRESS"]},
 }
-"""The jobs that a filter without a status stands for, as a query."""
+"""For each command: the query for the jobs that it affects if no `--status` is given. Used to count those jobs."""
 
 
 def _for_selected(
@@ -296,7 +296,10 @@ def _for_selected(
     options: Sequence[Decorator] = (),
     fields_of: Callable[..., dict[str, Any]] = dict,
 ) -> click.Command:
-    """Make the command that applies `verb` to selected jobs. fields_of: the fields of the request, from the options."""
+    """Build a command, such as `cancel`, that applies `verb` to jobs selected by ids or by a filter.
+
+    `fields_of` turns the values of `options` into the fields of the request.
+    """
 
     def command(
         nodes: NodeOptions, ids: list[int], which: dict[str, Any], *, yes: bool, as_json: bool, **values: Any
@@ -338,7 +341,7 @@ def _change(
 
 
 def _confirm(client: Client, verb: str, which: dict[str, Any], *, is_forced: bool) -> None:
-    """Ask whether to change so many jobs."""
+    """Count the jobs that match the filter `which`, and ask the user to confirm applying `verb` to them."""
     fits = ", ".join(f"{name} {output.shown(value)}" for name, value in which.items())
     number = _count(client, as_query(which), {} if "statuses" in which or is_forced else _DEFAULTS[verb])
     if not number:
@@ -352,7 +355,7 @@ def _count(client: Client, wanted: dict[str, Any], default: dict[str, Any]) -> i
     except Refused as error:
         if "died" not in default or error.code != "invalid_field":
             raise
-        # Nodes of older versions do not know `died`, and redrive only these.
+        # Nodes of older versions do not know `died`, and redrive only DEAD jobs.
         return client.run(queries.count_jobs(status="DEAD", **wanted))
 
 
@@ -380,7 +383,7 @@ _from_step_option: Final = field_options(jobs.Changes, "from_step")
 def _changes_in(
     *, new_tags: dict[str, str], no_tags: bool, reset: tuple[str, ...], to_queue: str | None, **values: Any
 ) -> dict[str, Any]:
-    """The fields of an update."""
+    """Turn the options of `cqueue update` into request fields. Raises `UsageError` for conflicts or no change."""
     changes = {name: value for name, value in values.items() if value is not None}
     if new_tags and no_tags:
         raise click.UsageError("--set-tag and --no-tags: use one of them")

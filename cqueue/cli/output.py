@@ -47,7 +47,7 @@ def for_person() -> bool:
 
 @cache
 def has_rich() -> bool:
-    """Whether rich is installed, which the client does not require."""
+    """Whether the library rich is installed. It is an optional dependency of the client."""
     return find_spec("rich") is not None
 
 
@@ -88,7 +88,7 @@ _PLAIN_INT_MAX: Final = 9_999
 
 
 def first(items: Sequence[object], most: int) -> str:
-    """The first items as text, and how many more there are."""
+    """Join the first `most` items with commas, and say how many were left out: `a, b and 3 more`."""
     shown = ", ".join(map(str, items[:most]))
     return f"{shown} and {len(items) - most} more" if len(items) > most else shown
 
@@ -112,16 +112,17 @@ header_option: Final = click.option(
     callback=lambda ctx, _param, is_wanted: ctx.meta.update({_HEADER: is_wanted}),
     help="Begin with the names of the columns also without a terminal.",
 )
-"""For commands that print a `table`. Without it scripts get lines of data only, which they can read one by one."""
+"""The `--header` option of commands that print a `table`. By default, piped output has only data rows, for scripts."""
 
 
 def table(
     columns: Sequence[str], rows: Iterable[Sequence[object]], *, wide: str = "", json: Iterable[object] | None = None
 ) -> None:
-    """Print rows as a table with a header on a terminal, as tab-separated lines otherwise; see `header_option`.
+    """Print rows as a table on a terminal; otherwise as tab-separated lines, with a header only if `--header` is set.
 
-    wide: the column that takes the remaining width of the terminal. Longer text is cut, names are wrapped. Without
-    rows, nothing is printed. json: print these items instead, one per line.
+    wide: the column that takes the remaining width of the terminal. Longer text is cut, but names are wrapped.
+    json: items to print as JSON, one per line, instead of the rows.
+    Without rows, nothing is printed on a terminal.
     """
     if json is not None:
         for item in json:
@@ -146,7 +147,7 @@ def _draw(columns: Sequence[str], rows: Sequence[Sequence[Text]], wide: str) -> 
     drawn = Table(box=None, pad_edge=False, header_style="bold")
     for name, width, first in zip(columns, _widths(columns, rows, wide, target.width), rows[0], strict=True):
         side: Literal["left", "right"] = "right" if first.justify == "right" else "left"
-        # Wrap names instead of cutting them, so that they can be copied, and log lines.
+        # Wrap names instead of cutting them, so that they can be copied. Log lines and reasons are wrapped, too.
         folds = name == wide and (name in _NAMES or name in {"text", "why"})
         drawn.add_column(name, justify=side, no_wrap=not folds, overflow="fold" if folds else "ellipsis", width=width)
     for row in rows:
@@ -155,7 +156,7 @@ def _draw(columns: Sequence[str], rows: Sequence[Sequence[Text]], wide: str) -> 
 
 
 def _widths(columns: Sequence[str], rows: Sequence[Sequence[Text]], wide: str, width: int) -> list[int]:
-    """Column widths in characters. `wide` gets the remaining width; if that is little, names are shortened."""
+    """Compute column widths in characters. The column `wide` gets the rest; if too narrow, name columns shrink."""
     found = [max(len(name), *(row[i].cell_len for row in rows)) for i, name in enumerate(columns)]
     widths = [each if name == wide else min(each, _WIDTH_MAX) for name, each in zip(columns, found, strict=True)]
     if wide:
@@ -175,9 +176,9 @@ _WIDE_MIN: Final = 16
 _NARROW: Final = 8
 _LEAST: Final = 5
 _NAMES: Final = frozenset({"queue", "type", "consumer"})
-"""Columns that may be cut. Numbers, times and statuses are always complete."""
+"""The columns with names, which may shrink on a narrow terminal. Numbers, times and statuses are always complete."""
 _KEPT: Final = frozenset({"id", "job", "token", "lease_token"})
-"""Numbers printed without thousands separators, so that they can be copied."""
+"""The columns whose numbers are printed without thousands separators, so that they can be copied."""
 
 
 def record(pairs: Iterable[tuple[str, object]]) -> None:
@@ -192,14 +193,14 @@ def record(pairs: Iterable[tuple[str, object]]) -> None:
     drawn.add_column(style="bold", no_wrap=True)
     drawn.add_column(overflow="fold")
     for name, value in pairs:
-        text = _text(name, value, "\n\t")  # such as those of a traceback
+        text = _text(name, value, "\n\t")  # keep line feeds and tabs, as in a traceback
         text.justify = "left"
         drawn.add_row(name, text)
     console().print(drawn)
 
 
 def line(value: object) -> None:
-    """Print a value as JSON on one line; bytes are JSON already.
+    """Print a value as JSON on one line. A `bytes` value is taken as JSON that is already encoded.
 
     Control characters get JSON escapes, which do not change the value.
     """
@@ -208,7 +209,7 @@ def line(value: object) -> None:
 
 
 _CONTROLS: Final = re.compile(rb"\x7f|\xc2[\x80-\x9f]|\xe2\x80[\x8e\x8f\xa8-\xae]|\xe2\x81[\xa6-\xa9]")
-"""DEL, C1 controls, line separators and bidirectional controls, in UTF-8. JSON escapes those below U+0020 itself."""
+"""DEL, C1 controls, line separators and bidirectional controls, in UTF-8. JSON already escapes all below U+0020."""
 
 
 def _json_escape(found: re.Match[bytes]) -> bytes:
@@ -231,7 +232,7 @@ def _text(name: str, value: object, kept: str = "") -> Text:
 
 
 def aligned(values: Sequence[object], widths: Sequence[int]) -> Text:
-    """Format one row of an endless table, for `console().print`. Longer values shift the columns after them."""
+    """Format one row of streamed output, padded to fixed `widths`. A longer value shifts the columns after it."""
     from rich.text import Text  # noqa: PLC0415
 
     drawn = Text(no_wrap=True, overflow="ellipsis")
@@ -242,7 +243,10 @@ def aligned(values: Sequence[object], widths: Sequence[int]) -> Text:
 
 
 def branch(guides: str, job_id: int, about: Sequence[str], *, is_marked: bool) -> None:
-    """Print one line of a job tree. about: texts after the id; empty if the job was already printed above."""
+    """Print one line of a job tree: the line-drawing prefix `guides`, the id (bold if `is_marked`), and `about`.
+
+    If `about` is empty, the job was already printed, and the line says "(see above)".
+    """
     from rich.text import Text  # noqa: PLC0415
 
     target = console()

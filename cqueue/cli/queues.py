@@ -67,7 +67,7 @@ def queues(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_jso
 
 
 def worst_first(queue: Queue) -> tuple[float, ...]:
-    """The order of the web page: what fails now, then the most dead jobs, then what waits longest."""
+    """Sort key as in the web UI: highest failure rate first, then most dead jobs, longest wait, and largest depth."""
     failed = queue.rates.get("failed", 0.0) + queue.rates.get("leases_lost", 0.0)
     return -failed, -queue.jobs.get("DEAD", 0), -(queue.oldest_age_seconds or 0.0), -queue.depth
 
@@ -129,7 +129,7 @@ def _change_each(nodes: NodeOptions, names: tuple[str, ...], call: Callable[[str
 
 
 def _warn_if_empty(client: Client, queue: Queue) -> None:
-    """Name the queue that is probably meant, as every name is valid: a queue without jobs may not exist yet."""
+    """Warn if the queue has never had a job, and suggest a similar name. Any name is valid, so typos go unnoticed."""
     if any(queue.jobs.values()) or any(queue.totals.values()):
         return
     with suppress(CqueueError):
@@ -220,9 +220,10 @@ def push(
     as_json: bool,
     **limits: int | None,
 ) -> None:
-    """Send the jobs of QUEUE to a webhook at URL, whose responses settle them.
+    """Send the jobs of QUEUE to a webhook at URL.
 
-    The nodes have to allow the host of URL with --push-hosts. `cqueue queues QUEUE` shows the state of the target.
+    The webhook's response decides whether a job is concluded or retried. The nodes have to allow the host of URL with
+    --push-hosts. `cqueue queues QUEUE` shows the state of the target.
     """
     if off and url:
         raise click.UsageError("use a URL or --off, not both")
@@ -266,7 +267,7 @@ def limit() -> None:
 @field_options(calls.Units, "max_in_progress", "rate_per_second", "rate_burst")
 @change_options
 def set_limit(nodes: NodeOptions, name: str, *, as_json: bool, **settings: Any) -> None:
-    """Create the limit NAME, or replace its settings. Those not given are off."""
+    """Create the limit NAME, or replace its settings. Omitted settings are switched off."""
     given: Any = {setting: value for setting, value in settings.items() if value is not None}
     ask_each(nodes, [calls.set_limit(name, **given)], _limit_record_of, as_json=as_json)
 
@@ -275,7 +276,10 @@ def set_limit(nodes: NodeOptions, name: str, *, as_json: bool, **settings: Any) 
 @output.header_option
 @read_options
 def list_limits(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """List all limits, and those that jobs name although they are not set: these limit nothing."""
+    """List all shared limits.
+
+    The list includes limits that jobs refer to but that are not set. Such a limit does not hold back any job.
+    """
     raw, found = all_items(nodes, calls.list_limits, "limits", **freshness)
     rows = ([value for _, value in _limit_record_of(each)] for each in found)
     output.table(_LIMIT_COLUMNS, rows, wide="limit", json=raw if as_json else None)

@@ -27,9 +27,9 @@ log = logs.of(__name__)
 
 DATABASE_VARIABLE: Final = "CQUEUE_DATABASE"
 PAUSE_S: Final = 1.0
-"""After an error of the database or the nodes."""
+"""Seconds to wait before the next try after an error of the database or the nodes."""
 COUNT_S: Final = 5.0
-"""Between counts of the rows, for metrics."""
+"""Seconds between two counts of the table's rows for the metrics."""
 
 
 @click.command(
@@ -62,8 +62,8 @@ def relay(
 ) -> None:
     """Move jobs from the table cqueue_outbox of a database to the queue, each once, until Ctrl-C or SIGTERM.
 
-    Programs write jobs there in the transaction with their other changes. The URL of the database begins with
-    postgresql:// or sqlite://, as in sqlite:///orders.db, or sqlite:////var/lib/orders.db.
+    Programs insert jobs into that table in the same transaction as their other changes. The URL of the database begins
+    with postgresql:// or sqlite://, as in sqlite:///orders.db, or sqlite:////var/lib/orders.db.
     """
     from cqueue.relay import kind_of  # noqa: PLC0415 - only this command needs it
 
@@ -93,7 +93,7 @@ def _run(
     *,
     until_empty: bool,
 ) -> None:
-    """Move rows; after an error, connect to the database again."""
+    """Move rows from the outbox table to the queue. After a database error or a node outage, pause and reconnect."""
     metrics = None if address is None else _Metrics(address)
     errors = kind.errors()
     while True:
@@ -133,11 +133,11 @@ _METRICS: Final = {
     "cqueue_outbox_oldest_age_seconds": "Age of the oldest of them.",
     "cqueue_outbox_rows_set_aside": "Rows with an error.",
 }
-"""Name and meaning, in the order of the query."""
+"""The name and help text of each metric, in the order of the columns that `_Metrics.update` selects."""
 
 
 class _Metrics:
-    """Serves the figures of the last `update` as text for Prometheus, at any path of an address."""
+    """An HTTP server that answers every path with the Prometheus metrics from the last `update`."""
 
     def __init__(self, address: str) -> None:
         from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer  # noqa: PLC0415 - only with this option
@@ -165,7 +165,7 @@ class _Metrics:
         Thread(target=server.serve_forever, daemon=True).start()
 
     def update(self, database: SQLite | PostgreSQL) -> None:
-        """Count the rows."""
+        """Refresh the metrics from the outbox table: waiting rows, the age of the oldest, and rows with an error."""
         figures = database.execute(
             f"SELECT COUNT(*) - COUNT(error), {database.oldest_age_s}, COUNT(error) FROM cqueue_outbox"  # noqa: S608 - a constant
         ).fetchone()

@@ -68,9 +68,9 @@ def schedule() -> None:
 @field_options(Template, *_JOB)
 @change_options
 def set_(nodes: NodeOptions, name: str, payload: str | None, *, as_json: bool, **options: Any) -> None:
-    """Create the schedule NAME, or change it: what is not given stays as it is.
+    """Create or change the schedule NAME. Omitted settings keep their values.
 
-    PAYLOAD is the payload of its jobs, a JSON value. Prints the schedule with its next ten slots.
+    PAYLOAD is the payload of its jobs, a JSON value. Prints the schedule with its next ten run times.
     """
     given: Any = {option: value for option, value in options.items() if value not in (None, {})}
     job: Any = {option: given.pop(option) for option in _JOB if option in given}
@@ -85,11 +85,11 @@ def set_(nodes: NodeOptions, name: str, payload: str | None, *, as_json: bool, *
 
 
 _EXCLUDED: Final = {"cron": ("every_seconds",), "every_seconds": ("cron", "time_zone"), "missed": ("missed_max",)}
-"""Settings that a new value of another one makes invalid."""
+"""For each setting of a schedule: the stored settings that are dropped when it is given, as they may conflict."""
 
 
 def _settings(client: Client, name: str) -> dict[str, Any]:
-    """The present settings of a schedule, as JSON; none if it does not exist."""
+    """Fetch the current settings of a schedule, as raw JSON values. Returns {} if the schedule does not exist."""
     try:
         body, _ = client.run(with_body(calls.get_schedule(name)))
     except Refused as error:
@@ -113,7 +113,7 @@ def list_(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
 @names_argument
 @read_options
 def show(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_json: bool) -> None:
-    """Show schedules with their next ten slots."""
+    """Show schedules with their next ten run times."""
     ask_each(nodes, [calls.get_schedule(name, **freshness) for name in names], _record_of, as_json=as_json)
 
 
@@ -131,7 +131,7 @@ def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
 @names_argument
 @change_options
 def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
-    """Resume paused schedules. Slots that passed in the meantime are skipped."""
+    """Resume paused schedules. Runs that were due during the pause are skipped."""
     ask_each(nodes, [calls.resume_schedule(name) for name in names], _record_of, as_json=as_json)
 
 
@@ -141,7 +141,7 @@ def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None
 @click.argument("name", metavar="NAME")
 @change_options
 def run(nodes: NodeOptions, name: str, *, as_json: bool) -> None:
-    """Enqueue the job of a schedule now, in addition to its slots."""
+    """Enqueue the job of a schedule now, in addition to its regular runs."""
     started = ask(nodes, calls.run_schedule(name), as_json=as_json)
     if started is not None:
         output.echo(started.id)

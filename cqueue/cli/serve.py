@@ -16,7 +16,7 @@ from cqueue.config import ENV_PREFIX, Settings, flag_of, load, variable_of
 
 
 def _settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add an option for every setting to `command`. Values are passed as typed, None if not given."""
+    """Add an option for every setting to `command`. The command gets unparsed values, or None if omitted."""
     for spec in reversed(fields(Settings)):
         choices, metavar = spec.metadata["choices"], spec.metadata["metavar"]
         is_switch = isinstance(spec.default, bool)

@@ -44,13 +44,13 @@ def value_of(job: Job, name: str) -> Any:
 
 
 STEP_BYTES_MAX: Final = 200
-"""What is shown of the value of a step."""
+"""How many bytes of a value are shown for each step (stored intermediate result) of a job."""
 _IN_LINES: Final = frozenset(("errors", "progress", "step_errors", "steps", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
 
 
 def _shortened(value: bytes) -> msgspec.Raw | str:
-    """The JSON of a step, or its start if it is long. `--json` has all of it."""
+    """Return the JSON value of a job's step for display, cut to `STEP_BYTES_MAX`. Only `--json` shows all of it."""
     if len(value) <= STEP_BYTES_MAX:
         return msgspec.Raw(value)
     return f"{value[:STEP_BYTES_MAX].decode(errors='ignore')}… ({len(value):,} bytes; --json shows all)"
@@ -117,7 +117,7 @@ def show(
 
 
 def _brief(error: str | None) -> str | None:
-    """The error for a table on a terminal: the line that names it."""
+    """On a terminal, reduce an error, such as a traceback, to the line that names it. Otherwise keep all of it."""
     return last_line(error) if error and output.for_person() else error
 
 
@@ -134,7 +134,7 @@ def _brief(error: str | None) -> str | None:
 def log(nodes: NodeOptions, job_id: int, freshness: Any, *, as_json: bool) -> None:
     """Print the log of a job.
 
-    Prints a line for each, oldest first: time, attempt, text.
+    Prints a line for each log entry, oldest first: time, attempt, text.
     """
     found = ask(nodes, queries.log(job_id, **freshness), as_json=as_json)
     if found is None:
@@ -206,7 +206,7 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
-        # A consumer has to ask for their type and queue.
+        # Fetch the ready jobs, so that the explanation can name the type and queue that a consumer has to ask for.
         ready = [] if as_json else [each.id for _, each in found if not _READY.isdisjoint(each.reasons)]
         jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in ready}
     rows = ((each.id, each.status, _why(each, jobs.get(each.id)), each.until) for _, each in found)
@@ -216,12 +216,12 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
 
 
 def _why(found: Explanation, job: Job | None) -> str:
-    """The reasons as text. job: the job itself, if a consumer could take it."""
+    """Explain in words why a job is not running. `job` is None unless the job is ready and only needs a consumer."""
     values = found.ahead, output.first(found.waits_for, 5), found.waits_for[-1] if found.waits_for else ""
     kind = job and f"{job.type}{' (that of jobs without one)' if job.type == TYPE_DEFAULT else ''}"
     names = [name for name in found.reasons if name != "no_consumer"]
     if len(names) < len(found.reasons):
-        # What is missing comes first: without a consumer, being the next one says nothing.
+        # Name the missing consumer first: without a consumer, it does not matter that the job is next in line.
         names = ["no_consumer", *(["before"] if found.ahead else [])]
     reasons = [_REASONS.get(name, name).format(*values, job=job, type=kind) for name in names]
     if found.children is not None:
@@ -315,8 +315,8 @@ _FEWER: Final[Mapping[str, Sequence[str]]] = {
 def events(nodes: NodeOptions, *, as_json: bool, **wanted: Any) -> None:
     """Follow the changes of jobs until Ctrl-C.
 
-    Prints a line for each change: place, time, job, event, status, queue, type, error. To continue after a change,
-    pass its place to --after.
+    Prints a line for each change: place, time, job, event, status, queue, type, error. The place is the position in the
+    stream of changes: pass it to --after to continue after that change.
     """
     given: Any = {name: list(value) if isinstance(value, tuple) else value for name, value in wanted.items() if value}
     console = output.console() if output.for_person() else None
@@ -334,7 +334,7 @@ def events(nodes: NodeOptions, *, as_json: bool, **wanted: Any) -> None:
 
 
 def _as_json(event: Event) -> dict[str, Any]:
-    """The event as JSON in the format of the HTTP API, with its place, which the API sends as the event id."""
+    """Convert an event to the HTTP API's JSON fields, plus `place`: its stream position, the API's event id."""
     time = event.at.astimezone(UTC).replace(tzinfo=None).isoformat(timespec="milliseconds") + "Z"
     fields = {"place": event.place, **{name: getattr(event, name) for name in event.__struct_fields__[:-1]}, "at": time}
     return {name: value for name, value in fields.items() if value not in (None, 0)}
@@ -353,9 +353,9 @@ def _as_json(event: Event) -> dict[str, Any]:
 def graph(nodes: NodeOptions, job_id: int, freshness: Any, *, as_json: bool) -> None:
     """Show a job and all jobs connected to it as dependents or children, as a tree.
 
-    Each job is below its parent and below every job that it depends on; what is below it is shown only once. Without a
+    Each job is below its parent and below every job that it depends on; its own subtree is shown only once. Without a
     terminal, prints a line for each job: id, status, type, queue, and the IDs that it depends on. If there are
-    children, each line also has the ID of the job's parent, and how its own children stand.
+    children, each line also has the ID of the job's parent, and the progress of the job's own children.
     """
     found = ask(nodes, queries.graph(job_id, **freshness), as_json=as_json)
     if found is None:
@@ -378,7 +378,7 @@ def _row_of(node: Node) -> tuple[Any, ...]:
 
 
 def _above(node: Node) -> set[int]:
-    """The ids of the jobs below which this one is shown."""
+    """The ids of the jobs directly above `node` in the printed tree: its parent and the jobs that it depends on."""
     return {*node.depends_on, *([node.parent_id] if node.parent_id else [])}
 
 

@@ -1,4 +1,7 @@
-"""`cqueue simulate`: runs seeds and scenarios, and prints their verdicts. Imports the simulator only when it runs."""
+"""`cqueue simulate`: runs simulated clusters under random or scripted faults, and prints the results.
+
+The simulator is imported only when the command runs.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +94,7 @@ def simulate(  # noqa: PLR0917 - click passes them by name
 
 
 def _report(verdicts: list[Verdict], nodes: int, seconds: float, *, as_json: bool, trace: bool) -> bool:
-    """Print the verdicts of seeds; whether one failed."""
+    """Print the results of the simulated runs, one run per seed. Returns True if any run had a violation."""
     verdicts.sort(key=lambda verdict: verdict.seed)
     failed = [verdict for verdict in verdicts if verdict.violations]
     for verdict in verdicts if trace else failed[:_SHOWN_MAX]:
@@ -128,14 +131,14 @@ def fresh(count: int) -> range:
 
 
 def _run(seeds: range, **how: Any) -> list[Verdict]:
-    """Run seeds one after the other, in this process. how: see `cqueue.simulation.runner.run`."""
+    """Simulate one run per seed in this process. `how` holds keyword arguments for `cqueue.simulation.runner.run`."""
     from cqueue.simulation import runner  # noqa: PLC0415 - as above
 
     return [runner.run(seed, **how) for seed in seeds]
 
 
 def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes: int) -> Iterator[list[Verdict]]:
-    """Yield verdicts as they arrive. processes: 0 for one per core."""
+    """Run the seeds in a process pool, and yield results as they arrive. `processes=0` starts one process per core."""
     if len(seeds) == 1 or processes == 1:
         yield from (run(range(seed, seed + 1)) for seed in seeds)
         return
@@ -159,7 +162,7 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
 
 
 def _follow_parent(parent_pid: int) -> None:
-    """In a process of the pool: leave Ctrl-C to the command, and end when the command is killed."""
+    """Set up a pool process: ignore Ctrl-C, which the parent handles, and die when the parent dies."""
     from cqueue.system.processes import die_with_parent  # noqa: PLC0415 - only these processes need it
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)

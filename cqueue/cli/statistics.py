@@ -1,4 +1,4 @@
-"""Commands about what happens now and what happened lately: `cqueue status`, `history`, `failures` and `consumers`."""
+"""Commands that report current and recent activity: `cqueue status`, `history`, `failures` and `consumers`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def status(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
 
 
 def _lines(found: StatusReport) -> Iterator[str]:
-    """The report in the words of the web page."""
+    """Yield the lines that `cqueue status` prints, worded like the web UI."""
     yield _title(found)
     for cluster in found.clusters:
         if cluster.problem:
@@ -76,7 +76,7 @@ def _lines_of_attention(one: Attention) -> Iterator[str]:
 
 
 def _list_errors(one: Failing | Attention, *selection: str) -> str:
-    """A line with the command that lists some jobs of a queue in trouble."""
+    """An indented line that suggests a `cqueue list --errors` command for the queue of `one`, with `selection`."""
     return f"    {_command(one.cluster, 'list', '--errors', '--queue', one.queue, *selection)}"
 
 
@@ -89,7 +89,7 @@ def _named(name: str, cluster: str | None) -> str:
 
 
 def _command(cluster: str | None, *words: str) -> str:
-    """A command to suggest. It asks the nodes that the running command asks, and this cluster."""
+    """Build a `cqueue` command line to suggest, with the connection options that the user typed, and `--cluster`."""
     context = click.get_current_context()
     for parameter in context.command.params:
         is_given = context.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
@@ -124,7 +124,7 @@ def _title_without_failures(found: StatusReport) -> str:
 
 
 def _about(failing: Failing) -> str:
-    """`since 13:42, 1.7 a second, all with the tag release:2.41.0`."""
+    """Describe the failures of a queue, as in `since 13:42, 1.7 a second, all with the tag release:2.41.0`."""
     per_second = failing.per_second
     rate = f"{per_second:.0f}" if per_second >= 10 else f"{per_second:.{2 if per_second < 0.1 else 1}f}"  # noqa: PLR2004
     parts = f"since {_clock(failing.since)}", f"{rate} a second", _shared(failing, failing.jobs)
@@ -132,7 +132,7 @@ def _about(failing: Failing) -> str:
 
 
 def _shared(found: Shared, jobs: int) -> str:
-    """What sets these jobs apart: `all with the tag release:2.41.0`; "": nothing does."""
+    """Name the tags and consumers typical of the failed jobs, as in `all with the tag release:2.41.0`, or return ""."""
 
     def some(number: int) -> str:
         return "all" if number == jobs else f"{number:,} of {jobs:,}"
@@ -142,7 +142,7 @@ def _shared(found: Shared, jobs: int) -> str:
 
 
 def _clock(at: datetime) -> str:
-    """The time in the zone of the terminal, with the day if it is another one."""
+    """Format a time in the local time zone, with the date unless it is today."""
     local = at.astimezone()
     return f"{local:%H:%M}" if local.date() == datetime.now().astimezone().date() else f"{local:%Y-%m-%d %H:%M}"
 
@@ -161,7 +161,7 @@ def _expired(one: Attention) -> str:
 
 
 _TO_REACH_NODES: Final = frozenset(("urls", "token_file", "ca", "cert", "key"))
-"""The options that a suggested command needs, too."""
+"""The connection options that are copied from the running command into a command that it suggests."""
 _REASONS: Final[Mapping[str, Callable[[Attention], str]]] = {
     "dead": _died,
     "expired": _expired,
@@ -201,7 +201,8 @@ _type_option: Final = click.option("--type", metavar="NAME", help="Only jobs of 
 def history(nodes: NodeOptions, over: str, freshness: Any, *, as_json: bool, **which: str | None) -> None:
     """Show how many jobs were enqueued, concluded and so on, and how long they took.
 
-    Times are in seconds: how long jobs were ready, and how long they ran, in the median and in the 95th percentile.
+    `wait` is how long jobs were ready before they ran, and `run` is how long they ran. Both are in seconds, as the
+    median and the 95th percentile.
     """
     given: Any = {"range": over, **{name: value for name, value in which.items() if value is not None}, **freshness}
     with connect(nodes) as client:
@@ -221,7 +222,7 @@ def _counts(figures: Figures) -> tuple[int, ...]:
 
 
 def _figures(figures: Figures) -> tuple[object, ...]:
-    """The values of the columns `_FIGURES`."""
+    """The cells of a row of `cqueue history`, in the order of `_FIGURES`: job counts, wait times and run times."""
     return (*_counts(figures), *_seconds(figures.wait_seconds), *_seconds(figures.run_seconds))
 
 
@@ -247,9 +248,9 @@ def failures(
 ) -> None:
     """List failed attempts, grouped by type and error.
 
-    Errors that differ only in ids, numbers and other values are one group. On a terminal, the dead jobs are those of
-    now, and groups that fail now come first. Otherwise prints for each, the most recent first: attempts, deaths, time,
-    type, newest job, error, ID.
+    Errors that differ only in ids, numbers and other values are one group. On a terminal, groups with recent failures
+    come first, and each shows how many of its jobs are still dead. Otherwise prints a line for each group, the most
+    recent first: attempts, deaths, time, type, newest job, error, ID.
     """
     given: Any = {name: value for name, value in which.items() if value is not None}
     order = "frequent" if frequent else "recent"
@@ -268,7 +269,7 @@ def failures(
 
 
 def _groups(client: Client, order: str, **which: Any) -> Iterator[tuple[object, FailurePage]]:
-    """All groups with the jobs behind them. Nodes of older versions do not know these."""
+    """Yield all pages of failure groups, with current counts of their jobs unless the node is too old to have them."""
     try:
         yield from pages(client, queries.failures, "failures", order=order, now=True, **which)
     except Refused as error:
@@ -282,7 +283,7 @@ _QUEUES_SHOWN_MAX: Final = 3
 
 
 def _failing_first(group: Failure) -> tuple[float, ...]:
-    """As on the web page: what failed in the last minutes, then the most dead jobs, then the most recent."""
+    """Sort key as in the web UI: most failures in the last ten minutes, then most dead jobs, then latest failure."""
     now = group.now
     if now is None:
         return 0, 0, -group.last_at.timestamp()
@@ -290,7 +291,10 @@ def _failing_first(group: Failure) -> tuple[float, ...]:
 
 
 def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: str | None) -> None:
-    """Print groups for a person: each error in full, with what a retry of its jobs needs. The others: as asked for."""
+    """Print up to `limit` failure groups for a terminal, each with its error and a command that retries its jobs.
+
+    `cluster` and `queue` are the user's `--cluster` and `--queue`, which that command repeats.
+    """
     now = datetime.now(UTC)
     for position, group in enumerate(groups[:limit]):
         if position:

@@ -1,8 +1,7 @@
-"""Converts tables with a header to jobs: what a column becomes, and how cells are spelled.
+"""Converts the rows of a table, such as a CSV file, to jobs for `cqueue enqueue --file`.
 
-A column named exactly like a field of a job sets that field; the others become text fields of the payload. Whatever may
-be meant otherwise is refused, with the name or option that decides it. `cqueue.cli.file_formats` reads
-the rows.
+A column named exactly like a field of a job sets that field; other columns become text fields of the payload. Ambiguous
+input is refused, with the column name or option that resolves it. `cqueue.cli.file_formats` reads the rows.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ from cqueue.text_input import UnreadableText, parse_json
 _FIELDS: Final = NewJob.__annotations__.keys() - {"backoff"}
 _NUMBERS: Final = {name for name, kind in get_type_hints(NewJob).items() if kind in {int, Seconds, WholeSeconds}}
 _OPTIONS: Final = {"tags": "--tag", "attributes": "--attribute"}
-"""Options of the command that are not called like their field."""
+"""The job fields whose `cqueue enqueue` option has a different name, each with that option."""
 _LETTERS: Final = partial(re.compile(r"[\W_]").sub, "")
-"""Removes what people vary in names."""
+"""Removes spaces, underscores and punctuation from a column name, so that spelling variants compare equal."""
 _SIMILARITY_MIN: Final = 0.92
-"""Ratio of `difflib` from which a name counts as a misspelled field: one letter more or less in seven."""
+"""The `difflib` similarity from which a column name counts as a misspelled job field: about one letter in seven."""
 _TOTAL: Final = re.compile(r"((grand |sub-?)?total|sum|summe|gesamt)s?:?", re.IGNORECASE).fullmatch
-"""Names of rows that sum up others, where the other cells are empty."""
+"""Matches labels such as "Total", which mark a row with empty cells as a sum of other rows rather than a job."""
 HEADER_LINE_MAX: Final = 20
-"""A later line with other cells than the header has a fault of its own, and is not the header."""
+"""Up to this line number, an error about a row that does not fit the header suggests that row as `--header-line`."""
 _COLUMNS_SHOWN_MAX: Final = 20
 _encode: Final = msgspec.json.Encoder().encode
 _number: Final = msgspec.json.Decoder(float).decode
@@ -45,13 +44,14 @@ _EXPECTED: Final = {
     "tags": "name:value,name:value",
     "attributes": "name:value,name:value",
 }
-"""What fields take that are neither numbers nor text."""
+"""For error messages: the expected format of each job field that is neither a number nor plain text."""
 
 
 class Reading(NamedTuple):
-    """Options for parsing a file. None: detect it.
+    """Options for parsing a file. An `encoding`, `separator` or `sheet` that is None is detected from the file.
 
-    header: number of the line with the column names. as_payload: the file has payloads instead of jobs.
+    header: the number of the line with the column names.
+    as_payload: whether the file holds only payloads instead of whole jobs.
     """
 
     encoding: str | None = None
@@ -63,7 +63,7 @@ class Reading(NamedTuple):
 
 
 class Row(NamedTuple):
-    """Cells, and the numbers of the first and the last line that they are in. No cells: the line is not to be read."""
+    """A table row, and the first and last line number that it spans in the file. A row without cells is skipped."""
 
     first: int
     last: int
@@ -71,9 +71,10 @@ class Row(NamedTuple):
 
 
 class Table:
-    """Reads a table as lines of JSON, one for each line of the file: a job or a payload, or an empty line.
+    """Converts table rows to JSON lines, one for each line of the file: a job, a payload, or an empty line.
 
-    name: of the file, for errors. unit: what errors call a line. options: fields that the command sets for every job.
+    name, unit: what error messages call the file and one of its lines, such as "row".
+    options: the names of the job fields that command-line options set for every job.
     """
 
     def __init__(self, name: str, unit: str, rows: Iterator[Row], how: Reading, options: Collection[str]) -> None:
@@ -84,10 +85,10 @@ class Table:
         self._names: list[str] = []
         self._fields: Collection[str] = ()
         self.columns = ""
-        """What the columns become, once the header has been read."""
+        """A message that says which columns set job fields and which form the payload. Empty before the header."""
 
     def __iter__(self) -> Iterator[str]:
-        """Convert the rows. Each line of the file gives one, which is empty if no row with text begins there."""
+        """Yield one string per line of the file: the JSON of the data row that begins on the line, or else ""."""
         for row in self._rows:
             where = f"{self._place} {row.first}"
             if not any(map(str.strip, row.cells)):
@@ -138,7 +139,7 @@ class Table:
 
 
 def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[str]:
-    """The columns that set a field of the job."""
+    """Return the column names that are job fields. Raises `Refused` for a misspelled or conflicting column."""
     for name in names:
         field = _nearly(name)
         if field is not None:
@@ -163,7 +164,7 @@ def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[s
 
 
 def _nearly(name: str) -> str | None:
-    """The field that `name` may be meant to be, such as `run_at` for `Run At`; None if there is none, or it is one."""
+    """The job field that `name` resembles, such as `run_at` for `Run At`; None for an exact match or no match."""
     if name in _FIELDS:
         return None
     letters = {_LETTERS(field): field for field in _FIELDS}

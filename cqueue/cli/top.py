@@ -32,16 +32,21 @@ if TYPE_CHECKING:
     from cqueue.client.sync_client import Client
 
 _COUNTED: Final = ("enqueued", "dequeued", "concluded", "failed")
-"""The totals of a queue that have rates."""
+"""The counters of a queue for which a rate per second is computed."""
 _FAILURES_MAX: Final = 5
 
 
 _Cell = str | tuple[str | tuple[str, str], ...]
-"""Text, or parts of it, which may have a style."""
+"""The content of a table cell: a string, or a tuple whose parts are strings or (text, style) pairs."""
 
 
 class Sample(NamedTuple):
-    """A sample. at_s: monotonic time in seconds. rates: {queue: {event: count per second}}. failures: the newest."""
+    """The state of the cluster and its queues at one refresh.
+
+    at_s: when the sample was taken, in monotonic seconds.
+    rates: for each queue, how often per second each event, such as `enqueued`, occurred since the previous sample.
+    failures: the most recent groups of failed attempts.
+    """
 
     at_s: float
     cluster: Cluster
@@ -51,7 +56,7 @@ class Sample(NamedTuple):
 
 
 def take_sample(client: Client, before: Sample | None) -> Sample:
-    """Take a sample of the cluster and all queues. Rates are since the sample `before`; without it there are none.
+    """Fetch the state of the cluster and all queues. Rates cover the time since `before`, and are empty without it.
 
     Raises:
         CqueueError: no node responds.
@@ -71,7 +76,10 @@ def take_sample(client: Client, before: Sample | None) -> Sample:
 
 
 def _without_queues(client: Client, before: Sample | None) -> Sample | None:
-    """The cluster alone if no leader is known, as the queues may have changed long ago; else the sample `before`."""
+    """Return the sample to show after a failed refresh: normally the previous sample, `before`.
+
+    If a node answers but knows no leader, return a sample without queues, because their figures may be long outdated.
+    """
     try:
         cluster = client.cluster()
     except CqueueError:
@@ -154,11 +162,11 @@ def _screen(client: Client, interval: float) -> None:
 _END: Final = "end of input"
 _LEAVE: Final = frozenset(("q", "Q", _END))
 _KEY: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z~]|.", re.DOTALL)
-"""An escape sequence, such as that of an arrow, or a character."""
+"""Matches one key press: an escape sequence, such as that of an arrow key, or a single character."""
 
 
 def _typed(until_s: float) -> list[str]:
-    """The next keys; none if there are none until this time."""
+    """Wait for key presses until the monotonic time `until_s`, and return them. The list is empty on a timeout."""
     keys = terminal.read_keys(max(until_s - time.monotonic(), 0))
     return [] if keys is None else _KEY.findall(keys) or [_END]
 
@@ -168,7 +176,7 @@ def _typed(until_s: float) -> list[str]:
 _LINES_BESIDE: Final = 7
 """Lines of the screen besides nodes, queues and failures: title, header, range, total, footer and two blank ones."""
 _NUMBERS_WIDTH: Final = 67
-"""Width of the columns of a queue besides its name."""
+"""Total width in characters of the columns of the queue table, without the name column."""
 _NAME_WIDTH_MIN: Final = 12
 _PAGE: Final = 10
 _STEPS: Final = (
@@ -182,7 +190,7 @@ _NUMBER: Final[Mapping[str, Any]] = {"justify": "right"}
 
 
 def scrolled(sample: Sample | None, size: ConsoleDimensions, first: int, key: str) -> int:
-    """The position of the first queue to show after a key."""
+    """Apply a scroll key to `first`, the index of the top queue on the screen, and return the new index."""
     last = 0 if sample is None else len(sample.queues) - _room(sample, size)
     return max(min(first + _STEPS.get(key, 0), last), 0)
 
@@ -194,13 +202,13 @@ def _room(sample: Sample, size: ConsoleDimensions) -> int:
 
 
 def _nodes_shown(sample: Sample) -> int:
-    """A node without a cluster is not listed."""
+    """The number of rows in the table of nodes. It is 0 for a single node, which is not listed."""
     members = len(sample.cluster.members)
     return members if members > 1 else 0
 
 
 def drawn(sample: Sample | None, trouble: str, size: ConsoleDimensions, first: int = 0) -> Group:
-    """Render the screen. trouble: an error message, "" for none. first: position of the first queue to show."""
+    """Render the screen, with the queues from index `first` on. A non-empty `trouble` is shown as an error message."""
     from rich.console import Group  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
@@ -230,7 +238,7 @@ def _head(cluster: Cluster) -> Iterator[str | tuple[str, str]]:
 
 
 def health_of(cluster: Cluster) -> tuple[str, str, str]:
-    """Whether the cluster can be written: a word, its style, and details."""
+    """Return the cluster's health as (label such as `writable`, rich style, text that says how many nodes are up)."""
     up = sum(member.state != "disconnected" for member in cluster.members)
     about = "" if len(cluster.members) == 1 else f": {up} of {len(cluster.members)} nodes"
     if cluster.leader is None or up <= len(cluster.members) // 2:
@@ -258,7 +266,7 @@ def _queues(sample: Sample, width: int, shown: Sequence[Queue]) -> Table:
 
 
 def _figures(sample: Sample, queues: Sequence[Queue]) -> Iterator[_Cell]:
-    """The sums of these queues."""
+    """Yield the cells of one table row for these queues together: summed job counts and rates, and the oldest age."""
     dead = sum(queue.jobs.get("DEAD", 0) for queue in queues)
     yield f"{sum(queue.depth for queue in queues):,}"
     yield f"{sum(queue.jobs.get('IN_PROGRESS', 0) for queue in queues):,}"

@@ -117,7 +117,7 @@ def work(  # noqa: PLR0917 - click passes them by name
         # By its name alone, Windows finds only a program that ends in .exe.
         worker.job(*types)(Program((program, *command[1:]), kill_after, variables, JobObjects(), Event()).run)
         sys.exit(_run(worker, until_empty=until_empty))
-    # More than `concurrency`, so that new jobs can start while cancelled ones are still being stopped.
+    # Track more programs than `concurrency`, so that new jobs can start while cancelled ones are being stopped.
     running, stopping = RunningSessions(4 * concurrency), Event()
     worker.job(*types)(Program(command, kill_after, variables, running, stopping).run)
 

@@ -1,4 +1,4 @@
-"""`cqueue worker`: imports an `App` or a `Worker` and runs it; with `--reload`, again after each change of the code."""
+"""`cqueue worker`: imports and runs an `App` or a `Worker`. With `--reload`, restarts it when the code changes."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ if TYPE_CHECKING:
     from cqueue.worker.worker import Worker
 
 _PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
-"""Has the pid of the process that watches the files, in the process that it has started."""
+"""The environment variable in which the `--reload` file watcher passes its own pid to the worker that it starts."""
 _CHECK_MS: Final = 200
 """How often the process that watches the files checks whether the worker has ended."""
 
 
 def _setting(flag: str, name: str, text: str, **details: Any) -> Decorator:
-    """An option with a variable. Without both, the worker keeps the value that its code has given it."""
+    """Make an option that also reads a `CQUEUE_WORKER_*` variable. If neither is set, the worker's own value stays."""
     variable = "CQUEUE_WORKER_" + flag.removeprefix("--").replace("-", "_").upper()
     return click.option(flag, name, envvar=variable, show_envvar=True, help=text, **details)
 
 
 class _Listed(click.Option):
-    """A repeatable option whose variable separates the values by commas."""
+    """A repeatable option whose environment variable holds a comma-separated list."""
 
     def value_from_envvar(self, ctx: click.Context) -> list[str] | None:
         text = self.resolve_envvar_value(ctx)
@@ -129,7 +129,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
         StopSignals.has_reloader = True
     elif reload:
         sys.exit(_run_and_reload(module))
-    # Until the worker has its own handlers. The first process of a container would ignore the signal.
+    # Handle SIGTERM until the worker installs its own handlers: without a handler, pid 1 of a container ignores it.
     signal.signal(signal.SIGTERM, partial(_exit_at_signal, os.getpid()))
     found = _find_worker(module, name or "app")
     log_level = options.pop("log_level")
@@ -147,7 +147,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
 
 
 def _exit_at_signal(own_pid: int, number: int, _frame: object) -> None:
-    """End the command without an error. A process that a task has forked dies of the signal as usual."""
+    """Signal handler: exit with code 0 in the process `own_pid`. In a fork made by a task, die of the signal."""
     if os.getpid() == own_pid:
         sys.exit(Exit.DONE)
     signal.signal(number, signal.SIG_DFL)
@@ -162,7 +162,7 @@ def _set_up_logging(level: str) -> None:
 
 
 def _find_worker(module: str, name: str) -> Worker:
-    """Import a module, and return its worker of this name, or a worker for its app of this name."""
+    """Import `module` and return its attribute `name` if that is a `Worker`, or a new worker if it is an `App`."""
     from cqueue.tasks.app import App  # noqa: PLC0415 - as above
     from cqueue.worker.worker import Worker  # noqa: PLC0415
 
@@ -183,7 +183,7 @@ def _find_worker(module: str, name: str) -> Worker:
 
 @contextmanager
 def _showing_traceback(module: str) -> Iterator[None]:
-    """Surrounds the import of a module. If the module's own code fails, print the traceback and exit."""
+    """Wrap the import of `module`: print the traceback if the module's own code fails, and raise `Unusable`."""
     try:
         yield
     except Exception as error:  # noqa: BLE001 - the module may raise anything
