@@ -1,4 +1,4 @@
-"""The disk of a simulated node, on which the production code stores the log and snapshots.
+"""Simulates the disk on which a node stores its log and snapshots, with crashes, errors and power cuts.
 
 The files are real, in a directory in memory. While the node's code runs, the calls that change files pass through its
 `Disk`: they can fail, crash the node, and are noted in a `Medium`, which knows what a power cut leaves.
@@ -35,16 +35,16 @@ SIZES: Final = {
     (segment, "ALLOCATED_BYTES"): 2_000,
     (raft_log, "HELD_BYTES"): 2_000,
 }
-"""Small enough for several files in a run, from which entries are read again."""
+"""Size limits that replace the real ones, so that a short run writes several log files and reads entries back."""
 LOST_SHARE: Final = 0.3
-"""The share of damage that takes a whole file instead of a byte."""
+"""The probability that `Disk.damage` deletes a whole file instead of changing one byte."""
 _CALLS: Final = (
     *("open", "mkdir", "rmdir", "unlink", "rename", "replace"),
     *("pwrite", "ftruncate", "fsync"),
 )
 _real: Final = SimpleNamespace(**{name: getattr(os, name) for name in _CALLS})
 _REMOVALS: Final[list[finalize[..., object]]] = []
-"""Delete the directories of all disks. Python does not do so at the end of worker processes."""
+"""The finalizers that delete the directories of all disks. Python does not run them when a worker process ends."""
 SECTOR_BYTES: Final = 512
 
 
@@ -53,16 +53,18 @@ class Crashed(Exception):
 
 
 class Disk:
-    """The data directory of one node, which outlives the node.
+    """The data directory of one simulated node, which survives the node's crashes and can inject faults.
 
-    crash_at_commit: "before" or "after": the next commit crashes the node; None: no.
-    calls_left: the node crashes after so many calls that change files; None: it does not.
-    commits_left: how many commits there is room for; None: unlimited.
-    fails_sync: the next sync fails.
-    making_s: average time to make a snapshot. commit_s: current duration of a commit.
-    busy_s: total duration of the commits since the last `rest`.
-    stored: (index, term) of the last entry stored; two of them if a commit was interrupted, and none at first.
-    has_failed: a call of the present process has failed. has_lost_power, is_damaged: since the last start.
+    crash_at_commit: "before" or "after" crashes the node at that point of its next write of the log. None does not.
+    calls_left: the node crashes after this many more calls that change files. None means no such crash.
+    commits_left: how many more writes of the log (commits) fit on the disk, or None for no limit.
+    fails_sync: whether the next sync of a file fails.
+    making_s: the average time to make a snapshot.
+    commit_s: how long a commit currently takes.
+    busy_s: the total duration of the commits since the last call of `rest`.
+    stored: the (index, term) of the last stored entry. Empty at first; both candidates after an interrupted commit.
+    has_failed: whether a file operation has failed since the node last crashed.
+    has_lost_power, is_damaged: whether the power was cut, or a file was damaged, since the node last started.
     """
 
     def __init__(self, world: World) -> None:
@@ -82,7 +84,7 @@ class Disk:
         self._originals = [(owner, name, getattr(owner, name)) for owner, name, _ in self._replacements]
 
     def _replaced(self) -> list[tuple[Any, str, object]]:
-        """What `in_use` replaces: (owner, name, replacement)."""
+        """List the attributes that `in_use` patches, as (module, attribute name, replacement)."""
         return [
             *((os, name, getattr(self, f"_{name}")) for name in _CALLS),
             (files, "sync", self._fsync),
@@ -97,7 +99,7 @@ class Disk:
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
-        """While the node's code runs: its changes of files pass through this object."""
+        """Patch `os` and the storage modules for a `with` block, so that file changes pass through this disk."""
         for owner, name, value in self._replacements:
             setattr(owner, name, value)
         try:
@@ -126,19 +128,19 @@ class Disk:
 
     @property
     def snapshot(self) -> bytes | None:
-        """The file with the newest snapshot; None if there is none."""
+        """The contents of the node's snapshot file, or None if there is no snapshot."""
         path = self.path / SNAPSHOT
         return path.read_bytes() if path.exists() else None
 
     def rest(self) -> float:
-        """The duration of the commits since the last call, in simulated seconds."""
+        """Return the simulated seconds that writes of the log have taken since the last call, and reset that sum."""
         busy_s, self.busy_s = self.busy_s, 0.0
         return busy_s
 
     # -- faults --------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        """End the process: its files are closed, and what it has written stays."""
+        """Simulate the end of the node's process: its threads end and its files are closed, but written data stays."""
         for thread in self._threads:
             thread.end()
         self._threads.clear()
@@ -148,23 +150,23 @@ class Disk:
         self.busy_s = 0.0
 
     def repair(self) -> None:
-        """Work from now on: no fault is still to come."""
+        """Cancel all pending faults, so that the disk is fast, has room, and causes no crash."""
         self.crash_at_commit = self.calls_left = self.commits_left = None
         self.commit_s, self.fails_sync = 0.0, False
 
     def lose_power(self, written: float) -> None:
-        """Lose what was not synced, except for about the share `written` of it. The node has crashed."""
+        """Cut the power of the crashed node: only about the share `written` of its unsynced changes survives."""
         self.has_lost_power = True
         self._medium.lose_power(written)
 
     def wipe(self) -> None:
-        """Lose everything."""
+        """Delete all of the node's files, as if the disk were replaced by an empty one."""
         self.stored = ()
         self.has_lost_power = self.is_damaged = False
         self._medium.wipe()
 
     def damage(self, random: Random) -> None:
-        """Lose a random file or byte, on disk, too."""
+        """Delete a random file, or change one of its bytes. The damage also survives a power cut."""
         # Names of unfinished files may be random.
         whole = [path for path in self.path.rglob("*") if path.is_file() and path.suffix != ".part"]
         paths = sorted(path for path in whole if path.stat().st_size)
@@ -187,7 +189,7 @@ class Disk:
             self.replace(path, bytes(contents))
 
     def replace(self, path: Path, contents: bytes) -> None:
-        """Change the contents of a file, on disk, too."""
+        """Overwrite a file, and count the new contents as synced, so that they survive a power cut."""
         path.write_bytes(contents)
         file = self._medium.find(str(path))
         if isinstance(file, File):
@@ -241,7 +243,7 @@ class Disk:
     _rename = _replace
 
     def _file(self, descriptor: int) -> File:
-        """An open file; a new object for one without a name, which a power cut deletes."""
+        """The `File` of a descriptor. A nameless file gets a throwaway object, as a power cut deletes it."""
         inode = self._medium.find(path_of(descriptor))
         return inode if isinstance(inode, File) else File()
 
@@ -274,7 +276,7 @@ class Disk:
 
 
 def _full(path: Any, dir_fd: int | None) -> str:
-    """The path that a call means."""
+    """The full path that an `os` call refers to with `path` and `dir_fd`."""
     return os.fspath(path) if dir_fd is None else f"{path_of(dir_fd)}/{os.fspath(path)}"
 
 
@@ -297,7 +299,7 @@ def remove_all() -> None:
 
 
 def _remove(path: Path) -> None:
-    """Delete the files of a disk. Another disk may be in use, which would take these calls for its own."""
+    """Delete a disk's directory with the real `os` functions, as another disk may have patched them at the moment."""
     _close_files(path)
     in_use = {name: getattr(os, name) for name in _CALLS}
     vars(os).update(vars(_real))
@@ -306,33 +308,37 @@ def _remove(path: Path) -> None:
 
 
 # -- what a power cut leaves -----------------------------------------------------------------------
-# Processes see the real files. These classes keep apart what is on disk:
+# Processes see the real files. These classes track separately what has reached the disk:
 #
-# - the contents of each file as of its last sync; each sector written since is there or not;
-# - the names in each directory as of its last sync; the changes since are there up to one of them.
+# - the contents of each file as of its last sync. Each sector written since then survives or is lost by chance.
+# - the names in each directory as of its last sync. Later changes survive in order, up to some point.
 #
 # A failed sync drops what it should have written, as Linux does: it can still be read, but counts as written, so later
 # syncs leave it out. Source: Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
 
 
 class File:
-    """A file. on_disk: its contents there. dropped: numbers of the sectors that a failed sync dropped."""
+    """Tracks which contents of one file have reached the disk, and so survive a power cut.
+
+    on_disk: the contents as of the last sync.
+    dropped: the numbers of the sectors that a failed sync lost. Later syncs skip them until they are written again.
+    """
 
     def __init__(self, on_disk: bytes = b"") -> None:
         self.on_disk = on_disk
         self.dropped: set[int] = set()
 
     def sync(self, contents: bytes) -> None:
-        """Put what was written on disk."""
+        """Record a successful sync: `contents` is now on disk, except for sectors that an earlier failed sync lost."""
         self.on_disk = self._mix(contents, self.dropped) if self.dropped else contents
 
     def drop(self, contents: bytes) -> None:
-        """Fail to do so."""
+        """Record a failed sync: the unsynced sectors of `contents` are lost, and later syncs skip them."""
         sectors = range(-(-len(contents) // SECTOR_BYTES))
         self.dropped.update(n for n in sectors if _sector(contents, n) != _sector(self.on_disk, n))
 
     def write(self, place: int, count: int) -> None:
-        """Note that `count` bytes were written, so that the next sync puts them on disk."""
+        """Note a write of `count` bytes at the offset `place`, so that the next sync stores those sectors again."""
         if self.dropped:
             self.dropped.difference_update(range(place // SECTOR_BYTES, (place + count - 1) // SECTOR_BYTES + 1))
 
@@ -341,7 +347,7 @@ class File:
         self.dropped = {number for number in self.dropped if number * SECTOR_BYTES < length}
 
     def after_power_cut(self, contents: bytes, written: float, random: Random) -> bytes:
-        """What is left. written: the probability of each unsynced sector to be there."""
+        """Return the contents after a power cut. Each unsynced sector survives with the probability `written`."""
         if contents == self.on_disk:
             return contents
         length = len(contents) if random.random() < written else len(self.on_disk)
@@ -349,7 +355,7 @@ class File:
         return self._mix(contents, missing | self.dropped)[:length].ljust(length, b"\0")
 
     def _mix(self, contents: bytes, missing: set[int]) -> bytes:
-        """These contents, but with the missing sectors as they are on disk; zero if they never were."""
+        """Return `contents` with the `missing` sectors as they are on disk, or as zeros if they were never synced."""
         mixed = bytearray(contents)
         for number in sorted(missing):
             size = len(_sector(contents, number))
@@ -359,7 +365,7 @@ class File:
 
 
 class Directory:
-    """A directory. names: as processes see them. on_disk: those there."""
+    """The entries of one directory: `names` as processes see them, and `on_disk` as a power cut would leave them."""
 
     def __init__(self) -> None:
         self.names: dict[str, Inode] = {}
@@ -370,11 +376,11 @@ Inode = File | Directory
 Place = tuple[Directory, str]
 """A directory and a name in it."""
 Change = tuple[tuple[Directory, str, Inode | None], ...]
-"""Names that change together; None: the name is gone."""
+"""Directory entries that change atomically, each as (directory, name, new inode). An inode of None deletes the name."""
 
 
 class Medium:
-    """The disk below the directory `path`, which is empty at first."""
+    """Tracks which files and names below the initially empty directory `path` are synced, to simulate power cuts."""
 
     def __init__(self, path: Path, random: Random) -> None:
         self._path = path
@@ -383,7 +389,7 @@ class Medium:
         self._changes: list[Change] = []
 
     def wipe(self) -> None:
-        """Delete everything, on disk, too."""
+        """Delete all real files and directories, and forget their synced state."""
         for each in self._path.iterdir():
             if each.is_dir():
                 shutil.rmtree(each)
@@ -393,7 +399,7 @@ class Medium:
         self._changes.clear()
 
     def find(self, path: str) -> Inode | None:
-        """The file or directory at a path; None if it is elsewhere, or has no name any more."""
+        """The tracked file or directory at `path`, or None if the path is outside this disk or does not exist."""
         root = str(self._path)
         inode: Inode | None = self._root if path.startswith(root) else None
         for name in path[len(root) + 1 :].split("/"):
@@ -402,13 +408,13 @@ class Medium:
         return inode
 
     def place(self, path: str) -> Place | None:
-        """The directory of a path, and the name in it; None if it is elsewhere."""
+        """Split `path` into its tracked parent directory and its name, or None if the parent is not on this disk."""
         parent, _, name = path.rpartition("/")
         directory = self.find(parent)
         return (directory, name) if isinstance(directory, Directory) else None
 
     def rename(self, *names: tuple[str, Inode | None]) -> None:
-        """Note that these paths now have other files, or none; all changed at once."""
+        """Record one atomic, unsynced change that points each path to a file or directory, or deletes it for None."""
         places = [(self.place(path), inode) for path, inode in names]
         change = tuple((*place, inode) for place, inode in places if place is not None)
         for directory, name, inode in change:
@@ -416,14 +422,14 @@ class Medium:
         self._changes.append(change)
 
     def delete(self, path: str) -> None:
-        """Note that a file is gone, on disk, too."""
+        """Record the deletion of a file, and sync its directory, so that a power cut does not bring the file back."""
         self.rename((path, None))
         place = self.place(path)
         if place is not None:
             self.sync(place[0])
 
     def sync(self, directory: Directory) -> None:
-        """Put the names in a directory on disk."""
+        """Simulate an fsync of a directory: the pending changes of its entries now survive a power cut."""
         later = []
         for change in self._changes:
             if any(changed is directory for changed, _, _ in change):
@@ -433,7 +439,7 @@ class Medium:
         self._changes = later
 
     def lose_power(self, written: float) -> None:
-        """Lose what was not synced, except for about the share `written` of it."""
+        """Rewrite the real files as a power cut leaves them: about the share `written` of unsynced changes stays."""
         for change in self._changes[: round(len(self._changes) * written)]:
             _apply(change)
         left = self._left(self._root, dict(_files(self._root, self._path)), written)
@@ -442,7 +448,7 @@ class Medium:
         _write(left, self._path)
 
     def _left(self, directory: Directory, paths: dict[File, Path], written: float) -> Directory:
-        """What is left of a directory. paths: those of the files that still have a name."""
+        """Build the tree that a power cut leaves of `directory`. `paths` has the real path of each named file."""
         left = Directory()
         for name, inode in directory.on_disk.items():
             if isinstance(inode, Directory):
@@ -461,7 +467,7 @@ def _sector(contents: bytes, number: int) -> bytes:
 
 
 def _apply(change: Change) -> None:
-    """Put a change on disk."""
+    """Make a change of directory entries durable, so that it survives a power cut."""
     for directory, name, inode in change:
         _set(directory.on_disk, name, inode)
 

@@ -1,7 +1,8 @@
-"""Hands out jobs of several clusters in one request: by order or weight, once for an `Idempotency-Key`, after a wait.
+"""Answers a dequeue whose queues have jobs in several clusters.
 
-Clusters are asked one after the other, then the request waits at all of them. One that is silent is left out, and what
-it hands out too late is given back.
+The clusters are asked one after the other, by the order or the weights of the queues. If none has a job, the request
+waits at all of them. A cluster that does not answer in time is skipped, and jobs that it hands out too late are
+released. A request that is repeated with its `Idempotency-Key` gets the same jobs again.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ from cqueue.web.schemas import dequeue
 from cqueue.web.schemas.parameters import KEY
 
 SINCE: Final = "cqueue.since"
-"""Key in the WSGI environment for the time since which a dequeue waits, once its wait was interrupted."""
+"""Key in the WSGI environment for the time at which a dequeue began to wait. It is set when the wait is interrupted."""
 ANSWER_S_MIN: Final = 1.0
-"""How long a cluster may take at least to say whether it has a job."""
+"""A cluster gets at least this many seconds to say whether it has a job, even if the dequeue's wait is shorter."""
 WAIT_S_MAX: Final = 60.0
 GRACE_S: Final = 0.5
-"""How much longer than its wait a request waits for a silent cluster."""
+"""Seconds beyond the end of its wait that a dequeue still waits for a cluster that has not answered."""
 AGAIN_S: Final = 0.5
-"""Pause before a request that waits asks a cluster again that could not answer."""
+"""Seconds before a waiting dequeue asks a cluster again."""
 
 _OF_EACH: Final = frozenset(("queue", "queues", "wait", "count"))
-"""Fields of a dequeue that each cluster gets with other values."""
+"""The fields of a dequeue's body that are set separately for each cluster."""
 _NO_QUEUE: Final = b'{"__type":"com.amazonaws.sqs#QueueDoesNotExist"'
 
 
@@ -49,11 +50,12 @@ decode_fields: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
 class Receiving(Struct):
-    """What a consumer wants.
+    """A consumer's dequeue, in a form that can be split into requests to several clusters.
 
-    operation: for its queues, their weights, and how many jobs; 1: the first answer that has some is enough. body_for:
-    makes the request for some of these queues, which waits for so many seconds, for up to so many jobs. wait_s: how
-    long; None: as the queue says. key: the `Idempotency-Key`; None: there is none.
+    operation: gives the queues, their weights and the count. With a count of 1, the first answer with jobs is enough.
+    body_for: builds the request body for one cluster from its queues, the seconds to wait, and the most jobs to take.
+    wait_s: how long to wait for a job, or None for the queue's default wait.
+    key: the request's `Idempotency-Key`, or None if it has none.
     """
 
     operation: Dequeue
@@ -68,7 +70,7 @@ def jobs_in(answer: Answer) -> list[Raw]:
 
 
 def is_empty(answer: Answer) -> bool:
-    """Whether a dequeue found no job. One of SQS also fails if the cluster does not have the queue."""
+    """Whether the answer to a dequeue has no job. SQS's error that the cluster lacks the queue counts as empty, too."""
     return answer.status.startswith("204") or answer.body.startswith((b'{"jobs":[]', b"{}", _NO_QUEUE))
 
 
@@ -94,7 +96,11 @@ def answer_dequeue(forwarder: Forwarder, environ: Environ) -> Answer:
 
 
 def _repeated(forwarder: Forwarder, environ: Environ, wanted: Receiving, data: bytes) -> list[Answer]:
-    """The answers that clusters gave under the key of a request: to all of it, or to its parts."""
+    """Fetch the answers with jobs that clusters stored under this dequeue's `Idempotency-Key`, without taking new jobs.
+
+    The earlier request may have gone to one cluster as a whole, or in parts to several. The list is empty if it got no
+    jobs.
+    """
     environ = environ | {FORWARDED: REPEATED}
     clusters = tuple(forwarder.clusters.by_name)
     for cluster in clusters:
@@ -107,10 +113,14 @@ def _repeated(forwarder: Forwarder, environ: Environ, wanted: Receiving, data: b
 def _parts(
     operation: Dequeue, holders: Callable[[str], Iterable[str]], turn: int, *, is_keyed: bool
 ) -> list[tuple[str, list[str], int]]:
-    """Which cluster is asked for jobs of which queues, and for how many, one after the other.
+    """Plan a dequeue as a list of (cluster, queues, most jobs to take), to be requested in that order.
 
-    That is the order of the queues. With weights each cluster gives its share first, and then what is missing.
-    is_keyed: no two parts are about the same queues of a cluster.
+    Without weights the list follows the order of the queues. With weights each cluster is asked for its share first,
+    and then for the jobs that are still missing.
+
+    holders: returns the clusters that have jobs of a queue.
+    turn: a number that differs between requests, and varies how the shares are rounded.
+    is_keyed: the dequeue has an idempotency key, so no cluster may be asked twice for the same queues.
     """
     places = [(cluster, queue) for queue in operation.queues for cluster in holders(queue)]
     if operation.weights is None:
@@ -132,7 +142,7 @@ def _parts(
 
 
 def receive_jobs(forwarder: Forwarder, environ: Environ, wanted: Receiving) -> Answer:
-    """Ask clusters for jobs, one after the other; then wait at all.
+    """Ask the clusters for jobs one after the other. If none has a job, wait at all of them for the first job.
 
     Raises:
         Unavailable: none of the clusters can answer.
@@ -148,7 +158,7 @@ def receive_jobs(forwarder: Forwarder, environ: Environ, wanted: Receiving) -> A
         left_s = None if wanted.wait_s is None else begun_s + wanted.wait_s - time.monotonic()
         if left_s is not None and left_s <= 0:
             return empty
-        if wanted.key is not None:  # a job under a key cannot be given back, as those of several waits have to be
+        if wanted.key is not None:  # poll: parallel waits release surplus jobs, which a key does not allow
             gevent.sleep(min(left_s or 0, AGAIN_S))
             continue
         late = _wait(forwarder, environ, wanted, left_s)
@@ -159,9 +169,9 @@ def receive_jobs(forwarder: Forwarder, environ: Environ, wanted: Receiving) -> A
 def _take(
     forwarder: Forwarder, environ: Environ, wanted: Receiving, holders: Callable[[str], Iterable[str]]
 ) -> tuple[list[Answer], Answer | None]:
-    """Ask clusters until there are enough jobs. The answers that have some, and one that has none.
+    """Ask clusters for jobs, without waiting, until there are enough. Return (answers with jobs, an empty answer).
 
-    A cluster that refuses the request gives the only answer.
+    The empty answer is None if no cluster gave one. If a cluster refuses the request, only that refusal is returned.
     """
     found: list[Answer] = []
     empty: Answer | None = None
@@ -172,7 +182,7 @@ def _take(
         if count <= 0:
             break
         asked = environ
-        if key is not None:  # that of the part does not depend on which clusters have jobs at the moment
+        if key is not None:  # derive a key for this part that does not depend on which clusters have jobs now
             asked = environ | {KEY: sha256(b"%b %b" % (key, " ".join([cluster, *queues]).encode())).hexdigest()}
         answer = forwarder.ask_soon(cluster, asked, wanted.body_for(queues, 0, min(count, most)), within_s)
         if answer is None or is_empty(answer):
@@ -186,7 +196,7 @@ def _take(
 
 
 def _joined(answers: list[Answer]) -> Answer:
-    """One answer with the jobs of all. If there are several, each is a list."""
+    """Merge the dequeue answers of several clusters into one list of jobs. A single answer is returned unchanged."""
     if len(answers) == 1:
         return answers[0]
     jobs = [job for answer in answers for job in jobs_in(answer)]
@@ -200,9 +210,9 @@ def _joined(answers: list[Answer]) -> Answer:
 
 
 def _wait(forwarder: Forwarder, environ: Environ, wanted: Receiving, left_s: float | None) -> Answer | None:
-    """Wait at several clusters for the first job; None: there is none.
+    """Wait at all clusters of the queues at once, and return the first answer that is not empty, or None.
 
-    The wait is over when a cluster says so: silent ones get only a short time more.
+    Once one cluster's wait has ended, the other clusters get only `GRACE_S` more. Jobs in later answers are released.
     """
     queues = wanted.operation.queues
     body = wanted.body_for(queues, left_s, wanted.operation.count)

@@ -1,4 +1,4 @@
-"""Forwards requests to clusters, the own one included, and gets their answers."""
+"""Sends an HTTP request to a named cluster, which may be this node's own cluster, and returns the answer."""
 
 from __future__ import annotations
 
@@ -27,31 +27,31 @@ from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.schemas.parameters import KEY
 
 ANSWER_S_MAX: Final = 2.0
-"""How long a cluster may take for a short answer. Without a leader it would take longer."""
+"""Seconds that a cluster has to answer a request that does not wait. A cluster without a leader would take longer."""
 LEFT_OUT_S: Final = 5.0
-"""How long one that took longer is not asked again for such answers."""
+"""Seconds for which `ask_soon` skips a cluster after that cluster has failed to answer in time."""
 MOVE_ON_S_MAX: Final = 1.0
-"""A node that took longer to refuse a request waited for a leader, as the others would. So its client decides."""
+"""A 503 after more seconds than this goes to the client: the node waited for a leader, as the next node would."""
 HANDED: Final = "Cqueue-Handed"
-"""A header with the jobs that an answer hands out, for the node that has forwarded the request."""
+"""A response header that lists the leased jobs, so that the forwarding node can release them if its client has left."""
 
 _handed: Final = re.compile(f"{HANDED}: ([^\r]*)\r\n").search
 without_node: Final = partial(
     re.compile(rf"^(?:X-Cqueue-Index|RateLimit(?:-Policy)?|{HANDED}): .*\n", re.MULTILINE).sub, ""
 )
-"""Removes the headers of an answer that are about the node which gave it."""
+"""Removes the header lines that only concern the answering node: its log index, rate limits and `Cqueue-Handed`."""
 
 
 class Forwarder:
-    """Sends requests to clusters.
+    """Sends HTTP requests to clusters: over the network to other clusters, and by a direct call to this node's own.
 
-    queues: which clusters have jobs of a queue. recalls: how often waits were interrupted, because another cluster has
-    jobs for them. turns: numbers the dequeues of this process that have weights. answer_here: answers a request of a
-    caller who was admitted already, on this node. links: to the nodes of other clusters; the one that answered last
-    comes first. recalled: {client whose wait was interrupted: when it began}.
-
-    Args:
-        link: to the own replica.
+    link: the link to this node's replica.
+    links: for each other cluster, the links to its nodes. A node that fails to answer moves to the end.
+    queues: tracks which clusters have jobs of a queue.
+    recalls: how often waiting dequeues were told to start over, because another cluster got jobs of their queues.
+    turns: a counter of this process's dequeues, which varies how jobs are shared between weighted queues.
+    answer_here: answers a request on this node, without checking the caller's access again.
+    _recalled: for each client whose wait was interrupted, the time at which the wait began.
     """
 
     def __init__(self, clusters: Clusters, settings: Settings, link: ReplicaLink) -> None:
@@ -71,11 +71,11 @@ class Forwarder:
         self.answer_here: Callable[[Environ], Answer]
 
     def ask(self, cluster: str, environ: Environ, body: Any = None) -> Answer:
-        """Get the answer of one cluster, to a request or to the same with another body.
+        """Send a request to one cluster, and return its answer. `body`, if given, replaces the body, encoded as JSON.
 
         Raises:
-            Unavailable: no node of it can be reached, and nothing was done.
-            OutcomeUnknown: a node may have done it, and repeating it is not safe.
+            Unavailable: no node of the cluster can be reached, and nothing was done.
+            OutcomeUnknown: a node may have carried the request out, and repeating it is not safe.
         """
         if body is not None:
             environ = environ | {BODY: msgspec.json.encode(body)}
@@ -109,7 +109,7 @@ class Forwarder:
                 is_safe = KEY in environ or environ["PATH_INFO"] == "/jobs/dequeue"
                 if not (is_safe or environ["REQUEST_METHOD"] in {"GET", "HEAD"}) or not client.is_there():
                     raise OutcomeUnknown(f"{error.detail} (cluster {cluster})") from error
-            links.sort(key=partial(is_, link))  # the others first from now on
+            links.sort(key=partial(is_, link))  # try the other nodes first from now on
         if answer is None:
             raise Unavailable(f"no node of the cluster {cluster} can be reached", code="not_ready")
         return answer
@@ -120,7 +120,7 @@ class Forwarder:
         gevent.spawn(self.ask_or_none, cluster, asked)
 
     def ask_or_none(self, cluster: str, environ: Environ, body: Any = None) -> Answer | None:
-        """The same; None: the cluster has no answer now."""
+        """Send a request to one cluster, and return its answer, or None if it gives no answer or answers 503."""
         try:
             answer = self.ask(cluster, environ, body)
         except (Unavailable, OutcomeUnknown):
@@ -130,7 +130,11 @@ class Forwarder:
     def ask_soon(
         self, cluster: str, environ: Environ, body: Any = None, within_s: float = ANSWER_S_MAX
     ) -> Answer | None:
-        """The same within a short time. A cluster that takes longer is left out for a while."""
+        """Return a cluster's answer to a request, or None if it is unavailable or takes longer than `within_s`.
+
+        A cluster that took too long is not asked for the next `LEFT_OUT_S` seconds. Jobs in its late answer are
+        released.
+        """
         if time.monotonic() < self._left_out_until_s.get(cluster, 0.0):
             return None
         asked = gevent.spawn(self.ask_or_none, cluster, environ, body)
@@ -141,13 +145,13 @@ class Forwarder:
         return asked.value
 
     def ask_all(self, clusters: Iterable[str], environ: Environ) -> dict[str, Answer]:
-        """The answers that clusters give soon, by their names."""
+        """Send a request to several clusters at once, and return the answers that arrive in time, by cluster name."""
         asks = {name: gevent.spawn(self.ask_soon, name, environ) for name in clusters}
         gevent.joinall(list(asks.values()))
         return {name: ask.value for name, ask in asks.items() if ask.value is not None}
 
     def set_client(self, environ: Environ) -> None:
-        """Set the address of the client whose request a node of another cluster has forwarded."""
+        """Set `REMOTE_ADDR` to the original client's address, if a known node of another cluster sent the request."""
         address = environ.get("REMOTE_ADDR", "").removeprefix("::ffff:")
         if any(address == link.address for link in self._all_links):
             environ["REMOTE_ADDR"] = environ.get("HTTP_X_FORWARDED_FOR") or address
@@ -156,7 +160,10 @@ class Forwarder:
         return all(each.has_same_file for each in self._all_links if each.is_open)
 
     def _recall(self, concerns: Callable[[Iterable[str]], bool]) -> None:
-        """Interrupt the waits of consumers that another cluster has jobs for now. concerns: whether by their queues."""
+        """Interrupt waiting dequeues, so that they start over and ask a cluster that now has jobs for them.
+
+        concerns: given the queues of a dequeue, returns whether that dequeue has to be interrupted.
+        """
         self.recalls += 1
         self._recalled = {client: since_s for client, since_s in self._recalled.items() if client.is_there()}
         links: list[ReplicaLink | NodeLink] = [self.link, *self._all_links]
@@ -169,13 +176,13 @@ class Forwarder:
 
 
 def give_back(asked: Any) -> None:
-    """Release the jobs of an answer that came too late. asked: the greenlet that got it."""
+    """Release the jobs in an answer that came too late. `asked` is the finished greenlet whose value is that answer."""
     if asked.value is not None and asked.value.on_lost is not None:
         asked.value.on_lost()
 
 
 def for_caller(environ: Environ, method: str, path: str, body: bytes = b"") -> Environ:
-    """A request that a node sends for a caller, in addition to the caller's own. path: as in `PATH_INFO`."""
+    """Build the WSGI environment of an extra request that this node sends on behalf of the caller of `environ`."""
     asked = {name: value for name, value in environ.items() if name not in {KEY, FORWARDED, "HTTP_X_AMZ_TARGET"}}
     asked |= {"REQUEST_METHOD": method, "PATH_INFO": path, "QUERY_STRING": "", "CONTENT_TYPE": "application/json"}
     if (token := bearer_of(environ)) is not None:
@@ -184,5 +191,5 @@ def for_caller(environ: Environ, method: str, path: str, body: bytes = b"") -> E
 
 
 def path_of(kind: str, name: str) -> str:
-    """The path of a queue or a schedule, as in `PATH_INFO`."""
+    """Build the path `/<kind>/<name>` of a queue or a schedule, encoded as WSGI's `PATH_INFO` is."""
     return f"/{kind}/{name}".encode().decode("latin-1")

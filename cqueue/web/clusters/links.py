@@ -1,6 +1,6 @@
-"""Sends requests to the nodes of other clusters, as any client does: over HTTP, on connections that are kept.
+"""Sends requests to the nodes of other clusters as any client does: over HTTP, on keep-alive connections.
 
-What has no end, such as events, gets a connection of its own, which is connected with that of the client.
+A request with a streamed response, such as events, gets a connection of its own, which is piped to the client's.
 """
 
 from __future__ import annotations
@@ -37,27 +37,27 @@ from cqueue.web.replica.link import ReplicaLink, WaitingClients
 log = logs.of(__name__)
 
 SILENT_S_MAX: Final = 2.0
-"""A node that says nothing for longer answers nothing: its requests fail, and it is not asked any more."""
+"""A node that sends no report for this many seconds counts as down: its requests fail, and it gets no new ones."""
 RECONNECT_S: Final = 0.1
 IDLE_S_MAX: Final = 5.0
-"""How long a connection is kept for the next request: less than any node keeps it open."""
+"""Seconds that an idle connection is kept for the next request, which is less than any node keeps it open."""
 
 FORWARDED: Final = "HTTP_CQUEUE_FORWARDED"
-"""Key in the WSGI environment for the header of a request that this cluster has to answer. Its values:"""
+"""WSGI key of the header `Cqueue-Forwarded`: the request must not be forwarded again. Its three values follow."""
 HERE: Final = "1"
-"""Another cluster decided so: answer, whatever the request is about."""
+"""A router sent the request to this cluster, which answers it whatever queues or jobs it names."""
 CHOSEN: Final = "chosen"
-"""The caller did, with `?cluster=`: refuse what belongs to another cluster."""
+"""The caller chose this cluster with `?cluster=`. A request that belongs to another cluster is refused."""
 REPEATED: Final = "repeated"
-"""Only repeat the answer that was given under the `Idempotency-Key` of a dequeue."""
+"""The cluster only repeats the answer stored under a dequeue's `Idempotency-Key`, and hands out no new jobs."""
 
 ENDLESS: Final = frozenset(("/events", "/stream", "/cluster/backup"))
-"""Paths whose responses are sent while they are made."""
+"""Paths whose responses are streamed."""
 _UNSENT: Final = frozenset(
     ("HTTP_CONNECTION", "HTTP_CONTENT_ENCODING", "HTTP_EXPECT", "HTTP_TRANSFER_ENCODING", "CONTENT_LENGTH")
 ) | {FORWARDED, "HTTP_FORWARDED", "HTTP_X_FORWARDED_FOR"}
 _OF_CLIENT: Final = frozenset(("HTTP_ACCEPT_ENCODING", "HTTP_ORIGIN", "HTTP_SEC_FETCH_SITE"))
-"""Headers of requests whose answers this node completes."""
+"""Request headers that are not forwarded, except in a tunnel, because this node handles compression and CORS itself."""
 _READ_BYTES: Final = 65_536
 _PORTS: Final = {"http": 80, "https": 443}
 _OF_LOG: Final = re.compile(r"(?:^|&)(?:min_index|consistency)=[^&]*")
@@ -73,7 +73,7 @@ class Certificates:
         self._context = ssl.create_default_context()
 
     def context(self) -> ssl.SSLContext:
-        """The context. While the new files do not fit together, it is the one before."""
+        """Return the current TLS context. While renewed files cannot be loaded, the previous context stays in use."""
         if self._files is not None and (seen := self._files.look()) != self._seen:
             context = ssl.create_default_context()
             with suppress(OSError):
@@ -83,14 +83,20 @@ class Certificates:
 
 
 class NodeLink:
-    """The way to one node. It is open as long as the node tells the news of its cluster, in an answer without an end.
+    """The HTTP connections to one node of another cluster.
 
-    why_not: why it cannot be reached; "" if it can. address: of the node, in numbers. clients: those of the requests in
-    flight, by the numbers of their connections. idle: connections without a request, and until when they can be used.
+    The node counts as reachable as long as it streams its periodic reports (`News`) on one of the connections.
+
+    why_not: why the node cannot be reached, or "" if it can.
+    address: the node's IP address.
+    clients: the clients of the requests in flight, by the file descriptors of the requests' connections.
+    _idle: the connections without a request, each with the time until which it is kept.
 
     Args:
-        url: the node's origin. cluster: to which it must belong. digest: of the own file, see `Clusters`.
-        on_marks: takes both kinds of marks in the node's news; None: it tells none any more.
+        url: the node's origin.
+        cluster: the cluster to which the node must belong.
+        digest: the hash of this node's `--clusters` file, which is compared with the other node's hash.
+        on_marks: called with `marks` and `later` of each report, and with None for `marks` when the node is lost.
     """
 
     def __init__(
@@ -150,7 +156,7 @@ class NodeLink:
         return answer
 
     def _kept(self) -> Any:
-        """A connection that neither end has closed; None: there is none."""
+        """Take an idle connection that neither end has closed, or return None if there is none."""
         while self._idle:
             connection, _ = self._idle.pop()
             if is_established(connection._sock):
@@ -159,18 +165,21 @@ class NodeLink:
         return None
 
     def stop(self, number: int) -> None:
-        """End the wait of a request. To the node, its client has left: it answers, and takes back jobs not sent yet."""
+        """End the wait of the request on the connection with the descriptor `number`, by closing the sending side.
+
+        The other node concludes that its client has left: it answers at once, and releases jobs that it has not sent.
+        """
         self._shut(number, SHUT_WR)
 
     def _shut(self, number: int, how: int) -> None:
         with suppress(OSError):
-            self._asked[number]._sock.shutdown(how)  # that of TLS would end both directions
+            self._asked[number]._sock.shutdown(how)  # the TLS socket's `shutdown` would end both directions
 
     def connect(self) -> Any:
         """Open another connection to the node.
 
         Raises:
-            OSError: that is not possible now.
+            OSError: the node cannot be reached, or the TLS handshake failed.
         """
         url = urlsplit(self.url)
         address = url.hostname, url.port or _PORTS[url.scheme]
@@ -187,13 +196,13 @@ class NodeLink:
         return connection
 
     def drain(self) -> None:
-        """End the waits of all requests, also of later ones."""
+        """Begin the shutdown: make the other node answer all waiting requests now, and all later requests at once."""
         self._is_draining = True
         for number, _, _ in self.clients.waiting():
             self.stop(number)
 
     def _follow(self) -> None:
-        """Follow the news of the node, again whenever they end."""
+        """Read the node's stream of reports forever, reconnecting when it ends, and note if the node is down."""
         while True:
             try:
                 with closing(self.connect()) as connection:
@@ -209,7 +218,7 @@ class NodeLink:
             gevent.sleep(RECONNECT_S)
 
     def _read_news(self, connection: Any) -> None:
-        """Read news until the node ends them."""
+        """Request the node's stream of periodic reports, and process each report until the node ends the stream."""
         connection.settimeout(SILENT_S_MAX)
         connection.sendall(
             f"GET /livez HTTP/1.0\r\nHost: {urlsplit(self.url).netloc}\r\nCqueue-Forwarded: 1\r\n\r\n".encode()
@@ -238,7 +247,7 @@ class NodeLink:
 
 
 def _read_answer(connection: Any) -> tuple[Answer, bool]:
-    """Read an answer, and whether the connection can be used for the next request."""
+    """Read an HTTP response, and return it and whether the connection can be used for the next request."""
     data = b""
     while b"\r\n\r\n" not in data:
         data += _receive(connection)
@@ -263,13 +272,14 @@ def _receive(connection: Any) -> bytes:
 
 
 def request_of(environ: Environ, connection: str = "keep-alive") -> bytes:
-    """A request as it is sent to another cluster. The answer to HEAD is made from the one to GET.
+    """Serialize a request for another cluster. HEAD is sent as GET, and this node drops the body of the answer.
 
-    connection: the header `Connection`; "keep-alive": this node completes the answer.
+    connection: the value of the header `Connection`. With "keep-alive", this node compresses the answer and adds CORS
+        headers itself, so the request headers for these are left out.
     """
     body: bytes = environ.get(BODY, b"")
     query, is_completed = environ["QUERY_STRING"], connection == "keep-alive"
-    if "min_index" in query:  # is about the log of this cluster; without it, a read has to be up to date
+    if "min_index" in query:  # an index of this cluster's log: ask the other cluster for a linearizable read instead
         query = _OF_LOG.sub("", query).removeprefix("&")
     lines = "".join(
         [f"{header}{text}\r\n" for name, text in environ.items() if (header := _header(name, is_completed))]
@@ -282,17 +292,17 @@ def request_of(environ: Environ, connection: str = "keep-alive") -> bytes:
 
 
 @lru_cache(maxsize=1024)
-def _header(name: str, is_completed: bool) -> str:  # noqa: FBT001 - the cache takes less for it
-    """How the line of a header begins, by its key in the WSGI environment; "": it is not sent."""
+def _header(name: str, is_completed: bool) -> str:  # noqa: FBT001 - the cache is faster with positional arguments
+    """Turn a key of the WSGI environment into the start of a header line, `NAME: `, or "" if it is not forwarded."""
     if not name.startswith(("HTTP_", "CONTENT_")) or name in _UNSENT or (is_completed and name in _OF_CLIENT):
         return ""
     return f"{name.removeprefix('HTTP_').replace('_', '-')}: "
 
 
 def tunnel(environ: Environ, node: Any, link: ReplicaLink) -> None:
-    """Send a request to `node`, a new connection, and then pass on all data until either end closes.
+    """Send a request on the new connection `node`, then copy data between it and the client until either end closes.
 
-    link: ends it when this node stops.
+    link: the link to this node's replica, whose `drain` closes the tunnel on shutdown.
     """
     client = environ["gunicorn.socket"]
 

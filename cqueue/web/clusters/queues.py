@@ -1,11 +1,11 @@
-"""Knows which clusters have jobs of a queue.
+"""Tracks which clusters have jobs of a queue, besides the queue's home, the cluster that gets its new jobs.
 
-New jobs go to the home of their queue. Other clusters have some if its rule has changed, if they depend on jobs there,
-or if a dead letter, a schedule or an update put them there. Each web process asks its replica for them, and tells the
-nodes of other clusters, which read this in `cqueue.web.clusters.links`.
+Another cluster has jobs of a queue if the queue was moved, if the jobs depend on jobs there, or if a dead letter, a
+schedule or an update put them there. Each web process asks its replica for such queues, and streams them as `News` to
+the nodes of other clusters, which read them in `cqueue.web.clusters.links`.
 
-They need no token for that. So a queue is a `mark`, too short to find out its name. A queue that has the mark of
-another one only costs one more request.
+Reading the news needs no token. So a queue appears only as a *mark*, a hash that is too short to reveal its name. If
+two queues have the same mark, that only costs one more request.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from cqueue.ipc import PEEK, RESULT, encode
 from cqueue.web.replica.link import ReplicaLink
 
 EVERY_S: Final = 0.5
-"""How often a web process asks its replica for the names in use, and tells other nodes of them if it has answered."""
+"""Seconds between two queries for the names in use, and between two lines of news while the replica answers."""
 NAMES_PER_S: Final = 5_000
-"""With thousands of names it asks less often, so that all web processes take little of the replica's time."""
+"""The pause between queries grows by a second for this many names, to limit the load on the replica."""
 _GROUPS_MAX: Final = 10_000
 _MARK_BITS: Final = 0xFFF
 
@@ -42,16 +42,18 @@ Marks = frozenset[int]
 
 
 def mark_of(queue: str) -> int:
-    """The mark of a queue."""
+    """Hash a queue's name to 12 bits, a *mark* that other clusters can compare without learning the name."""
     return crc32(queue.encode()) & _MARK_BITS
 
 
 class News(Struct):
-    """A line that a node sends to those of other clusters.
+    """A node's periodic report to other clusters: which of their queues and schedules its cluster has.
 
-    cluster: its own. digest: of its file, see `Clusters`. marks: of its schedules, and of queues of which it has ready
-    jobs, if they belong to other clusters. While files differ, nodes do not agree on that: then of all. later: the same
-    for queues whose jobs are not ready, but may still run.
+    cluster: the name of the sender's cluster.
+    digest: the hash of the sender's `--clusters` file.
+    marks: the hashed names of the schedules, and of the queues with ready jobs, that are assigned to other clusters.
+        While the nodes have different files, they disagree about that assignment, and so all names are included.
+    later: the hashed names of such queues whose jobs are not ready, but may still run.
     """
 
     cluster: str
@@ -61,19 +63,19 @@ class News(Struct):
 
 
 class ClusterQueues:
-    """Which clusters have jobs of queues that belong to another one.
+    """Tracks which clusters have jobs of queues that are assigned to another cluster, from the nodes' periodic reports.
 
-    holders: the clusters with jobs of these queues. The home of each comes last, as the others have older jobs.
-
-    _elsewhere: {(cluster, node): marks}, without those that have none. _last: {cluster: all its last marks; None: it
-    had another file}. _own: the news of this cluster; None: not known yet. _asked_s: since when the replica owes an
-    answer; `inf`: it does not.
+    holders: returns the clusters with jobs of the given queues. A queue's home comes last, as it has the newest jobs.
+    _elsewhere: the marks (hashed names) that each (cluster, node) reports. Nodes that report none are left out.
+    _last: all marks in each cluster's last report, or None if the nodes had different `--clusters` files then.
+    _own: this cluster's report, or None before the replica's first answer.
+    _asked_s: since when the replica owes an answer, or `inf` if it owes none.
 
     Args:
-        link: to the own replica.
-        on_new: called when a cluster has jobs of more such queues. It gets a function that tells whether one of them is
-            among those that a consumer wants.
-        have_same_file: whether all nodes have the same rules.
+        link: the link to this node's replica.
+        on_new: called when a cluster reports further queues, with a function that tells whether any of a consumer's
+            queues is among them.
+        have_same_file: returns whether all connected nodes have the same `--clusters` file.
     """
 
     def __init__(
@@ -100,12 +102,15 @@ class ClusterQueues:
         return tuple(found)
 
     def had(self, cluster: str, name: str) -> bool:
-        """Whether a cluster had a schedule, or jobs of a queue that may still run, when it was heard last."""
+        """Whether `cluster` may have the schedule `name`, or unfinished jobs of that queue, by its last report."""
         last = self._last.get(cluster, frozenset())
         return last is None or mark_of(name) in last
 
     def learn(self, cluster: str, node: str, marks: Marks | None, later: Marks = frozenset()) -> None:
-        """Note the marks in the news of a node; None: the node sends no news any more."""
+        """Record the hashed queue names that a node reports: `marks` have ready jobs, `later` have jobs to come.
+
+        `marks` is None if the node has stopped reporting.
+        """
         if marks is None:
             marks = frozenset()
         else:
@@ -121,14 +126,14 @@ class ClusterQueues:
             self._on_new(lambda wanted: any(mark_of(queue) in new for queue in wanted))
 
     def news(self) -> Iterator[bytes]:
-        """Lines for a node of another cluster, until this node stops. One whose replica hangs says nothing."""
+        """Yield this cluster's report as a JSON line every `EVERY_S` until shutdown, except while the replica hangs."""
         while not self._link.draining:
             if self._own is not None and time.monotonic() < self._asked_s + EVERY_S:
                 yield msgspec.json.encode(self._own) + b"\n"
             gevent.sleep(EVERY_S)
 
     def _look(self) -> None:
-        """Ask the replica again and again."""
+        """Poll the replica forever for the queues and schedules in use, and update this cluster's report."""
         own, query = self._clusters.own, encode(ListNamesInUse())
         count = 0
         while True:
@@ -144,6 +149,6 @@ class ClusterQueues:
             gevent.sleep(EVERY_S + count / NAMES_PER_S)
 
     def _marks(self, names: list[str]) -> Marks:
-        """The marks of those names that other clusters have to know of."""
+        """Hash the names that are assigned to other clusters, or all names while `--clusters` files differ."""
         is_all, clusters = not self._have_same_file(), self._clusters
         return frozenset([mark_of(name) for name in names if is_all or clusters.of_queue(name) != clusters.own])

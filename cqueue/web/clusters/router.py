@@ -1,9 +1,28 @@
-"""Lets the right cluster answer a request.
+"""Decides which of several clusters answer an HTTP request, forwards the request, and combines their answers.
 
-`ReplicaClient` asks `Router.check` about each operation and query before it reaches the replica. Ids name the cluster
-of a job; then the parameter `cluster` counts; then the names of queues, schedules and shared limits. If it is another
-cluster, the exception `ForwardRequest` leaves the route, and the node answers with what a node there answers to the
-same HTTP request. A request that was forwarded is answered where it arrives.
+Each queue, schedule and shared limit has a *home*: the cluster that the file of `--clusters` assigns to its name. New
+jobs go to the home of their queue, but other clusters may have jobs of that queue, too, for example after the queue was
+moved. A job stays in the cluster that its id names. A client may send any request to any node:
+
+1. `Front` passes the request to `Router.route`. If the caller chose a cluster with `?cluster=`, that cluster answers,
+   unless the path has a job id. A request for the events of one job or queue goes to the cluster of that job or queue.
+2. Otherwise the route's handler runs on this node, as with a single cluster, and builds an operation or a query.
+3. Before that reaches the replica, `ReplicaClient` calls `Router.check`, which finds the clusters of the job ids and
+   names in it. If this cluster can answer alone, `check` returns and the handler continues.
+4. If not, `check` raises `ForwardRequest`, which ends the handler before it has run the operation. The exception
+   carries the function that gets the answer, and `route` has that function called in a greenlet.
+5. The function usually sends the same HTTP request to a node of one cluster. But a dequeue may ask several clusters
+   (`dequeues.py`), an action on jobs of several clusters is split (`_settle`), and a change of a queue or schedule goes
+   to every cluster that has it. A request that cannot be split is refused with `several_clusters`.
+6. A forwarded request has the header `Cqueue-Forwarded`, and is answered where it arrives, so it cannot circle. This
+   cluster's own part of a split request gets the same mark, and runs through the handler again.
+
+Two cases come back to `route`. If this cluster lacks a queue or schedule, `route` asks the other clusters for it. If a
+waiting dequeue is interrupted because another cluster now has jobs for it, `route` runs the handler again.
+
+The router decides on the decoded operation, and not on the HTTP request, because names and ids are often in the body,
+which only the handler can decode. So most handlers need not know about clusters, and a local request is decoded only
+once. The router forwards the HTTP request, so the other cluster checks the caller's token and input as for any client.
 """
 
 from __future__ import annotations
@@ -46,11 +65,14 @@ _FOUND: Final = frozenset((queries.GetQueue, queries.GetSchedule))
 _MISSING: Final = frozenset(("queue_not_found", "schedule_not_found"))
 _OF_SCHEDULE: Final = frozenset((SetSchedule, operations.ChangeSchedule))
 _CHANGES: Final = _OF_SCHEDULE | {operations.SetQueue, operations.DropQueue}
-"""Changes of what may be in several clusters."""
+"""The operations that change a queue or a schedule, which may exist in several clusters."""
 
 
 def _names_in(jobs: Iterable[NewJob], *, have_parents: bool = False) -> dict[str, None]:
-    """The queues and shared limits of new jobs. have_parents: only the limits, as the parents decide the cluster."""
+    """The names of the queues and shared limits that decide in which cluster new jobs are stored.
+
+    With `have_parents` the queues are left out, because jobs that depend on other jobs are stored with those jobs.
+    """
     limits = [new.options.group_keys.shared for new in jobs if new.options and new.options.group_keys]
     return dict.fromkeys([*[new.queue for new in jobs if not have_parents], *limits])
 
@@ -69,10 +91,10 @@ _NAMES: Final[dict[type, Callable[[Any], Iterable[str | None]]]] = {
     **dict.fromkeys((operations.ChangeSchedule, queries.GetSchedule), lambda request: (request.name,)),
     **dict.fromkeys((operations.SetLimit, operations.DropLimit, queries.GetLimit), lambda request: (request.limit,)),
 }
-"""The names of the queues, schedules and shared limits that a request needs.
+"""For each type of request, a function that gives the names of the queues, schedules and shared limits that it needs.
 
-Jobs that depend on existing ones are added where these are, whatever their queues. So are the jobs that a report
-brings.
+Jobs that depend on existing jobs are stored in the cluster of those jobs, whatever their queues. Jobs that a consumer
+adds with its report on a leased job (`Spawn`) are stored in the cluster of the leased job.
 """
 
 
@@ -91,14 +113,14 @@ def ids_of(request: Any) -> list[int]:
 
 
 def clusters_of(request: Any, clusters: Clusters) -> list[str]:
-    """The clusters that an operation or query is about, each once; none: any can answer."""
+    """The clusters of the names and job ids in an operation or query, each once. Empty if any cluster can answer."""
     names = _NAMES.get(type(request))
     found = [] if names is None else [clusters.of_queue(name) for name in names(request) if name]
     return list(dict.fromkeys([*found, *map(clusters.of_job, ids_of(request))]))
 
 
 class ForwardRequest(Exception):
-    """Other clusters have the queue or the jobs. ask: gets the answer to a request from them, and may wait."""
+    """Raised to end a handler whose request needs other clusters. `ask` gets the answer instead, and may block."""
 
     def __init__(self, ask: Callable[[Environ], Answer]) -> None:
         super().__init__()
@@ -110,16 +132,19 @@ _decode_matched: Final = msgspec.json.Decoder(FilteredAnswer).decode
 
 
 class Router(Forwarder):
-    """Sends requests to the clusters that can answer them."""
+    """Sends each request to the clusters that have its queues or jobs. A queue's *home* cluster gets its new jobs."""
 
     def route(
         self, here: Callable[..., Handling[Answer]], environ: Environ, values: tuple[Any, ...]
     ) -> Handling[Answer]:
-        """Answer a request. here: the steps that do so in this cluster. values: for them.
+        """Answer a request with the local handler `here`, or forward it to the clusters that have to answer it.
+
+        `here` returns a `Handling`, and is called with `environ` and `values`, the variables of the path.
 
         Raises:
-            Refused: the chosen cluster does not exist, or several have what the request needs.
-            Unavailable, OutcomeUnknown: see `ask`.
+            Refused: the chosen cluster does not exist, or the request needs several clusters and cannot be split.
+            Unavailable: no node of a needed cluster can be reached, and nothing was done.
+            OutcomeUnknown: another cluster may have carried the request out.
         """
         if FORWARDED in environ:
             answer = yield from here(environ, *values)
@@ -152,7 +177,10 @@ class Router(Forwarder):
         return (yield from _forward(partial(self.ask, cluster), environ))
 
     def _choice(self, environ: Environ) -> str | None:
-        """The cluster that the caller chose, or that has the events; None: the operation or query decides."""
+        """The cluster named by `?cluster=`, or the cluster of the job or queue whose events are requested.
+
+        The parameter is removed from the query string. The result is None if the operation or query has to decide.
+        """
         path, query = environ["PATH_INFO"], environ["QUERY_STRING"]
         names = _cluster.findall(query)
         if names:
@@ -166,15 +194,15 @@ class Router(Forwarder):
                 return self.clusters.of_job(int(job_id))
             if not names and "queue" in given:
                 return self.clusters.of_queue(given["queue"][-1])
-        # Ids name their cluster, and tickets count in all.
+        # Ignore the choice if a job id names the cluster, and for tickets, which are valid in all clusters.
         return name if names and not _of_job(path) and path != "/tickets" else None
 
     def check(self, environ: Environ, request: Any) -> None:
-        """Let other clusters answer if they have the queues or the jobs of an operation or query.
+        """Return if this cluster can answer an operation or query alone, and otherwise raise to have it forwarded.
 
         Raises:
-            ForwardRequest: they have some of them.
-            Refused: several clusters have them, and the request cannot be divided; or its caller chose another one.
+            ForwardRequest: other clusters have, or may have, some of its queues or jobs.
+            Refused: it needs several clusters and cannot be split, or it does not belong to the chosen cluster.
         """
         kind = type(request)
         if FORWARDED in environ:
@@ -202,9 +230,9 @@ class Router(Forwarder):
         raise Refused(f"this is about several clusters: {', '.join(homes)}", code="several_clusters")
 
     def _check_queues(self, environ: Environ, queues: tuple[str, ...]) -> None:
-        """As `check`, for a dequeue."""
+        """Raise `ForwardRequest` if a dequeue from these queues has to ask other clusters."""
         holders = self.queues.holders(*queues)
-        # The jobs of a repeated request may have come from a cluster that has no more. A wait goes on where it was.
+        # A repeated request may have got its jobs from a cluster that has none left. An interrupted wait continues.
         is_again = SINCE in environ or (KEY in environ and self.recalls and environ["PATH_INFO"] == "/jobs/dequeue")
         if is_again or len(holders) > 1:
             raise ForwardRequest(partial(answer_dequeue, self))
@@ -212,9 +240,10 @@ class Router(Forwarder):
             raise ForwardRequest(partial(self.ask, holders[0]))
 
     def _check_chosen(self, request: object) -> None:
-        """Check that a request belongs to this cluster, as its caller has chosen it.
+        """Refuse a request whose caller chose this cluster with `?cluster=`, if the request belongs to another cluster.
 
-        Queues have a home only for new jobs: everything else about them can be asked for in each cluster.
+        A queue's home matters only for requests that put jobs into the queue. Any cluster answers other requests about
+        it.
         """
         is_new = isinstance(request, Enqueue | SetSchedule | Update)
         homes = clusters_of(request, self.clusters) if is_new else map(self.clusters.of_job, ids_of(request))
@@ -224,32 +253,35 @@ class Router(Forwarder):
                 raise Refused(what, code="several_clusters")
 
     def check_next(self, environ: Environ, settling: object, wanted: Dequeue) -> None:
-        """As `check`, for a request that settles jobs and takes the next ones, which may be in other clusters."""
+        """Raise `ForwardRequest` if a request that acts on jobs and dequeues the next ones spans clusters."""
         homes = {*clusters_of(settling, self.clusters), *self.queues.holders(*wanted.queues)}
         if len(homes) > 1 and FORWARDED not in environ:
             raise ForwardRequest(partial(self._settle, ids_of(settling)))
 
     def check_filter(self, environ: Environ, queue: str | None) -> None:
-        """As `check`, for a change of all matching jobs of a queue; None: of all queues of this cluster."""
+        """Raise `ForwardRequest` so that a change of a queue's matching jobs reaches every cluster that has the queue.
+
+        A change without a queue (None) covers this cluster only, and so does a change that was already forwarded.
+        """
         if queue is not None and FORWARDED not in environ:
             raise ForwardRequest(partial(self._change_matching, queue))
 
     def check_here(self, request: object) -> None:
-        """Refuse what a stream cannot do, because other clusters have some of the queues or jobs."""
+        """Refuse an operation on a WebSocket if it needs another cluster, because such messages are not forwarded."""
         own = self.clusters.own
         if isinstance(request, Dequeue):
             homes = [self.clusters.of_queue(queue) for queue in request.queues if own not in self.queues.holders(queue)]
         else:
             homes = [home for home in clusters_of(request, self.clusters) if home != own]
         if homes:
-            # As the reason of the end of a connection, it is cut to about a hundred characters.
+            # Keep this short: as the reason in a WebSocket's close frame, it is cut to about a hundred characters.
             what = f"this stream is open to the cluster {own}: open one to {homes[0]}, with ?cluster={homes[0]}"
             raise Refused(what, code="several_clusters")
 
     # -- requests that only some clusters can answer, or all ---------------------------------------------
 
     def _tunnelled(self, cluster: str, environ: Environ) -> Answer:
-        """The response to a request for events, a stream or a backup, from a node of another cluster."""
+        """Return an answer that pipes the client's socket to another cluster, for events, a WebSocket or a backup."""
         for link in self.links[cluster]:
             if link.is_open:
                 with suppress(OSError):
@@ -257,7 +289,10 @@ class Router(Forwarder):
         raise Unavailable(f"no node of the cluster {cluster} can be reached", code="not_ready")
 
     def tickets(self, environ: Environ, chars_max: int) -> str:
-        """Tickets of the other clusters for the caller, whose token they check themselves."""
+        """Ask the other clusters for a ticket (a short-lived credential) for the caller, whose token they check.
+
+        The tickets are returned as one string, each after a dot. Tickets that do not fit into `chars_max` are left out.
+        """
         if FORWARDED in environ or "HTTP_AUTHORIZATION" not in environ:
             return ""
         found = ""
@@ -268,7 +303,7 @@ class Router(Forwarder):
         return found
 
     def problems(self, environ: Environ) -> dict[str, str | None]:
-        """For each cluster why it cannot serve; None: it can. environ: of any request."""
+        """Ask every cluster's `/readyz`, and return by cluster name why it cannot serve, or None if it can."""
         asked = for_caller(environ, "GET", "/readyz")
 
         def problem_of(cluster: str) -> str | None:
@@ -283,7 +318,7 @@ class Router(Forwarder):
         return {name: ask.value if ask.ready() else "it does not answer in time" for name, ask in asks.items()}
 
     def ask_others(self, asked: Environ, queues: tuple[str, ...]) -> list[Answer]:
-        """The answers of all other clusters to a request about the jobs of these queues.
+        """Send a request about the jobs of `queues` to all other clusters, and return the answers that arrive in time.
 
         Raises:
             Unavailable: a cluster that may have jobs of the queues does not answer.
@@ -296,10 +331,10 @@ class Router(Forwarder):
         return list(answers.values())
 
     def _having(self, environ: Environ, path: str, home: str) -> dict[str, Answer]:
-        """What the clusters except `home` answer that have a queue or a schedule. path: to it.
+        """Ask all clusters but `home` for the queue or schedule at `path`; return the answers of those that have it.
 
         Raises:
-            Unavailable: one had it, and does not answer now.
+            Unavailable: a cluster does not answer, and had the schedule or jobs of the queue when it last reported.
         """
         others = [cluster for cluster in self.clusters.by_name if cluster != home]
         answers = self.ask_all(others, for_caller(environ, "GET", path))
@@ -307,17 +342,17 @@ class Router(Forwarder):
         for cluster in others:
             if cluster not in answers and self.queues.had(cluster, name):
                 raise _silent(cluster, name)
-        # A producer may answer the jobs of a queue, but may not read the queue: then each cluster may have it.
+        # A producer may act on the jobs of a queue that it may not read (403). Then each cluster may have the queue.
         return {cluster: answer for cluster, answer in answers.items() if answer.status.startswith(("200", "403"))}
 
     def _find(self, home: str, environ: Environ) -> Answer:
-        """The answer of the cluster that has a queue or a schedule; its home is asked first."""
+        """Read a queue or schedule from the cluster `home`, or after a 404 from another cluster that has it."""
         answer = self.ask(home, environ)
         found = self._having(environ, environ["PATH_INFO"], home) if answer.status.startswith("404") else {}
         return next(iter(found.values()), answer)
 
     def _change(self, home: str, path: str, environ: Environ) -> Answer:
-        """Delete a queue, or change a schedule, in all clusters that have it. The home comes last."""
+        """Delete a queue, or change a schedule, in all clusters that have it, and in the cluster `home` last."""
         earlier = None
         for name in self._having(environ, path, home):
             earlier = self.ask(name, environ)
@@ -327,7 +362,7 @@ class Router(Forwarder):
         return earlier if earlier and answer.status.startswith("404") else answer
 
     def _set_queue(self, home: str, path: str, environ: Environ) -> Answer:
-        """Change the settings of a queue at its home, and then in all other clusters that have the queue.
+        """Change the settings of a queue in its home cluster, and then in all other clusters that have the queue.
 
         The home comes first, because other clusters may copy from it at any time: see `cqueue.web.clusters.settings`.
         """
@@ -340,7 +375,7 @@ class Router(Forwarder):
         return answer
 
     def _set_schedule(self, home: str, path: str, environ: Environ) -> Answer:
-        """Set a schedule at its home, and then delete it where it was before."""
+        """Set a schedule in its home cluster, and then delete it in the other clusters that have it."""
         others = self._having(environ, path, home)
         answer = self.ask(home, environ)
         if answer.status.startswith("2"):
@@ -349,7 +384,10 @@ class Router(Forwarder):
         return answer
 
     def _change_matching(self, queue: str, environ: Environ) -> Answer:
-        """Change matching jobs of a queue in all clusters, in the order of their ids."""
+        """Apply a change by filter to a queue's jobs in each cluster that has the queue, and add up the counts.
+
+        The clusters are asked in the order of their job ids, until one refuses or has more matching jobs left.
+        """
         home = self.clusters.of_queue(queue)
         found = {home, *self._having(environ, path_of("queues", queue), home)}
         total = FilteredAnswer(0, done=True)
@@ -369,7 +407,7 @@ class Router(Forwarder):
     # -- settling jobs of several clusters ---------------------------------------------------------------
 
     def _settle(self, ids: list[int], environ: Environ) -> Answer:
-        """Settle jobs of any clusters, and then take the next ones."""
+        """Send an action on jobs, such as a conclude, to the jobs' clusters. Then run its `next` dequeue, if any."""
         fields = decode_fields(environ[BODY])
         following = fields.pop("next", None)
         if field := next((name for name in ("ids", "jobs") if name in fields), None):
@@ -383,7 +421,7 @@ class Router(Forwarder):
         is_many = "count" in decode_fields(data)
         shown["next"], on_lost = [] if is_many else None, None
         asked = environ | {"PATH_INFO": "/jobs/dequeue", BODY: data}
-        if KEY in environ:  # which belongs to the first part of the request
+        if KEY in environ:  # the action has used the client's key, so the dequeue needs its own
             asked[KEY] = f"next-{sha256(environ[KEY].encode()).hexdigest()}"
         with suppress(CqueueError):
             taken = answer_dequeue(self, asked)
@@ -393,7 +431,10 @@ class Router(Forwarder):
         return Answer(200, msgspec.json.encode(shown), on_lost=on_lost)
 
     def _settle_many(self, ids: list[int], environ: Environ, fields: dict[str, Raw], field: str) -> Answer:
-        """Let each cluster settle its own jobs. field: has the jobs, in the order of `ids`."""
+        """Split an action on many jobs by cluster, send each cluster its part, and merge the results in order.
+
+        `fields` is the request body, and `fields[field]` lists the jobs in the order of `ids`.
+        """
         jobs = _decode_list(fields[field])
         parts: dict[str, list[int]] = {}
         for position, job_id in enumerate(ids):
@@ -414,11 +455,11 @@ class Router(Forwarder):
 
 
 def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Answer]:
-    """Get the answer from other clusters; see `ForwardRequest`.
+    """Get the answer of other clusters by having the blocking function `ask` called in a greenlet.
 
-    The header `X-Cqueue-Index` is about their log, and clients take it for one of this cluster's. With a `Dequeue-Key`
-    they would then get jobs released that they hold. So it is left out, and such a client gets back the index that it
-    sent.
+    Another cluster's `X-Cqueue-Index` is about its own log, but a client would take it for an index of this cluster. A
+    `Dequeue-Key` with that index could release jobs that the client still holds. So the key is not forwarded, and a
+    client that sent a key gets back the index from that key.
     """
     key: str | None = environ.get("HTTP_DEQUEUE_KEY")
     if key is not None:

@@ -1,6 +1,6 @@
-"""Copies the settings of a queue from its home to this cluster, before this cluster adds jobs to the queue.
+"""Copies a queue's settings from its home, the cluster that it is assigned to, before this cluster adds jobs to it.
 
-A job that depends on others is added in their cluster, whatever its queue. Without a copy, the queue would have no
+A job that depends on other jobs is stored in their cluster, whatever its queue. Without a copy, the queue would have no
 limits and no pause there. `cqueue.web.clusters.router` then sends later changes of the queue to both clusters.
 """
 
@@ -29,9 +29,9 @@ from cqueue.web.schemas.fields import Flag, about
 from cqueue.web.schemas.queues import decode_queue
 
 ROUNDS_MAX: Final = 3
-"""After it has copied settings, a node reads them again, because an operator may have changed them meanwhile."""
+"""The most rounds of copying. A node reads the settings again after a copy, as an operator may have changed them."""
 _NOT_COPIED: Final = ("push_url", "push_secret", "labels", "is_explicit")
-"""Any producer may read what is copied, so secrets and texts of operators stay at home."""
+"""Settings that are not copied. Any producer may read a copy, so it must have no secrets or texts of operators."""
 _DEFAULTS: Final = QueueSettings()
 _MARKER: Final = "marker"
 """The type of the job that `cqueue.relay` adds with the rows of an outbox."""
@@ -45,21 +45,21 @@ class CopyAnswer(Struct):
 
     @classmethod
     def of(cls, settings: QueueSettings) -> CopyAnswer:
-        """The answer for a queue with these settings."""
+        """Build the answer that another cluster copies, leaving out the queue's push URL, push secret and labels."""
         shown = replace(settings, push_url="", push_secret="", labels={})
         return cls(msgspec.json.encode(shown).decode(), bool(settings.push_url))
 
 
 def foreign_queues(operation: Enqueue | Spawn, clusters: Clusters) -> list[str]:
-    """The queues of other clusters that get jobs here, because the request names jobs of this cluster."""
+    """The queues that are assigned to other clusters, but get new jobs here because these depend on local jobs."""
     names = dict.fromkeys([new.queue for new in operation.new_jobs]) if ids_of(operation) else ()
     return [name for name in names if clusters.of_queue(name) != clusters.own]
 
 
 def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | Spawn) -> None:
-    """Give the foreign queues of a request the settings that they have at home.
+    """Copy the settings of each queue that gets jobs here from `operation`, but is assigned to another cluster.
 
-    The rows of an outbox are committed already, so nothing here refuses them: they get what can be copied.
+    Jobs from a database outbox are never refused, as they are committed already. Their queues get what can be copied.
 
     Raises:
         Refused: a setting cannot work in this cluster.
@@ -76,7 +76,7 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
 
 
 def copy_what_works(forwarder: Forwarder, environ: Environ, names: list[str]) -> None:
-    """Copy the settings of these queues, and of their dead-letter queues, as far as that is possible now."""
+    """Copy the settings of these queues and their dead-letter queues from their home clusters, ignoring failures."""
     names, clusters = list(names), forwarder.clusters
     for name in names:
         if clusters.of_queue(name) != clusters.own:
@@ -87,7 +87,7 @@ def copy_what_works(forwarder: Forwarder, environ: Environ, names: list[str]) ->
 
 
 def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool) -> QueueSettings:
-    """Copy the settings of one queue, and return them. is_strict: refuse those that cannot work here."""
+    """Copy a queue's settings from its home cluster, and return them. `is_strict` refuses any that cannot work here."""
     clusters = forwarder.clusters
     home, asked = clusters.of_queue(name), for_caller(environ, "GET", path_of("clusters/queues", name))
     own = _run(forwarder, PEEK, GetQueue(name))
@@ -100,7 +100,7 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
             settings, is_pushed = msgspec.json.decode(found.settings, type=QueueSettings), found.is_pushed
         else:
             settings, is_pushed = _DEFAULTS, False
-        settings = settings if settings.is_explicit else own  # The home has none, as during a move.
+        settings = settings if settings.is_explicit else own  # The home has no settings, as during a move.
         if is_strict:
             _check(clusters, name, settings.dead_letter_queue, lacks_target=is_pushed and not own.push_url)
         changes = {key: value for key, value in asdict(settings).items() if value != getattr(own, key)}

@@ -1,4 +1,4 @@
-"""Messages, errors and connections of HTTP."""
+"""The basics of HTTP for the web processes: request bodies, responses, errors and client connections."""
 
 from typing import Any
 

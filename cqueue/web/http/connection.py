@@ -1,4 +1,4 @@
-"""Connections of clients: a close that loses no response, TLS, whether a client is still there, and its address."""
+"""Handles clients' connections: closes them without losing a response, adds TLS, detects disconnects and addresses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from cqueue.web.http import Environ
 log = logs.of(__name__)
 
 LINGER_IDLE_S_MAX: Final = 5.0
-"""How long to wait for more data, or for the client to close its side, in seconds."""
+"""How long `linger` waits for more data, or for the client to close its side, in seconds."""
 STALLED_S_MAX: Final = 60
 """The connection is closed when the client reads nothing of a response for this many seconds."""
 _READ_BYTES: Final = 64 * 1024
@@ -51,9 +51,9 @@ def linger(connection: Any, within_s: float) -> None:
 HANDSHAKE_S_MAX: Final = 5.0
 """Time limit for the whole handshake, in seconds."""
 CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""For TLS 1.2. All cipher suites of TLS 1.3 are acceptable."""
+"""The cipher suites allowed with TLS 1.2. All cipher suites of TLS 1.3 are acceptable."""
 _PARTING_S_MAX: Final = 1.0
-"""Seconds that a refused client has to read the reason."""
+"""Seconds that a client whose handshake failed has to read the reason."""
 _PLAIN: Final = "HTTP_REQUEST"
 """OpenSSL's error for a client that sends plain HTTP."""
 _SPEAK_TLS: Final = (
@@ -70,7 +70,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
     _sslobj: Any
 
     def peek(self) -> bytes:
-        """The first byte available, without consuming it; empty: the client has closed its side.
+        """Return the next byte without consuming it, or b"" if the client has closed its side.
 
         Raises:
             BlockingIOError: there is no data at the moment.
@@ -81,7 +81,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
         return self._ahead
 
     def receive_now(self, size: int) -> bytes:
-        """Receive the data available, as with a socket that does not block."""
+        """Receive up to `size` bytes without waiting. Raises `BlockingIOError` if there are none yet."""
         if self._ahead:
             ahead, self._ahead = self._ahead, b""
             return ahead
@@ -89,7 +89,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
             return bytes(self._sslobj.read(size))
 
     def send_now(self, data: bytes) -> int:
-        """Send as much as possible, as with a socket that does not block."""
+        """Send as much as possible without waiting, and return the number of bytes sent."""
         with _broken_is_reset():
             return int(self._sslobj.write(data))
 
@@ -115,7 +115,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
             return int(super().send(*args, **kwargs))
 
     def shutdown(self, how: int) -> None:
-        """Close one direction, or both."""
+        """Send the TLS closing alert, and shut down one direction of the connection, or both."""
         self._send_closing_alert()
         super().shutdown(how)
 
@@ -125,7 +125,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
         super().close()
 
     def _send_closing_alert(self) -> None:
-        """Without the alert the client must suspect that data was truncated (RFC 8446, 6.1)."""
+        """Send TLS's `close_notify`, without which the client must suspect that data was truncated (RFC 8446, 6.1)."""
         if self._sslobj is not None:
             # This does not block: OpenSSL raises an error instead of waiting for the client's alert.
             with suppress(OSError, ValueError):
@@ -134,7 +134,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
 
 @contextmanager
 def _broken_is_reset() -> Iterator[None]:
-    """Turn TLS errors on an open connection into those of any socket, which callers handle already."""
+    """Raise TLS errors as `BlockingIOError` or `ConnectionResetError`, which callers handle for any socket."""
     try:
         yield
     except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -158,7 +158,7 @@ class Tls:
         self._refusals = Refusals("handshake", time.monotonic)
 
     def renew(self) -> bool:
-        """Reload the files. False: they are invalid, and the previous ones stay in use."""
+        """Reload the certificate and key. Return False, and keep the previous ones, if the files are invalid."""
         try:
             self._context = self._load()
         except Unusable as error:
@@ -171,11 +171,11 @@ class Tls:
         log.info("tls_loaded", cert=self._files.cert, valid_until=self._valid_until.isoformat())
 
     def accept(self, client: Any) -> TlsSocket:
-        """Wrap a new connection, without a handshake yet. `client` must not be used afterwards."""
+        """Wrap a new connection in a TLS socket, without a handshake yet. `client` must not be used afterwards."""
         return TlsSocket(client, server_side=True, do_handshake_on_connect=False, _context=self._context)
 
     def shake_hands(self, connection: TlsSocket, host: str) -> bool:
-        """Perform the handshake. False: it failed, and the connection is closed."""
+        """Perform the TLS handshake. If it fails, close the connection and return False."""
         try:
             with gevent.Timeout(HANDSHAKE_S_MAX, TimeoutError(f"it took longer than {HANDSHAKE_S_MAX:.0f} s")):
                 connection.do_handshake()
@@ -230,9 +230,9 @@ class ClientConnection:
     same, and counts as gone too: HTTP clients do not do that. Over TLS, readable data on the socket may be just a
     protocol message such as the closing alert, so the TLS layer is asked instead.
 
-    rests_until_s: how long the client was asked to send nothing, on the monotonic clock. wanted: the queues of its last
-    dequeue, if there are several clusters. connection: gevent's socket; None: the server does not tell, and the client
-    always counts as connected.
+    rests_until_s: the monotonic time before which an overloaded node has asked the client not to retry.
+    wanted: the queues of the client's last dequeue. It is set only if there are several clusters.
+    connection: gevent's socket, or None if the server provides none. The client then always counts as connected.
     """
 
     __slots__ = ("_connection", "_is_tls", "_socket", "rests_until_s", "wanted")
@@ -251,7 +251,7 @@ class ClientConnection:
             return True
         try:
             if not self._is_tls and is_established(self._socket):
-                # There is usually nothing to read, and finding that out takes three times as long.
+                # There is usually nothing to read, and a peek takes three times as long to find that out.
                 return True
             return bool(self._peek())
         except BlockingIOError:
@@ -260,14 +260,15 @@ class ClientConnection:
             return False
 
     def give_up_after(self, seconds: float | None) -> None:
-        """Make writes fail when the client has read nothing for this many seconds; None: never."""
+        """Make writes fail when the client has read nothing for this many seconds. None removes the timeout."""
         if self._connection is not None:
             self._connection.settimeout(seconds)
 
     def watch(self, on_left: Callable[[], None]) -> Any:
-        """Call `on_left` in the event loop when the client disconnects. Call `close()` on the result, if there is one.
+        """Call `on_left` in the event loop when the client disconnects. Return a watcher to `close()`, or None.
 
-        A client that sends its next request meanwhile is connected, and is no longer watched.
+        The result is None if there is no socket to watch. A client that sends its next request meanwhile counts as
+        connected, and is no longer watched.
         """
         if self._socket is None:
             return None
@@ -289,14 +290,14 @@ class ClientConnection:
         return watcher
 
     def _peek(self) -> bytes:
-        """The first byte of the client's next data, without consuming it; empty: it has disconnected."""
+        """Return the client's next byte without consuming it, or b"" if the client has disconnected."""
         if self._is_tls:
             return bytes(self._connection.peek())
         return bytes(self._socket.recv(1, _PEEK))
 
 
 class RemoteClient(ClientConnection):
-    """A client without a connection of its own: it counts as connected until `leave` is called."""
+    """Stands in for the client of an internal request. It has no socket, and is connected until `leave` is called."""
 
     __slots__ = ("_is_there", "_on_left")
 
@@ -306,29 +307,29 @@ class RemoteClient(ClientConnection):
         self._on_left: Callable[[], None] | None = None
 
     def is_there(self) -> bool:
-        """See `ClientConnection`."""
+        """Whether `leave` has not been called yet."""
         return self._is_there
 
     def watch(self, on_left: Callable[[], None]) -> Any:
-        """See `ClientConnection`."""
+        """Call `on_left` when `leave` is called, or now if it was. Return this object, whose `close` ends the watch."""
         self._on_left = on_left
         if not self._is_there:
             on_left()
         return self
 
     def close(self) -> None:
-        """Its request is answered."""
+        """Stop watching for a disconnect, because the client's request is answered."""
         self._on_left = None
 
     def leave(self) -> None:
-        """End the wait of its request."""
+        """Mark the client as disconnected, which ends the wait of its pending request."""
         self._is_there = False
         if self._on_left is not None:
             self._on_left()
 
 
 def client_of(environ: Environ) -> ClientConnection:
-    """The connection of a request."""
+    """The connection of the client that sent a request."""
     client: ClientConnection | None = environ.get(CLIENT)
     return ClientConnection(environ.get("gunicorn.socket")) if client is None else client
 
@@ -339,13 +340,13 @@ Address = IPv4Address | IPv6Address
 Networks = Iterable[IPv4Network | IPv6Network]
 
 PEER: Final = "cqueue.peer"
-"""Key in the WSGI environment for the address of the connection. Set by `set_client_address`."""
+"""Key in the WSGI environment for the direct peer's address, which may be a proxy's. Set by `set_client_address`."""
 _PAIR: Final = re.compile(r"""\s*(?:([\w!#$%&'*+.^`|~-]+)=("(?:[^"\\]|\\.)*"|[^\s",;]*))?\s*([;,]|\Z)""", re.ASCII)
-"""(name, value, separator) in `Forwarded`. A comma ends the entry of one proxy (RFC 7239, 4)."""
+"""Matches one (name, value, separator) of the header `Forwarded`. A comma ends the entry of one proxy (RFC 7239, 4)."""
 
 
 def set_client_address(environ: Environ, proxies: Networks) -> None:
-    """Replace the address of the connection by that of the client, as far as trusted proxies report it.
+    """Set `REMOTE_ADDR` to the address of the original client, as far as trusted proxies report it.
 
     Any client can send `X-Forwarded-For`. So the header counts only on connections from a proxy in `--trusted-proxies`,
     and is read from its end: each proxy appends the address that connected to it. Reading stops at the first address
@@ -365,12 +366,12 @@ def set_client_address(environ: Environ, proxies: Networks) -> None:
 
 
 def is_in_networks(address: Address, networks: Networks) -> bool:
-    """Whether one of the networks has the address."""
+    """Whether the address is in one of the networks."""
     return any(address in network for network in networks)
 
 
 def parse_address(text: str) -> Address | None:
-    """Parse an address with or without a port; None: it is not an address, such as `unknown`.
+    """Parse an IP address with or without a port. Return None for any other text, such as `unknown`.
 
     An IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) becomes the IPv4 address.
     """
@@ -386,9 +387,9 @@ def parse_address(text: str) -> Address | None:
 
 
 def forwarded_origin(environ: Environ) -> tuple[str, str]:
-    """The scheme and the host of the request that the client sent to the first proxy; "" if it is not reported.
+    """The scheme and host that the client used to reach the first proxy. Each is "" if the proxy does not report it.
 
-    Only for requests whose `PEER` is a trusted proxy.
+    Call this only for requests whose direct peer (`PEER`) is a trusted proxy.
     """
     scheme, host = (environ.get(f"HTTP_X_FORWARDED_{name}", "") for name in ("PROTO", "HOST"))
     if not scheme and not host:
@@ -399,7 +400,10 @@ def forwarded_origin(environ: Environ) -> tuple[str, str]:
 
 
 def _clients_in(forwarded: str) -> list[str]:
-    """The clients in `Forwarded`. None if it is malformed: a client may have sent a part that hides the rest."""
+    """The `for` addresses of a `Forwarded` header, one for each proxy.
+
+    The list is empty if the header is malformed, because a client may have sent a part that hides the rest.
+    """
     found: list[str] = []
     client, at = "", 0
     while pair := _PAIR.match(forwarded, at):

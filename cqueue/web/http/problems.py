@@ -25,9 +25,10 @@ CONTENT_TYPE: Final = "application/problem+json"
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One row of the table.
+    """The HTTP status, title and headers of one error code.
 
-    retry_after_s: None: a retry does not help. headers: what the response has beyond the headers of every error.
+    retry_after_s: the default value of `Retry-After`, or None if a retry does not help.
+    headers: the headers that this error has in addition to the headers of every error.
     """
 
     status: int
@@ -37,7 +38,7 @@ class Kind:
 
 
 def _challenge(parameters: str = "") -> Mapping[str, str]:
-    """For errors that another token may resolve (RFC 6750, 3)."""
+    """Build the `WWW-Authenticate` header for an error that another token may resolve (RFC 6750, 3)."""
     return {"WWW-Authenticate": f'Bearer realm="cqueue"{parameters}'}
 
 
@@ -122,7 +123,7 @@ _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@~-]{1,128}")
 
 
 class Problem(Exception):
-    """An error to return to the client. `index`: the log index it reflects, if the replica sent one."""
+    """An error to return to the client. `index` is the log index that the error reflects, if the replica sent one."""
 
     def __init__(
         self,
@@ -142,13 +143,13 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, error: CqueueError) -> Problem:
-        """Convert a cqueue error."""
+        """Make a `Problem` with the code, detail and retry time of a `CqueueError`."""
         retry_after_s = error.retry_after_s if isinstance(error, Unavailable) else None
         return cls(error.code, error.detail, pointer=error.pointer, retry_after_s=retry_after_s)
 
     @classmethod
     def of_failure(cls, data: bytes, index: int) -> Problem:
-        """Convert the replica's reply when it is not a result. `data` is an encoded `Failure`."""
+        """Make a `Problem` from the encoded `Failure` that the replica sent instead of a result."""
         failure = decode_failure(data)
         return cls(failure.code, failure.detail, retry_after_s=failure.retry_after_s, index=index)
 
@@ -174,27 +175,27 @@ _encode = msgspec.json.Encoder().encode
 
 
 def request_id_of(environ: dict[str, Any]) -> str:
-    """The client's `X-Request-Id` if it is safe to repeat, else a new id."""
+    """The client's `X-Request-Id` if it is safe to echo in responses and logs, else a new random id."""
     return safe_request_id(environ.get("HTTP_X_REQUEST_ID", "")) or new_request_id()
 
 
 def safe_request_id(given: str) -> str | None:
-    """`given` if it is safe to repeat, else None."""
+    """Return the client's request id if it is short and has only characters that are safe to echo, else None."""
     return given if _REQUEST_ID.fullmatch(given) else None
 
 
 def new_request_id() -> str:
-    """A random id."""
+    """Make a random request id of 16 hexadecimal digits."""
     return secrets.token_hex(8)
 
 
 def path_of(environ: dict[str, Any]) -> str:
-    """The path as the client sent it. WSGI passes it decoded, as Latin-1."""
+    """The request's path, percent-encoded again. WSGI passes the path decoded, as Latin-1."""
     return quote(environ["PATH_INFO"], encoding="latin-1")
 
 
 def render(problem: Problem, path: str, request_id: str) -> tuple[int, list[tuple[str, str]], bytes]:
-    """The response as `(status, headers, body)`. `path` is the request's path, decoded."""
+    """Build the error response for a problem as `(status, headers, body)`. `path` is the request's decoded path."""
     kind = KINDS[problem.code]
     headers = [("Content-Type", CONTENT_TYPE), ("X-Request-Id", request_id)]
     retry_s = retry_after_s(problem)
@@ -207,7 +208,7 @@ def render(problem: Problem, path: str, request_id: str) -> tuple[int, list[tupl
 
 
 def retry_after_s(problem: Problem) -> int | None:
-    """Seconds after which a retry is worthwhile; None: a retry does not help."""
+    """The seconds after which a retry is worthwhile, or None if a retry does not help."""
     default_s = KINDS[problem.code].retry_after_s
     return default_s and (problem.retry_after_s or default_s)
 

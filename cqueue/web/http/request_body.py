@@ -56,7 +56,7 @@ _NESTING_TOKEN = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[{]|[\]}]', re.DOTALL)
 
 
 def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> bytes:
-    """Read the request body; empty if there is none. is_json: False: the caller has checked the content type.
+    """Read the request body, or return b"" if there is none. With `is_json` false, the content type is not checked.
 
     Raises:
         Refused: body_too_large, unsupported_media_type, or invalid_json if the body ends early.
@@ -85,7 +85,7 @@ def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> by
 
 
 def is_plain(environ: dict[str, Any], bytes_max: int) -> bool:
-    """Whether a body of the length in `environ` may be read as JSON, so that `read` has nothing to check."""
+    """Whether the headers announce an acceptable JSON body of a known size, so that `read` has nothing to check."""
     length, kind, coding = (environ.get(name) for name in ("CONTENT_LENGTH", "CONTENT_TYPE", "HTTP_CONTENT_ENCODING"))
     try:
         return _size_of(length, None, coding, kind, bytes_max) >= 0
@@ -97,7 +97,7 @@ def is_plain(environ: dict[str, Any], bytes_max: int) -> bool:
 def _size_of(
     length: str | None, encoding: str | None, coding: str | None, content_type: str | None, bytes_max: int
 ) -> int:
-    """The size of a body with these headers; -1: unknown. Clients repeat them, so the result is cached."""
+    """Check the headers of a body, and return its size, or -1 if it is chunked. Cached, as clients repeat headers."""
     size = int(length) if length else -1 if encoding else 0
     if size > bytes_max:
         raise _too_large(bytes_max)
@@ -109,7 +109,7 @@ def _size_of(
 
 
 def decode(decoder: Callable[[bytes], T], data: bytes, unknown: str = "") -> T:
-    """Decode a whole request body. unknown: what to add to the error about an unknown field.
+    """Decode a whole request body. `unknown` is a hint that is appended to the error about an unknown field.
 
     Raises:
         Refused: invalid_json, or invalid_field with a JSON pointer.
@@ -145,7 +145,7 @@ def check_nesting(value: bytes, pointer: str, name: str) -> None:
 
 
 def invalid_field(pointer: str, what: str) -> Refused:
-    """The refusal of one field. `what` describes the fault."""
+    """Build the error for the invalid field at the JSON pointer `pointer`. `what` describes the fault."""
     return Refused(f"{pointer or 'the body'}: {what}", code="invalid_field", pointer=pointer)
 
 
@@ -170,7 +170,10 @@ def step(name: str) -> str:
 
 
 def _pointer(place: str | None) -> str:
-    """`$.jobs[3].id` → `/jobs/3/id`. The whole body is the empty pointer; for a map's entry it is the map's pointer."""
+    """Convert msgspec's path of a field to a JSON pointer: `$.jobs[3].id` becomes `/jobs/3/id`.
+
+    The whole body has the empty pointer, and an entry of a map has the pointer of the map.
+    """
     return "".join(f"/{index or name}" for index, name in _STEP.findall(place or ""))
 
 

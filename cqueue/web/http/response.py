@@ -1,4 +1,4 @@
-"""Responses: what handlers return, what Flask makes of files and streams, and how they are written."""
+"""Defines `Answer`, the HTTP response that handlers return, converts Flask's responses to it, and writes it out."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ if TYPE_CHECKING:
 log = logs.of(__name__)
 
 lines_of_all: Final = ["X-Content-Type-Options: nosniff\r\n"]
-"""Header lines of every response, as they are sent."""
+"""The header lines that every response has, each with its line ending."""
 _NO_CONTENT: Final = 204
 STATUS_LINES: Final = {status.value: f"{status.value} {status.phrase.upper()}" for status in HTTPStatus}
 
 
 class Answer:
-    """A response, which is also a WSGI application.
+    """An HTTP response, which can also be called as a WSGI application.
 
-    lines: the header lines, as they are sent. parts: what follows `body`, if the response is sent while it is made;
-    None: nothing. on_lost: called when the response could not be written completely.
+    lines: the header lines as one string, ready to be sent.
+    parts: the pieces of a streamed response, which follow `body`, or None if the response is not streamed.
+    on_lost: called when the response could not be written completely.
 
-    status: 204 has no body and no content type. body: a newline is appended, so that a shell prompt starts on its own
-    line. index: the log index that the response reflects; None: the replica was not asked.
+    Args:
+        status: the HTTP status. A response with 204 has no body and no content type.
+        body: gets a newline appended, so that a shell prompt after `curl` starts on its own line.
+        index: the log index that the response reflects, or None if the replica was not asked.
     """
 
     __slots__ = ("body", "lines", "on_lost", "parts", "status")
@@ -63,7 +66,7 @@ class Answer:
 
     @classmethod
     def of(cls, response: Response, environ: Environ) -> Self:
-        """The same response as an `Answer`."""
+        """Convert a Flask response to an `Answer`. A stream stays a stream, and any other body is read into memory."""
         parts, status, headers = response.get_wsgi_response(environ | {"REQUEST_METHOD": "GET"})
         answer = cls.made(status, "", b"", headers)
         if response.is_streamed and not response.direct_passthrough:  # files are not streams
@@ -75,7 +78,7 @@ class Answer:
 
     @classmethod
     def made(cls, status: str, lines: str, body: bytes, headers: Iterable[tuple[str, str]] = ()) -> Self:
-        """A response with this status line. headers: in addition to `lines`."""
+        """Build a response from a status line, formatted header `lines`, further `headers`, and the exact body."""
         answer = cls.__new__(cls)
         answer.on_lost = answer.parts = None
         answer.status, answer.lines, answer.body = status, lines, body
@@ -84,7 +87,7 @@ class Answer:
 
     @classmethod
     def refusing(cls, problem: Problem, path: str, request_id: str) -> Self:
-        """The response that tells of a problem. path: of the request, decoded."""
+        """Build the error response for a problem. `path` is the request's decoded path."""
         status, headers, body = problems.render(problem, path, request_id)
         return cls.made(STATUS_LINES[status], "", body, [*headers, ("Content-Length", str(len(body)))])
 
@@ -101,12 +104,12 @@ class Answer:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """All headers."""
+        """The headers of this response as (name, value) pairs."""
         pairs = [line.partition(": ") for line in self.lines.split("\r\n")[:-1]]
         return [(name, text) for name, _, text in pairs]
 
     def __call__(self, _environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        """Answer a request."""
+        """Send this response through a WSGI server."""
         start_response(self.status, self.headers)
         return self.parts or self._written()
 
@@ -121,7 +124,7 @@ class Answer:
 
 
 class TakenOver(Answer):
-    """An answer that uses the connection itself. serve: does that until its end."""
+    """An answer that takes over the connection, as a WebSocket does. `serve` uses the connection until it ends."""
 
     __slots__ = ("serve",)
 
@@ -131,19 +134,19 @@ class TakenOver(Answer):
         self.status, self.lines, self.body = STATUS_LINES[101], "", b""
 
     def __call__(self, _environ: Environ, _start_response: StartResponse) -> Iterable[bytes]:
-        """Use the connection, and tell the server that the request is already answered."""
+        """Run `serve` until the connection ends, and tell the WSGI server that the request is already answered."""
         self.serve()
         return ALREADY_HANDLED  # type: ignore[no-any-return] # a marker that gunicorn recognises
 
 
 def bytes_of(answer: Answer, *, closes: bool, version: str = "HTTP/1.1") -> bytes:
-    """The head of a response, and its body as far as it is known. closes: the connection is closed afterwards."""
+    """Serialize a response, without its streamed parts. `closes` announces that the connection is closed afterwards."""
     lines = _first_lines(version, answer.status, "close" if closes else "keep-alive", int(time.time()))
     return f"{lines}{answer.lines}\r\n".encode("latin-1") + answer.body
 
 
 def write(connection: Any, answer: Answer, *, closes: bool, version: str = "HTTP/1.1") -> bool:
-    """Write a response, and return whether the connection has to be closed. closes: in any case."""
+    """Write a response, and return whether the connection has to be closed. With `closes`, it always has to be."""
     if isinstance(answer, TakenOver):
         answer.serve()
         return True
@@ -174,7 +177,7 @@ def write(connection: Any, answer: Answer, *, closes: bool, version: str = "HTTP
 
 
 def write_rest(connection: Any, answer: Answer, data: bytes) -> None:
-    """Write `data`, all of a response or what is left of it."""
+    """Write `data`, the unsent bytes of `answer`. If that fails, call the answer's `on_lost` and raise the error."""
     try:
         _send(connection, data)
     except BaseException:
@@ -185,7 +188,7 @@ def write_rest(connection: Any, answer: Answer, data: bytes) -> None:
 
 @lru_cache(maxsize=64)
 def _first_lines(version: str, status: str, connection: str, _now_s: int) -> str:
-    """The lines that responses within one second share."""
+    """The status line and the common headers of a response. `_now_s` renews the cached `Date` each second."""
     return f"{version} {status}\r\n{''.join(lines_of_all)}Date: {http_date()}\r\nConnection: {connection}\r\n"
 
 

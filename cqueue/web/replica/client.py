@@ -1,4 +1,4 @@
-"""For route handlers: reads bodies, runs operations and queries on this node's replica, and counts requests."""
+"""Gives route handlers access to this node's replica, the process with the queue's state, and counts HTTP requests."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ T = TypeVar("T")
 S = TypeVar("S", bound=Struct)
 
 STALE: Final = QueryParameters(consistency="stale")
-"""For queries that this node answers from its own state."""
+"""Parameters for a stale read, which this node answers from its own state without asking the leader."""
 NO_ROUTE: Final = "none"
-"""Label for requests that match no route or were refused before routing."""
+"""The metrics label for requests that match no route or were refused before routing."""
 METHODS: Final = frozenset(("GET", "HEAD", "PUT", "POST", "PATCH", "DELETE", "OPTIONS"))
-"""Methods with a label of their own. Clients can invent any number of others, which share the label `OTHER`."""
+"""HTTP methods with a metrics label of their own. Clients can invent any number of others, which share `OTHER`."""
 
 _REQUESTS: Final = "cqueue_http_requests_total"
 _DURATION: Final = "cqueue_http_request_duration_seconds"
@@ -53,10 +53,10 @@ _SWITCHING: Final = "101"
 
 
 class ReplicaClient:
-    """Runs operations and queries over `link`. Results come with the log index that they reflect.
+    """Runs operations and queries on this node's replica, and returns each result with the log index that it reflects.
 
-    What the replica refuses or cannot carry out raises `Problem`. router: to other clusters; None: this one answers
-    alone.
+    Methods raise `Problem` if the replica refuses a request or cannot carry it out. `router` forwards requests to other
+    clusters, and is None if there is only one cluster.
     """
 
     def __init__(self, link: ReplicaLink, *, body_bytes_max: int, router: Router | None = None) -> None:
@@ -73,7 +73,7 @@ class ReplicaClient:
         return (request_body.read(environ, self.body_bytes_max) if body is None else body) or b"{}"
 
     def decode_body(self, environ: Environ, body: type[S]) -> S:
-        """Read the request body and decode it. For frequent requests, a decoder of their own is faster."""
+        """Read the request's JSON body into the struct `body`. Frequent routes are faster with their own decoder."""
         return request_body.decode(msgspec.json.Decoder(body).decode, self.read_body(environ))
 
     def ask(
@@ -91,9 +91,10 @@ class ReplicaClient:
     def encode_operation(
         self, environ: Environ, operation: CallerOperation, encoded: bytes | None = None, key_suffix: str = ""
     ) -> bytes:
-        """Encode an operation for the log, with the caller's queues and the `Idempotency-Key` of the request.
+        """Encode an operation for the log, limited to the queues that the caller may use, with its `Idempotency-Key`.
 
-        encoded: the operation without them, if that is known. key_suffix: see `under_key`.
+        encoded: the encoding of the bare operation, if the caller has it. It is reused if nothing has to be added.
+        key_suffix: appended to the idempotency key, to give a request's second operation a key of its own.
 
         Raises:
             Refused: the caller may not use a queue that the operation names, or the key is invalid.
@@ -107,15 +108,16 @@ class ReplicaClient:
         scoped = principal.scope_operation(operation)
         keyed = parameters.under_key(environ, scoped, principal.identity, key_suffix)
         if environ.get(FORWARDED) == REPEATED and isinstance(keyed, Idempotent) and isinstance(operation, Dequeue):
-            keyed = replace(keyed, operation=replace(operation, count=0))  # takes no other jobs than before
+            keyed = replace(keyed, operation=replace(operation, count=0))  # only replays, takes no new jobs
         return encode(keyed)
 
     def dequeuing(
         self, operation: bytes, wait_ms: int | None, caller: ClientConnection, reply: ReplicaReply | None = None
     ) -> Handling[tuple[list[Job], int]]:
-        """Run an encoded dequeue, and return the jobs that it hands out and the log index.
+        """Run an encoded dequeue, and return the leased jobs and the log index.
 
-        wait_ms: see `ReplicaLink.post`. reply: the first one, if there is one already.
+        wait_ms: how long to wait for a job, or None to wait for the queue's default time.
+        reply: the replica's first reply, if the dequeue was already sent as a part of another request.
         """
         if reply is None:
             reply = yield Ask(OPERATE, operation, wait_ms, caller)
@@ -135,7 +137,7 @@ class ReplicaClient:
     ) -> tuple[T, int]:
         """Run a query, limited to the queues that the caller may read, and return its result and log index.
 
-        given: the consistency of the query; None: read it from the request's query string.
+        given: the consistency of the query. By default it is read from the request's query string.
         """
         if self.router is not None:
             self.router.check(environ, query)
@@ -145,13 +147,13 @@ class ReplicaClient:
     def pages(
         self, environ: Environ, query: ListJobs, given: QueryParameters, time_s_max: float
     ) -> Iterator[tuple[Page, int]]:
-        """Yield pages of jobs with their log index until the last one, or until the time is up. Some have no jobs.
+        """Yield pages of matching jobs with their log index, until the last page or `time_s_max`. Pages may be empty.
 
         The work of each query is limited, so that the replica can serve other requests in between. A rare match among
         millions of jobs takes many queries.
 
-        They cover the jobs that exist at the start. given: the consistency of the first query. The others are answered
-        from this node's state, which is at least as new.
+        The pages cover the jobs that exist at the start. `given` is the consistency of the first query. Later queries
+        are answered from this node's state, which is at least as new.
         """
         started_s = time.monotonic()
         asked_s = started_s
@@ -170,9 +172,9 @@ class ReplicaClient:
     def queue_pages(
         self, environ: Environ, given: QueryParameters, after: str = "", count: int = limits.PAGE_JOBS_MAX
     ) -> Iterator[tuple[list[QueueState], int]]:
-        """Yield the caller's queues by name, from after `after` on, page by page, and the log index of each page.
+        """Yield pages of the queues that the caller may read, with their log index, ordered by name and after `after`.
 
-        given, and later pages: see `pages`.
+        `given` is the consistency of the first page. Later pages are read from this node's state.
         """
         following: str | None = after
         while following is not None:
@@ -181,7 +183,7 @@ class ReplicaClient:
             following, given = page.next, STALE
 
     def kind_of(self, given: QueryParameters) -> int:
-        """The kind of query to send, `QUERY` or `PEEK`, after waiting until this node has applied `min_index`."""
+        """Wait until this node has applied `given.min_index`, and return `PEEK` for a stale read or else `QUERY`."""
         if given.min_index is not UNSET:
             self.ask(AWAIT, encode(given.min_index))
         return PEEK if given.consistency == "stale" else QUERY
@@ -189,10 +191,10 @@ class ReplicaClient:
     def deliverable(
         self, environ: Environ, caller: ClientConnection, jobs: list[Job]
     ) -> tuple[list[Job], Callable[[], None] | None]:
-        """The jobs of a dequeue that its client can still get, and the `on_lost` of the response that has them.
+        """Return the dequeued jobs to send, and a function that releases them if the response cannot be written.
 
-        Jobs that do not reach the client are released. With an idempotency key they stay leased: the client can repeat
-        the request and get the same jobs.
+        If the client has disconnected already, the jobs are released now and none are returned. With an idempotency key
+        jobs are never released, and the function is None: the client can repeat the request and get the same jobs.
         """
         if not jobs or parameters.keeps_jobs(environ):
             return jobs, None
@@ -219,7 +221,7 @@ class ReplicaClient:
 
 
 def data_of(reply: ReplicaReply) -> tuple[bytes, int]:
-    """The encoded result in a reply, and its log index."""
+    """Return the encoded result and the log index in the replica's reply. Raises `Problem` if there is no result."""
     _, outcome, index, data = reply
     if outcome != RESULT:
         raise Problem.of_failure(data, index)
@@ -227,7 +229,7 @@ def data_of(reply: ReplicaReply) -> tuple[bytes, int]:
 
 
 def result_of(decode: Callable[[bytes], T | Refusal], reply: ReplicaReply) -> tuple[T, int]:
-    """The result in a reply, and its log index."""
+    """Return the decoded result and the log index in the replica's reply. Raises `Problem` for a failure or refusal."""
     _, outcome, index, data = reply
     if outcome != RESULT:
         raise Problem.of_failure(data, index)
@@ -238,12 +240,13 @@ def result_of(decode: Callable[[bytes], T | Refusal], reply: ReplicaReply) -> tu
 
 
 class RequestCounts:
-    """Counts this worker's HTTP requests by route, also refused ones, and its waiting consumers.
+    """Counts the HTTP requests of this web process by route, also refused ones, and its waiting consumers, for metrics.
 
-    A request costs one dictionary look-up here. The replica adds up the counts of all workers; each worker sends its
-    own once a second, and before it asks for the totals.
+    A request costs one dictionary look-up here. The replica adds up the counts of all web processes. Each process sends
+    its counts once a second, and before it asks for the totals.
 
-    recent: {(route, method, status): response times in ns}. answers: the same, until the replica has them.
+    _recent: the response times in ns since the last report, by (route, method, status).
+    _answers: histograms of these times, kept until they are sent to the replica.
     """
 
     def __init__(self, link: ReplicaLink) -> None:
@@ -256,11 +259,11 @@ class RequestCounts:
         link.on_drain.add(self.report)
 
     def answered(self, route: str, method: str, status: str, taken_ns: int) -> None:
-        """Count an answered request. route: "": none. status: the WSGI status line, such as `200 OK`."""
+        """Count an answered request. `route` is "" if it has none, and `status` is a status line such as `200 OK`."""
         self._recent[route, method, status].append(taken_ns)
 
     def wait(self, transport: str, consumers: int) -> None:
-        """Change the number of waiting consumers by `consumers`, which may be negative; not for plain HTTP."""
+        """Add `consumers`, which may be negative, to the gauge of waiting consumers of a transport other than HTTP."""
         self._levels.shift((_WAITING, transport), consumers)
 
     def report(self) -> None:

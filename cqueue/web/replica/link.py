@@ -1,4 +1,4 @@
-"""One web worker's connection to its replica: many concurrent requests over one unix socket.
+"""Connects a web process to the replica, the process with the queue's state: many requests over one unix socket.
 
 Requests carry an id, so replies may arrive in any order. Requests that greenlets send during one iteration of the event
 loop leave in one write. This module handles frames, not their contents, and never retries: only the caller knows
@@ -42,20 +42,20 @@ from cqueue.web.http.problems import KINDS
 log = logs.of(__name__)
 
 ReplicaReply = Frame
-"""`(request_id, outcome, log index, body)`, see cqueue.ipc."""
+"""A reply of the replica: `(request_id, outcome, log index, body)`. `cqueue.ipc` describes the fields."""
 
 
 class Receiver(Protocol):
-    """Takes the outcome of one request. It is called in the event loop and must not block.
+    """Receives the reply or the error for one request to the replica. It runs in the event loop and must not block.
 
-    A greenlet that has switched to the event loop is one.
+    A greenlet that waits in the event loop has these methods, and so can be a receiver.
     """
 
     def switch(self, reply: ReplicaReply) -> Any:
-        """Take the reply."""
+        """Receive the replica's reply to the request."""
 
     def throw(self, error: CqueueError) -> Any:
-        """Take the error: there will be no reply."""
+        """Receive the error that the request failed with. No reply will follow."""
 
 
 READ_BYTES: Final = 256 * 1024
@@ -71,7 +71,7 @@ DEADLINE_MARGIN_S: Final = 2.0
 RECONNECT_S_MIN: Final = 0.02
 RECONNECT_S_MAX: Final = 0.5
 LOOK_EVERY_S: Final = 0.05
-"""How long a client may wait before its connection is watched."""
+"""The longest time that a request waits before its client's connection is watched for a disconnect, in seconds."""
 
 _REQUEST_ID_MAX: Final = 2**32 - 1
 _READABLE: Final = 1
@@ -80,7 +80,7 @@ _SWEEP_S: Final = 1.0
 
 
 class _InFlight(Struct):
-    """A request whose reply has not arrived. deadline_s: on the monotonic clock."""
+    """A request to the replica whose reply has not arrived. `deadline_s` is a time on the monotonic clock."""
 
     receiver: Receiver
     kind: int
@@ -88,14 +88,16 @@ class _InFlight(Struct):
 
 
 class ReplicaLink:
-    """The client end of `cqueue.ipc`, for the greenlets of one thread.
+    """Sends requests to this node's replica and delivers the replies, for the greenlets of one thread.
 
-    prompt: requests in flight that do not wait for an event, by their ids, oldest first.
-    waiting: the requests in flight that may wait for an event.
-    on_drain: called by `drain`. on_sweep: called about once a second.
+    on_drain: functions that `drain` calls when the process begins to shut down.
+    on_sweep: functions that are called about once a second.
+    _prompt: the requests in flight that the replica answers as soon as it can, by id, oldest first.
+    _waiting: the requests in flight that the replica may hold until an event, such as the arrival of a job.
 
-    request_timeout_s: the longest time the replica takes to answer. overload_ms: refuse new work when the oldest
-    request has been in flight for longer; 0: never.
+    Args:
+        request_timeout_s: the longest time that the replica takes to answer.
+        overload_ms: new work is refused when the oldest request has been in flight for longer. 0 turns that off.
     """
 
     def __init__(self, path: str, *, request_timeout_s: float, overload_ms: int = 0) -> None:
@@ -132,8 +134,9 @@ class ReplicaLink:
     ) -> int:
         """Send one request without waiting, and return its id. `receiver` gets the reply or the error.
 
-        wait_ms: how long the replica may hold it. None, for a dequeue: not at all, but the outcome may be `ipc.WAIT`.
-        If `caller` disconnects meanwhile, it is answered as if its wait were over.
+        wait_ms: how long the replica may hold the request. A dequeue passes None to get its queue's default wait: the
+            replica then replies at once, with the outcome `ipc.WAIT` and that time if the dequeue should wait.
+        caller: the HTTP client. If it disconnects, the replica answers as if the wait were over.
 
         Raises:
             Unavailable: there is no connection to the replica; nothing was done.
@@ -156,7 +159,7 @@ class ReplicaLink:
         return request_id
 
     def ask(self, kind: int, body: bytes = b"", wait_ms: int | None = 0, caller: ClientConnection | None = None) -> Any:
-        """Send one request and wait for its reply; see `post`.
+        """Send one request, and block this greenlet until the reply arrives. The arguments are those of `post`.
 
         Raises:
             Unavailable: there is no connection; nothing was done.
@@ -171,7 +174,7 @@ class ReplicaLink:
             raise
 
     def notify(self, kind: int, body: bytes = b"") -> bool:
-        """Send a message that has no reply. False: there is no connection, and it was not sent."""
+        """Send a message that has no reply. Return False if it was not sent because there is no connection."""
         if self._socket is None:
             return False
         self._send(request(0, kind, body))
@@ -198,12 +201,12 @@ class ReplicaLink:
         return sent_s < time.monotonic() - factor * self._overload_s
 
     def check_load(self, *, holds: bool = False) -> None:
-        """Raise `Unavailable` while the node is overloaded. holds: it is about a held job; these are refused last."""
+        """Raise `Unavailable` while the node is overloaded. `holds` marks a request about leased jobs, refused last."""
         if self.is_behind(HELD_FACTOR if holds else 1):
             raise Unavailable("this node is overloaded", code="overloaded", retry_after_s=OVERLOADED_RETRY_S)
 
     def drain(self) -> None:
-        """End the wait of all dequeues now; later ones do not wait at all."""
+        """Begin the shutdown: end all waits at the replica, let later requests not wait, and call `on_drain`."""
         self.draining = True
         self.notify(DRAIN)
         for notice in tuple(self.on_drain):
@@ -332,11 +335,12 @@ class _Watched(NamedTuple):
 
 
 class WaitingClients:
-    """The clients of the requests of one link that wait: ends the wait when they disconnect, and counts consumers.
+    """Tracks the HTTP clients whose requests are waiting, to end a wait when its client disconnects.
 
     Most requests that may wait are answered within milliseconds, and watching a connection costs several system calls.
-    So a client is watched only from the next look on, `LOOK_EVERY_S` at most. If it disconnects before, its wait ends
-    then. on_left: called with the id of a request whose client has disconnected.
+    So a timer starts to watch new clients only every `LOOK_EVERY_S`, and notices an earlier disconnect then.
+
+    on_left: called with the id of a request whose client has disconnected.
     """
 
     def __init__(self, loop: Any, on_left: Callable[[int], None]) -> None:
@@ -352,7 +356,7 @@ class WaitingClients:
         return len(self._consumers)
 
     def add(self, request_id: int, kind: int, client: ClientConnection) -> None:
-        """Note that a request of this kind waits for its reply."""
+        """Start to track the client of a waiting request. The kinds `OPERATE` and `NEXT` count as waiting consumers."""
         self._new[request_id] = client
         if kind in {OPERATE, NEXT}:
             self._consumers.add(request_id)
@@ -360,7 +364,7 @@ class WaitingClients:
             self._timer.start(self._look)
 
     def remove(self, request_id: int) -> None:
-        """Note that a request waits no more, if it did."""
+        """Stop tracking the client of a request. An unknown id is ignored."""
         self._consumers.discard(request_id)
         if self._new.pop(request_id, None) is None:
             watched = self._watched.pop(request_id, None)
@@ -368,14 +372,14 @@ class WaitingClients:
                 watched.watcher.close()
 
     def waiting(self) -> list[tuple[int, ClientConnection, float]]:
-        """The requests that wait for a job: their ids, their clients, and since when on the monotonic clock."""
+        """List the requests that wait for a job, as (request id, client, monotonic time at which the wait began)."""
         now_s = time.monotonic()
         found = [(request_id, client, now_s) for request_id, client in self._new.items()]
         found += [(request_id, client, since_s) for request_id, (client, since_s, _) in self._watched.items()]
         return [each for each in found if each[0] in self._consumers]
 
     def close(self) -> None:
-        """Look no more."""
+        """Stop the timer that starts to watch the connections of newly waiting clients."""
         self._timer.stop()
         self._timer.close()
 
@@ -388,16 +392,16 @@ class WaitingClients:
             self._watched[request_id] = _Watched(client, now_s, client.watch(partial(self._on_left, request_id)))
 
 
-# -- steps ---------------------------------------------------------------------------------------------
-# Handlers that do not wait yield what they ask the replica, and go on with its reply. `complete` runs one in a
-# greenlet, and waits there. `cqueue.web.server.exchange` runs it in the event loop, and saves the CPU time that waking
-# a greenlet takes.
+# -- handlers as generators ----------------------------------------------------------------------------
+# A `Handling` is a generator that never blocks: it yields each request for the replica, and continues with the
+# `ReplicaReply`. `complete` runs such a generator in a greenlet, which waits for the replies.
+# `cqueue.web.server.exchange` runs it in the event loop, which saves the CPU time that waking a greenlet takes.
 
 T = TypeVar("T")
 
 
 class Ask(Struct, frozen=True, gc=False):
-    """A request to the replica; see `ReplicaLink.post`. Its reply, or the error, is the outcome of the `yield`."""
+    """A request to the replica that a handler yields. The `yield` returns the `ReplicaReply`, or raises the error."""
 
     kind: int
     body: bytes = b""
@@ -406,18 +410,21 @@ class Ask(Struct, frozen=True, gc=False):
 
 
 Blocking = Callable[[], Any]
-"""A function that has to be called in a greenlet. What it returns is the outcome of the `yield`."""
+"""A function that a handler yields because it may block, and so needs a greenlet. The `yield` returns its result."""
 Handling = Generator[Ask | Blocking, Any, T]
 
 
 def wait(function: Callable[[], T]) -> Handling[T]:
-    """Call a function that waits itself."""
+    """With `yield from` in a handler, have the blocking `function` called in a greenlet, and return its result."""
     result: T = yield function
     return result
 
 
 def complete(link: ReplicaLink, steps: Handling[T], asked: Ask | Blocking | None = None) -> T:
-    """Run the steps in this greenlet, and return their result. asked: what they yielded last, if they have begun."""
+    """Run a handler's generator to its end in this greenlet, waiting for whatever it yields, and return its result.
+
+    asked: the value that the generator yielded last, if it has already been started.
+    """
     try:
         if asked is None:
             asked = next(steps)
@@ -427,7 +434,7 @@ def complete(link: ReplicaLink, steps: Handling[T], asked: Ask | Blocking | None
                     reply = link.ask(asked.kind, asked.body, asked.wait_ms, asked.caller)
                 else:
                     reply = asked()
-            except Exception as error:  # noqa: BLE001 - the steps handle it, or let it pass
+            except Exception as error:  # noqa: BLE001 - the generator handles the error, or lets it pass
                 asked = steps.throw(error)
             else:
                 asked = steps.send(reply)

@@ -42,7 +42,7 @@ from cqueue.web.schemas import fields
 from cqueue.web.schemas.parameters import QueryParameters, read
 
 DOCS: Final = "/docs"
-"""The page of `cqueue.web.ui`."""
+"""The path of the web page that describes the API; `cqueue.web.ui` serves it."""
 
 
 class ClusterAnswer(Struct):
@@ -98,7 +98,7 @@ _READY: Final = _encode(HealthAnswer("ready"))
 
 
 def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | None) -> None:
-    """Add the routes to `app`. spool_dir: where a backup is until it is sent; None: where temporary files are."""
+    """Add the routes to `app`. `spool_dir` holds a backup until it is sent; None means the temporary directory."""
     _add_clusters_route(app, replica)
     _add_member_routes(app, replica)
     _add_backup_routes(app, replica, spool_dir)
@@ -202,7 +202,7 @@ def _add_clusters_route(app: Application, replica: ReplicaClient) -> None:
 
 CATCH_UP_S_DEFAULT: Final = 120
 CATCH_UP_S_MAX: Final = 3_600
-"""Limits for how long a new node may take to catch up with the log, in seconds."""
+"""The default and the maximum of the time that a new node may take to catch up with the log, in seconds."""
 
 
 class AddBody(Struct, forbid_unknown_fields=True):
@@ -237,7 +237,7 @@ BOOTSTRAP_CLUSTER: Final = _order_spec("not_found", "leader_known", bodies=(Boot
 
 
 def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
-    """The replica of any node forwards these to the leader, and answers once the change is complete or refused."""
+    """Add the routes that change members or the leader. A node has the leader make the change, and awaits it."""
 
     def order(what: ipc.Order) -> Answer:
         data, index = replica.ask(ipc.ORDER, ipc.encode(what), what.wait_ms)

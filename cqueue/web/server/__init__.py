@@ -1,1 +1,1 @@
-"""From the bytes of a connection to a handler and back: `front` is what every request passes."""
+"""The HTTP server: reads requests from connections, passes each through `front` to a handler, and writes the answer."""

@@ -32,17 +32,17 @@ from cqueue.web.schemas.parameters import TicketParameters
 log = logs.of(__name__)
 
 FAILURES_MAX: Final = 10
-"""Failures that an address may have before it must wait."""
+"""The number of failed authentications after which a client address must wait before it tries again."""
 FORGIVEN_S: Final = 6
-"""One failure expires after this many seconds."""
+"""Every this many seconds, one failed authentication of an address is forgotten."""
 ADDRESSES_MAX: Final = 10_000
-"""Addresses that are tracked. Beyond that, the one whose latest failure is oldest is dropped."""
+"""The most addresses whose failures are counted. Beyond that, the address with the oldest last failure is dropped."""
 LOG_INTERVAL_S: Final = 10
-"""Minimum interval between log lines, in seconds. Each one includes the number of those left out."""
+"""Minimum seconds between two warnings about blocked addresses. Each warning counts the suppressed warnings."""
 _PREFIX_BITS: Final = 64
 """IPv6 addresses are counted by network of this size, because one client can use all its addresses."""
 CALLERS_MAX: Final = 10_000
-"""Callers that are tracked. Beyond that, the one that has been idle for longest is dropped."""
+"""The most callers whose request rate is tracked. Beyond that, the caller that has been idle longest is dropped."""
 _DOTS_OF_JWT: Final = 2
 _HINT: Final = "send the header Authorization: Bearer <token>"
 
@@ -50,7 +50,7 @@ _HINT: Final = "send the header Authorization: Bearer <token>"
 class Admission:
     """Authenticates callers, and decides which routes they may call (RFC 6750).
 
-    request_rate: requests per second allowed for each caller; 0: any number.
+    request_rate: the requests per second allowed for each caller, or 0 for no limit.
     """
 
     def __init__(self, access: Access, *, request_rate: int = 0) -> None:
@@ -59,9 +59,9 @@ class Admission:
         self._limiter = RateLimiter(request_rate) if request_rate else None
 
     def admit(self, environ: Environ, route: Route, headers: list[tuple[str, str]]) -> None:
-        """Set the caller of a request, and refuse it if the caller may not call the route now.
+        """Store the authenticated caller in `environ`, and refuse the request if the caller's role or rate forbids it.
 
-        headers: receives those that the response has in any case.
+        headers: a list to which rate limit headers are appended. The response gets them even if it is an error.
         """
         if not self._access.is_on:
             environ[PRINCIPAL] = ANYBODY
@@ -123,7 +123,7 @@ class RateLimiter:
         self._buckets: dict[str, TokenBucket] = {}
 
     def check(self, environ: Environ, headers: list[tuple[str, str]]) -> None:
-        """Count a request, refuse it beyond the limit, and add the limit to the headers of the response."""
+        """Count a request, append the `RateLimit` headers to `headers`, and raise `Problem` if the rate is exceeded."""
         principal: Principal | None = environ.get(PRINCIPAL)
         if principal is None or principal is ANYBODY:
             caller = address_key(environ.get("REMOTE_ADDR", ""))
@@ -147,12 +147,12 @@ class RateLimiter:
 
 
 class FailedLogins:
-    """Limits attempts with one kind of credential: an address with too many failures must wait before the next one.
+    """Counts failed authentications by client address, and makes an address with too many failures wait.
 
-    Each process counts separately. Valid credentials are accepted whatever the count, because clients can share an
-    address, such as that of a proxy.
+    Each process counts separately, and so does each kind of credential. Valid credentials are accepted whatever the
+    count, because clients can share an address, such as that of a proxy.
 
-    forgiven_at: {address: when its last failure expires}, by the time of the latest failure.
+    _forgiven_at: for each address, when all its failures have expired. The address that failed last comes last.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
@@ -162,12 +162,12 @@ class FailedLogins:
         self._log_at = float("-inf")
 
     def wait_s(self, address: str) -> int:
-        """Seconds that an address must wait before its next attempt; 0: it may try now."""
+        """The seconds that an address must wait before its next attempt, or 0 if it may try now."""
         debt_s = self._forgiven_at.get(address_key(address), 0.0) - self._now_s()
         return max(0, ceil(debt_s - (FAILURES_MAX - 1) * FORGIVEN_S))
 
     def count(self, address: str) -> None:
-        """Count a failure."""
+        """Count a failed authentication from `address`, and log a warning if the address now has to wait."""
         key, now_s = address_key(address), self._now_s()
         self._forgiven_at[key] = max(self._forgiven_at.pop(key, 0.0), now_s) + FORGIVEN_S
         if len(self._forgiven_at) > ADDRESSES_MAX:
@@ -233,7 +233,8 @@ class Origins:
     (https://fetch.spec.whatwg.org) 3.1, the `Origin` header, and 3.3, CORS, which includes preflights; Fetch Metadata
     (https://www.w3.org/TR/fetch-metadata/) 2.4, `Sec-Fetch-Site`.
 
-    app: provides the methods of each path. allowed: origins as browsers write them, or just `*` for all.
+    app: provides the methods of each path.
+    allowed: the allowed origins as browsers write them, or just `*` for all origins.
     """
 
     def __init__(self, app: Application, allowed: tuple[str, ...]) -> None:
@@ -242,9 +243,9 @@ class Origins:
         self._any = ANY_ORIGIN in allowed
 
     def check(self, environ: Environ, headers: list[tuple[str, str]]) -> Answer | None:
-        """Refuse a request that its page may not send, and answer preflights.
+        """Refuse a change by a page whose origin is not allowed. Return the answer to a CORS preflight, or else None.
 
-        headers: receives those that the response has in any case.
+        headers: a list to which CORS headers are appended. The response gets them even if it is an error.
         """
         origin = environ.get("HTTP_ORIGIN")
         if self._any or origin in self._allowed:
@@ -259,9 +260,9 @@ class Origins:
         return None
 
     def _preflight(self, environ: Environ) -> Answer | None:
-        """The answer to a CORS preflight (Fetch 3.3.2); None: it is none, or no route has its path.
+        """Answer a CORS preflight (Fetch 3.3.2). Return None if the request is no preflight, or no route has its path.
 
-        It is the same for all preflights to a path; the browser compares it with its request.
+        All preflights to a path get the same answer, which the browser compares with the request that it wants to send.
         """
         routes = self._app.create_url_adapter(Request(environ, populate_request=False))
         methods = sorted(routes.allowed_methods()) if routes else []
@@ -276,7 +277,7 @@ class Origins:
 
 
 def is_of_page(environ: Environ) -> bool:
-    """Whether a browser page sent the request. `Origins` is about no others."""
+    """Whether a web page in a browser sent the request. Only such requests need a check of their origin."""
     return "HTTP_ORIGIN" in environ or "HTTP_SEC_FETCH_SITE" in environ
 
 

@@ -1,4 +1,4 @@
-"""Builds the Flask application: its routes, and `Front`, which answers all requests with them."""
+"""Builds the Flask application: adds all routes, and puts `Front`, which every request passes, before them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from cqueue.web.stream import session
 
 
 def create_app(link: ReplicaLink, settings: Settings, access: Access | None = None) -> Application:
-    """Build the application. access: credentials to accept; None: load them as `settings` says."""
+    """Build the application. `access` has the credentials to accept; by default they are loaded as `settings` says."""
     body_bytes_max = settings.body_bytes_max
     app = Application(body_bytes_max)
     access = access or Access(settings)

@@ -1,9 +1,10 @@
-"""Answers every request: `Front.steps`.
+"""Does the work that all HTTP requests share: routing, access checks, load shedding, errors, compression and logs.
 
-They run in the event loop as long as nothing has to wait, and else in a greenlet. They are the same for requests from
-connections, from nodes of other clusters and from any WSGI server.
+`Front.steps` returns the generator (a `Handling`) that answers one request. The generator runs in the event loop as
+long as nothing blocks, and otherwise in a greenlet. The same code answers requests from clients' connections, from
+nodes of other clusters and from any WSGI server.
 
-Handlers that consist of steps are called at once. Flask calls the others, which wait themselves.
+Route handlers that are generators themselves are called directly. Handlers that block are called through Flask.
 """
 
 from __future__ import annotations
@@ -61,13 +62,13 @@ _GZIP_BITS: Final = 31
 _FAST: Final = 1
 _SMALL: Final = 9
 _PIECE_BYTES: Final = 256 * 1024
-"""Compressed without a break, in a few milliseconds; then other requests have their turn."""
+"""Bytes that are compressed in one go, which takes a few milliseconds. Other requests run between two pieces."""
 _UNABLE: Final = "aiohttp/"
-"""In the `User-Agent` of the first versions of `AsyncClient`, which ask for compressed answers but cannot read them."""
+"""Marks the `User-Agent` of early versions of `AsyncClient`, which ask for compressed answers but cannot read them."""
 
 
 def _show_methods(_environ: Environ) -> Handling[Answer]:
-    """Answer `OPTIONS *`, which is about the server and no path of it (RFC 9110, 9.3.7)."""
+    """Answer `OPTIONS *` with the methods that the server as a whole supports (RFC 9110, 9.3.7)."""
     yield from ()
     return Answer.made(STATUS_LINES[200], f"Allow: {', '.join(sorted(METHODS))}\r\nContent-Length: 0\r\n", b"")
 
@@ -76,7 +77,7 @@ _SERVER: Final = Route("", steps=_show_methods)
 
 
 class Front:
-    """Answers requests with the routes of `app`. It is a WSGI application."""
+    """The WSGI application that checks each request, calls the handler of its route in `app`, and logs the answer."""
 
     def __init__(self, app: Application, replica: ReplicaClient, access: Access, settings: Settings) -> None:
         self._app = app
@@ -93,21 +94,24 @@ class Front:
         return self.answer(environ)(environ, start_response)
 
     def answer(self, environ: Environ) -> Answer:
-        """Answer a request in this greenlet."""
+        """Answer a request, blocking the current greenlet until the answer is ready."""
         return complete(self.link, self.steps(environ, *self.find(environ)))
 
     def answer_part(self, environ: Environ) -> Answer:
-        """Answer what is part of another request, whose caller was admitted already."""
+        """Answer an internal request made on behalf of a client, without checking the client's access again."""
         route, values = self.find(environ)
         try:
             return complete(self.link, (route.steps or self._ask_flask)(environ, *values))
-        except Exception as error:  # noqa: BLE001 - each becomes a problem
+        except Exception as error:  # noqa: BLE001 - every error becomes an error response
             return _answer_error(error, environ, route)
 
     def steps(  # noqa: C901, PLR0912 - in one place
         self, environ: Environ, route: Route, values: tuple[Any, ...]
     ) -> Handling[Answer]:
-        """Answer a request. Whatever concerns each one stands here, in its order. values: the variables of the path."""
+        """Return a generator that answers one request: it checks origin, load and access, and calls the handler.
+
+        It then compresses, counts and logs the answer. `values` are the variables of the path.
+        """
         begun_ns = time.monotonic_ns()
         more: list[tuple[str, str]] = []
         counted, answer = "", None
@@ -128,7 +132,7 @@ class Front:
                     answer = yield from steps(environ, *values)
                 else:
                     answer = yield from self._router.route(steps, environ, values)
-        except Exception as error:  # noqa: BLE001 - each becomes a problem
+        except Exception as error:  # noqa: BLE001 - every error becomes an error response
             answer = _answer_error(error, environ, route)
         method = environ["REQUEST_METHOD"]
         if method in _READS:
@@ -199,7 +203,7 @@ def _answer_error(error: Exception, environ: Environ, route: Route) -> Answer:
 
 
 def _problem_of(error: Exception, request: Request) -> Problem | None:
-    """What clients are told of an error; None: it is unexpected."""
+    """Convert an exception to the `Problem` that the client gets, or return None if the exception is unexpected."""
     if isinstance(error, Problem):
         return error
     if isinstance(error, CqueueError):
@@ -216,8 +220,8 @@ def _problem_of(error: Exception, request: Request) -> Problem | None:
 def compress(answer: Answer, environ: Environ) -> None:
     """Compress the answer to a GET request with gzip, where the client accepts that and it makes the answer shorter.
 
-    Streams are left alone, such as events and backups, and so are answers to other methods: consumers send most of
-    those, and they are small. The answer is marked as depending on `Accept-Encoding` in either case.
+    Streams, such as events and backups, are not compressed. Neither are answers to other methods, which are small and
+    mostly go to consumers. A compressible answer gets `Vary: Accept-Encoding` even if the client does not accept gzip.
     """
     body, headers = answer.body, dict(answer.headers)
     if len(body) < BYTES_MIN or "Content-Encoding" in headers or not headers.get("Content-Type", "").startswith(_TYPES):
@@ -232,13 +236,13 @@ def compress(answer: Answer, environ: Environ) -> None:
         answer.body = packed
         length = f"Content-Length: {len(body)}\r\n"
         answer.lines = answer.lines.replace(length, f"Content-Length: {len(packed)}\r\nContent-Encoding: gzip\r\n")
-        if etag:  # weak, as the bytes differ from those of the other form
+        if etag:  # a weak ETag, as the bytes differ from the uncompressed body
             answer.lines = answer.lines.replace(f"ETag: {etag}", f"ETag: W/{etag}")
 
 
 @lru_cache(maxsize=100)
 def _file(body: bytes) -> bytes:
-    """Compress a file once, as it is sent to many clients."""
+    """Compress a static file, and cache the result, because many clients get the same file."""
     return _packed(body, _SMALL)
 
 
@@ -265,10 +269,10 @@ class LoadShedder:
         self._found_s = -float(OVERLOADED_RETRY_S)
 
     def check(self, environ: Environ, shed: Shed) -> Handling[None]:
-        """Raise `Unavailable` if the overloaded node has no time for a request.
+        """Raise `Unavailable` if the node is too overloaded for a request. `shed` says how early its route is refused.
 
-        A client that was asked to retry later, but does so at once, has to wait: repeated refusals would take time from
-        requests that can be served.
+        A client that was asked to retry later, but retries at once, is made to wait: repeated refusals would take time
+        from requests that can be served.
         """
         if shed == "never":
             return
@@ -285,7 +289,7 @@ class LoadShedder:
 
 
 def _log_request(environ: Environ, answer: Answer, taken_ns: int) -> None:
-    """Write a line to the optional access log. taken_ns: since the request arrived.
+    """Write a line to the optional access log. `taken_ns` is the time since the request arrived.
 
     The log is off by default (`--access-log`), because it adds a third to the time of a request. Query strings, which
     may contain a ticket, and bodies are never logged.

@@ -47,7 +47,7 @@ _VARIABLES: Final[dict[str, Any]] = {
     "asset": Asset,
     "file": UiFile,
 }
-"""The types of path variables, by their names, or by the path."""
+"""The types of path variables, keyed by the variable's name, or by the whole path where the name is ambiguous."""
 _TAGS: Final = ("jobs", "queues", "limits", "schedules", "events", "stream", "cluster", "sqs")
 _HEADERS: Final[dict[str, Any]] = {
     route_spec.INDEX: Index,
@@ -90,12 +90,12 @@ def add_routes(app: Application) -> None:
 
 
 def document_json(app: Application) -> bytes:
-    """The document of `app` as indented JSON."""
+    """Build the OpenAPI document of `app` as indented JSON."""
     return msgspec.json.format(msgspec.json.encode(document(app)), indent=2)
 
 
 def document(app: Application) -> dict[str, Any]:
-    """The document of `app`."""
+    """Build the OpenAPI document that describes all routes of `app`."""
     calls = route_spec.specs_of(app)
     shapes = (shape for call in calls.values() for shape in _shapes_of(call))
     schemas = _Schemas([*_HEADERS.values(), *_VARIABLES.values(), *shapes])
@@ -157,7 +157,10 @@ class _Schemas:
 
 
 def _security(call: RouteSpec) -> dict[str, Any]:
-    """None for open routes, else a token with one of the roles. It is optional: a node may run without any."""
+    """The OpenAPI `security` field of a route: empty for an open route, else a token with one of the route's roles.
+
+    The token is marked as optional, because a node may run without authentication.
+    """
     return {"security": [] if call.roles is None else [{}, {_BEARER: sorted(call.roles)}]}
 
 
@@ -232,7 +235,7 @@ def _codes_of(call: RouteSpec) -> set[str]:
 
 
 def _problems_of(call: RouteSpec) -> Iterator[tuple[int, str, list[str]]]:
-    """The errors of a call by status: (status, name of the component, codes)."""
+    """Group the error codes of a route by HTTP status, and yield (status, name of the OpenAPI component, codes)."""
     codes = sorted(_codes_of(call), key=lambda code: (KINDS[code].status, code))
     for status, group in groupby(codes, key=lambda code: KINDS[code].status):
         those = list(group)

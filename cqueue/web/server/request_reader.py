@@ -1,7 +1,30 @@
-"""Reads the requests of one connection: heads with gunicorn's parser, and all of it within deadlines.
+"""Reads the HTTP requests of one connection within deadlines, in gevent's event loop or in the connection's greenlet.
 
-A client that sends slowly would otherwise hold a connection indefinitely. A head must arrive within the read timeout,
-counted from its first byte. A body has the same time, plus one second for every `BODY_BYTES_PER_S_MIN` bytes received.
+Each connection has a greenlet, a `RequestReader` and an `Exchange`. The event loop serves all connections, and must
+never block. The greenlet may block, but waking it for a request and for the replica's reply costs as much CPU time as
+the rest of a short request. So the greenlet sleeps in `await_request`, and is woken only for work that may block:
+
+1. When data arrives, the event loop reads it and calls `Exchange.begin`, which looks the request's head (the request
+   line and the headers) up in a cache.
+2. If the head is cached and the body is complete, `begin` returns True. The exchange answers in the event loop, as
+   `exchange.py` describes, and then calls `go_on` to make the reader expect the next request. The greenlet sleeps on.
+3. If the head is cached but a short body is incomplete, `begin` returns None. The event loop keeps the data, and calls
+   `begin` again when more arrives. After `REST_S_MAX` it leaves the request to the greenlet.
+4. Otherwise `begin` returns False, and the event loop switches to the greenlet, where `await_request` returns the data.
+   The greenlet parses the head with gunicorn's parser (`Request`), calls `Exchange.answer`, and then calls
+   `await_request` again. That loop is `CqueueWorker._converse` in `gunicorn.py`.
+
+Control passes from the event loop to the greenlet in `await_request` in three ways:
+
+- A switch with bytes: the greenlet parses and answers that request. Empty bytes end the connection.
+- A switch with a function (`go_on`): the greenlet calls the function, which finishes an answer that the event loop
+  began, and then sleeps again.
+- An exception is thrown: `_Late` at a deadline, `_Ended` on shutdown, or an unexpected error (`fail`).
+
+Control returns to the event loop whenever the greenlet waits. Both run in one thread, so they need no locks.
+
+Deadlines keep a slow client from holding a connection indefinitely. A head must arrive within the read timeout, counted
+from its first byte. A body has the same time, plus one second for every `BODY_BYTES_PER_S_MIN` bytes received.
 """
 
 from __future__ import annotations
@@ -24,7 +47,7 @@ from cqueue.errors import Refused
 from cqueue.web.http.connection import CLIENT, ClientConnection, TlsSocket
 
 FIRST_BYTES_MAX: Final = 128 * 1024
-"""Read at once of a new request. If it has arrived whole, as most batches of jobs have, the event loop answers it."""
+"""Size of the first read of a request. Most batches of jobs fit, so that the event loop can answer them."""
 REST_S_MAX: Final = 1.0
 """How long the event loop waits for the rest of a short body. Then the greenlet reads it."""
 BODY_BYTES_PER_S_MIN: Final = 1_000
@@ -50,21 +73,27 @@ class _Late(Exception):
 
 
 class _Ended(Exception):
-    """Thrown into it when no further request is to be read."""
+    """Thrown into the greenlet that waits on an idle connection, when no further request is to be read."""
 
 
 class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no types
-    """Reads bytes in time, for gunicorn's parser. Only the greenlet that created it may read; it must be closed.
+    """Reads the requests of one connection within deadlines, and supplies their bytes to gunicorn's parser.
 
-    until_s: deadline for the awaited bytes, on the monotonic clock; None: it starts with the next read. request: the
-    gunicorn request whose body is being read; None: a head is being read. ends: the connection is closed after the
-    answer to this request. has_begun: part of the head has arrived. is_head: it is a HEAD request, whose response has
-    no body. first: what has arrived of a request whose rest the event loop awaits. send_now: sends as much of the data
-    as possible without waiting, and returns its size. timer: checks the deadline at `looks_s`. Since few clients are
-    late, it is not reset for each read: when it fires, it computes the remaining time.
+    Only the greenlet that created the reader may call its reading methods, and the reader must be closed.
 
-    read_timeout_s: time for a head, and for a body in addition to the time for its size. idle_s: how long the
-    connection may be idle after a request.
+    ends: whether the connection is closed after the answer to the current request.
+    has_begun: whether a part of the current request has arrived.
+    is_head: whether the current request has the method HEAD, whose response has no body.
+    send_now: sends as much data as possible without waiting, and returns the number of bytes sent.
+    _until_s: the monotonic deadline for the awaited bytes, or None if the next read starts a new deadline.
+    _request: the gunicorn request whose body is being read, or None while a head is being read.
+    _first: the bytes received so far of a request whose rest the event loop waits for.
+    _timer: checks the deadline at the time `_looks_s`. Few clients are late, so the timer is not reset for each read:
+        when it fires, it computes the remaining time.
+
+    Args:
+        read_timeout_s: the time allowed for a head, and for a body in addition to the time for its size.
+        idle_s: how long the connection may be idle after a request.
     """
 
     def __init__(self, connection: Any, read_timeout_s: float, idle_s: float) -> None:
@@ -121,10 +150,11 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
         self.has_begun = False
 
     def await_request(self, begin_answer: Callable[[bytes], bool | None]) -> bytes:
-        """Wait for a request that this greenlet has to answer, and return its first data; empty: there is none.
+        """Sleep until a request arrives that the event loop cannot answer, and return its first bytes.
 
-        begin_answer: called in the event loop with the first data of each request. If it returns True, the request is
-        answered there, and then `go_on` is called. None: it is called again with the rest.
+        The result is empty if the connection has ended. The event loop first calls `begin_answer` with the bytes of
+        each request. That function returns True if it answers the request itself and then calls `go_on`, None to be
+        called again when more bytes have arrived, and False to leave the request to this greenlet.
 
         Raises:
             TooSlow: no request began in time.
@@ -153,9 +183,9 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
             self._readable.stop()
 
     def go_on(self, blocking: Callable[[], None] | None = None) -> None:
-        """Expect the next request, after one that was answered in the event loop.
+        """Wait for the next request, after the event loop has handled the current one as far as it can.
 
-        blocking: what the greenlet has to do first, as it would block the event loop.
+        blocking: remaining work that would block the event loop. The connection's greenlet is woken to do it first.
         """
         if blocking is not None:
             self._greenlet.switch(blocking)
@@ -168,22 +198,22 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
                 self._watch()
 
     def fail(self, error: Exception) -> None:
-        """Raise an error in the greenlet, which ends the connection."""
+        """Raise `error` in the connection's greenlet, which then closes the connection."""
         self._greenlet.throw(error)
 
     def _watch(self) -> None:
-        """Call `_on_readable` for the next request, and `_look` at its deadline."""
+        """Make the event loop call `_on_readable` when the next request arrives, and `_look` at the deadline."""
         if self._until_s is not None and self._until_s < self._looks_s:
             self._look_in(self._until_s - time.monotonic())
         if not self._readable.active:
             self._readable.start(self._on_readable)
         if self._tls is not None:
-            # It may have data, or the end of the connection, for which the socket does not become readable again.
+            # The TLS layer may hold data, or the end of the connection, although the socket is not readable.
             self._readable.feed(_READABLE, self._on_readable)
 
     def _on_readable(self) -> None:
         if self.has_begun and not self._first:
-            # The client has left, or sends its next request early. That is found out after this one.
+            # The client has left, or sends its next request early. Read that after the current request is answered.
             self._readable.stop()
             return
         try:
@@ -204,12 +234,12 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
             self._greenlet.switch(first + data)
 
     def await_body(self, request: Any) -> None:
-        """The head of `request` is complete."""
+        """Note that the head of `request` is parsed, so that further reads have the deadline of a body."""
         self._request = request
         self._until_s = None
 
     def read(self, size: int | None = None, read_ahead: int | None = None) -> bytes:
-        """Read `size` bytes, or those available; fewer or none at the end. Raises `TooSlow` if they come too late."""
+        """Read `size` bytes, or any available bytes; fewer if the connection ends. Raises `TooSlow` at the deadline."""
         # Nothing is buffered in front of most requests. gunicorn's method takes three times as long to find out.
         data: bytes = super().read(size, read_ahead) if size or self.buf.getvalue() else self.chunk(read_ahead)
         if self._request is None and not self.has_begun:
@@ -217,7 +247,7 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
         return data
 
     def chunk(self, size_hint: int | None = None) -> bytes:
-        """Read from the socket, without buffered data; see `read`."""
+        """Read from the socket, bypassing the buffer. Return b"" if the connection has ended, or raise `TooSlow`."""
         if self.ends and self._is_idle():
             return b""
         if self._until_s is None:
@@ -282,9 +312,9 @@ class _Invited:
 
 
 class Request(message.Request):  # type: ignore[misc] # gunicorn has no types
-    """A request that gunicorn parses.
+    """An HTTP request parsed by gunicorn, with stricter checks and a WSGI environment of its own.
 
-    head: its bytes, if another request with them means the same; else empty.
+    head: the raw request line and headers, as a key for the cache of heads. Empty if the head must not be cached.
     """
 
     body: Any
@@ -321,13 +351,13 @@ class Request(message.Request):  # type: ignore[misc] # gunicorn has no types
         return self.must_close or self.asks_to_close() or self.unread_bytes() > UNREAD_BYTES_MAX
 
     def asks_to_close(self) -> bool:
-        """As the HTTP version and `Connection` determine (RFC 9112, 9.3). No request can follow a CONNECT."""
+        """Whether the HTTP version, `Connection` or the method CONNECT ends the connection (RFC 9112, 9.3)."""
         lists = [value.lower() for name, value in self.headers if name == "CONNECTION"]
         options = {option.strip(" \t") for options in lists for option in options.split(",")}
         return "close" in options or self.method == "CONNECT" or (self.version < (1, 1) and "keep-alive" not in options)
 
     def environ(self, peer: dict[str, Any], server: Any) -> dict[str, Any]:
-        """The WSGI environment. peer: see `peer_environ`. server: the address of the only listening socket."""
+        """Build the WSGI environment from its head, the connection's `peer` entries and the `server` address."""
         self._invite(peer["gunicorn.socket"])
         environ = {
             "REQUEST_METHOD": self.method,
@@ -348,7 +378,7 @@ class Request(message.Request):  # type: ignore[misc] # gunicorn has no types
         return environ | peer | {"wsgi.input": self.body}
 
     def finish_body(self) -> bool:
-        """Read the rest of the body. False: it is malformed, so that the start of the next request is unknown."""
+        """Discard the unread body. Return False if it is malformed, as the next request's start is then unknown."""
         if getattr(self.body, "failed", False):
             return False
         while self.body.read(1024):
@@ -375,5 +405,5 @@ class Request(message.Request):  # type: ignore[misc] # gunicorn has no types
 
 
 def peer_environ(connection: Any, client: Any) -> dict[str, Any]:
-    """The part of the WSGI environment that all requests of a connection share. client: its address."""
+    """The entries of the WSGI environment that all requests of a connection share. `client` is the client's address."""
     return {"REMOTE_ADDR": client[0], "gunicorn.socket": connection, CLIENT: ClientConnection(connection)}

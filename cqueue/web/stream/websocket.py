@@ -43,16 +43,16 @@ CLOSE_S: Final = 2.0
 """How long a client may take to read the last messages, in seconds."""
 REASON_BYTES_MAX: Final = 123
 STALLED: Final = 4408
-"""The close code for a client that reads nothing: 4000 and the HTTP status."""
+"""The close code for a client that has stopped reading: 4000 plus the HTTP status 408."""
 
 _HEADERS: Final = ("Connection", "Upgrade", "Sec-WebSocket-Key", "Sec-WebSocket-Version", "Sec-WebSocket-Protocol")
 _READ, _WRITE = 1, 2
-"""What the event loop waits for."""
+"""The flags of gevent's I/O watchers for a readable and for a writable socket."""
 _OF_MESSAGES: Final = frozenset((Opcode.TEXT, Opcode.BINARY, Opcode.CONT))
 _LAST: Final = 0x80
-"""In the first byte: no more fragments follow."""
+"""The FIN bit in the first byte of a frame: no more fragments follow."""
 _MASKED: Final = 0x80
-"""In the second byte, whose rest is the length, or says how many of the next bytes are."""
+"""The mask bit in the second byte of a frame. The other bits are the length, or say how many bytes hold the length."""
 _LENGTH_16: Final = 126
 _LENGTH_64: Final = 127
 _HEAD_BYTES: Final = 6
@@ -62,7 +62,7 @@ _quiet.setLevel(logging.WARNING)
 
 
 def handshake(environ: Environ, subprotocols: list[str]) -> tuple[str, bytes]:
-    """Return the subprotocol and the response that opens the connection.
+    """Check a WebSocket handshake, and return the chosen subprotocol and the HTTP response that opens the connection.
 
     Raises:
         Problem: the request is not a valid handshake, or offers none of `subprotocols`.
@@ -84,17 +84,20 @@ def handshake(environ: Environ, subprotocols: list[str]) -> tuple[str, bytes]:
 
 
 class WebSocket:
-    """The server's side of an open connection.
+    """The server's side of an open WebSocket connection.
 
     The event loop reads and writes. The greenlet that calls `serve` waits for the end of the connection.
 
-    taken_s: when the kernel last accepted data. heard_s: when the client last sent something, or got a ping
-    (`has_ping`). parts: the fragments so far of a message, while `in_message`. error: why it ended, if `on_message`
-    raised it.
+    _taken_s: when the kernel last accepted data to send.
+    _heard_s: when the client last sent something, or was sent a ping, which `_has_ping` then says.
+    _parts: the fragments received so far of an incomplete message, while `_in_message` is true.
+    _error: the exception of `on_message` that ended the connection, if any.
 
-    is_binary: whether messages are binary or text; the other kind is refused. message_bytes_max: larger messages are
-    refused. silence_s: how long the client may be silent before it gets a ping, how long it may take to answer that,
-    and how long it may read nothing of what is sent.
+    Args:
+        is_binary: whether messages are binary or text. Messages of the other kind are refused.
+        message_bytes_max: larger messages are refused.
+        silence_s: how long the client may be silent before it gets a ping, how long it may take to answer the ping, and
+            how long it may read nothing of what is sent.
     """
 
     def __init__(self, connection: Any, *, is_binary: bool, message_bytes_max: int, silence_s: float) -> None:
@@ -130,10 +133,10 @@ class WebSocket:
         return self._protocol.state is OPEN and not self._ended.is_set()
 
     def serve(self, on_message: Callable[[bytes], None], on_writable: Callable[[], None]) -> None:
-        """Wait until either side closes the connection. Invalid data closes it as well.
+        """Deliver incoming messages until either side closes the connection. Invalid data closes it as well.
 
-        on_message: called in the event loop with each message; it must not block. on_writable: called when the kernel
-        has accepted all of a message for which `send` returned False.
+        on_message: called in the event loop with each message. It must not block.
+        on_writable: called when the kernel has accepted all of a message for which `send` returned False.
 
         Raises:
             Exception: what `on_message` raised.
@@ -151,22 +154,22 @@ class WebSocket:
             raise self._error
 
     def pause(self) -> None:
-        """Read nothing until `resume`, except what has been received already."""
+        """Stop reading from the socket until `resume`. Messages that were already read are still delivered."""
         self._is_paused = True
         self._readable.stop()
 
     def resume(self) -> None:
-        """Continue to read."""
+        """Start reading from the socket again after `pause`."""
         if self._is_paused and not self._ended.is_set():
             self._is_paused = False
             self._heard_s = time.monotonic()
             self._readable.start(self._on_readable)
             if isinstance(self._socket, TlsSocket):
-                # It may have decrypted more than was read.
+                # The TLS layer may hold decrypted data that was not read yet.
                 gevent.get_hub().loop.run_callback(self._on_readable)
 
     def send(self, message: bytes) -> bool:
-        """Send a message without waiting. False: the client has to read first, or the connection has ended."""
+        """Send a message without waiting. Return False if bytes remain buffered, or if the connection has ended."""
         if not self.is_open:
             return False
         self._protocol.writes += (_head_of(message, self._opcode), message)
@@ -180,7 +183,7 @@ class WebSocket:
             self._end()
 
     def part(self) -> None:
-        """Send what remains, and give the client a moment to read it."""
+        """Before the socket is closed, send the buffered data, and give the client `CLOSE_S` seconds to read it."""
         self._socket.settimeout(CLOSE_S)
         with suppress(OSError, gevent.Timeout), gevent.Timeout(CLOSE_S):
             self._socket.sendall(b"".join((self._output.take(), *self._protocol.data_to_send())))
@@ -239,7 +242,7 @@ class WebSocket:
             self._on_message(message)
 
     def _flush(self) -> None:
-        """Write as much as the kernel accepts now; `_on_room` continues."""
+        """Write as much buffered output as the kernel accepts now. `_on_room` writes the rest later."""
         output, was_empty = self._output, not self._output.unsent_bytes
         for part in self._protocol.data_to_send():
             output.put(part)
@@ -262,7 +265,7 @@ class WebSocket:
             self._on_writable()
 
     def _check_silence(self) -> None:
-        """Called when the client may have been silent, or have taken nothing, for `silence_s`."""
+        """Ping a silent client, and disconnect a client that has ignored a ping or read nothing for `silence_s`."""
         now_s = time.monotonic()
         is_unsent = self._output.unsent_bytes > 0
         if self._is_paused or is_unsent:
@@ -287,11 +290,11 @@ class WebSocket:
         self._timer.start(self._check_silence)
 
 
-# -- the frames that nearly all data is, without the package websockets: whole messages (RFC 6455, 5.2)
+# -- a fast path without the package websockets, for the usual case of one frame per message (RFC 6455, 5.2)
 
 
 def _message_in(data: bytes, opcode: Opcode, bytes_max: int) -> bytes | None:
-    """The client's message, if `data` is exactly one frame with all of it, and it is no larger than that; else None."""
+    """Return the message if `data` is exactly one frame with a whole message within `bytes_max`, else None."""
     if len(data) < _HEAD_BYTES or data[0] != _LAST | opcode:
         return None
     size, start = data[1] - _MASKED, _HEAD_BYTES
