@@ -38,7 +38,11 @@ _MARKER: Final = "marker"
 
 
 class CopyAnswer(Struct):
-    """What another cluster copies of a queue. settings: in an internal format. is_pushed: it has a push target."""
+    """The settings of a queue, for another cluster to copy.
+
+    settings: the settings in an internal format.
+    is_pushed: whether the queue has a push target.
+    """
 
     settings: Annotated[str, about(None, "[false,false,60000]")]
     is_pushed: Flag

@@ -119,7 +119,7 @@ def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | Non
     @route(app, "GET /readyz", READYZ)
     @route(app, "GET /healthz", replace(READYZ, name="get_healthz", summary="The same as /readyz."))
     def get_readyz(_environ: Environ) -> Answer:
-        """Whether this node can serve."""
+        """Whether this node is ready to serve requests."""
         if replica.link.draining:
             raise Problem("shutting_down", "this node is shutting down")
         data, index = replica.ask(ipc.STATUS)
@@ -150,7 +150,7 @@ ClusterName = Annotated[str, Meta(examples=["south"])]
 
 
 class ClusterNodeAnswer(Struct):
-    """A node of another cluster. same_file: whether it had the same file when it was last connected."""
+    """A node of another cluster. same_file: whether it had this node's `--clusters` file when it was last connected."""
 
     url: Annotated[str, Meta(examples=["https://s1:3000"])]
     connected: Annotated[bool, Meta(examples=[True])]
@@ -158,7 +158,11 @@ class ClusterNodeAnswer(Struct):
 
 
 class OneAnswer(Struct):
-    """A cluster. problem: why it cannot serve; null: it can. nodes: none for the cluster of this node."""
+    """The state of one of several clusters.
+
+    problem: why the cluster cannot serve requests, or null if it can.
+    nodes: the cluster's nodes. The list is empty for the cluster of the answering node.
+    """
 
     name: ClusterName
     number: Annotated[int, Meta(ge=0, examples=[1])]
@@ -167,7 +171,7 @@ class OneAnswer(Struct):
 
 
 class ClustersAnswer(Struct):
-    """All clusters. cluster: that of this node; null: it answers alone."""
+    """All clusters. `cluster` names the cluster of the answering node, and is null if it runs without `--clusters`."""
 
     cluster: ClusterName | None
     clusters: list[OneAnswer]
@@ -213,13 +217,13 @@ class AddBody(Struct, forbid_unknown_fields=True):
 
 
 class TransferBody(Struct, forbid_unknown_fields=True):
-    """The member that becomes leader; null: any other member that can."""
+    """The member that is to become the leader. With null, any other member that is able to lead is chosen."""
 
     to: ipc.NodeId | None = None
 
 
 class BootstrapBody(Struct, forbid_unknown_fields=True):
-    """The members of the new cluster, which must include this node; empty: this node alone."""
+    """The members of the new cluster, which must include this node. An empty list means this node alone."""
 
     force: Annotated[Literal[True], Meta(examples=[True])]
     members: list[ipc.NodeId] = []
@@ -245,7 +249,7 @@ def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "POST /cluster/members", ADD_MEMBER)
     def add_member(environ: Environ) -> Answer:
-        """Adds a running node."""
+        """Adds a running node to the cluster as a member."""
         body = replica.decode_body(environ, AddBody)
         return order(ipc.Order(ipc.ADD, _node_id(body.id, "/id"), round(body.wait * 1000)))
 
@@ -257,7 +261,7 @@ def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "POST /cluster/transfer", MOVE_LEADERSHIP)
     def transfer_leadership(environ: Environ) -> Answer:
-        """Moves leadership."""
+        """Transfers the leadership to another member."""
         to = replica.decode_body(environ, TransferBody).to
         return order(ipc.Order(ipc.TRANSFER, None if to is None else _node_id(to, "/to")))
 
@@ -285,7 +289,7 @@ _PIECE_BYTES: Final = 256 * 1024
 
 
 class VerifyBody(Struct, forbid_unknown_fields=True):
-    """wait: seconds that the nodes have to compute their digests; may be fractional."""
+    """A request to compare the members' states. wait: seconds they have to compute their digests; may be fractional."""
 
     wait: Annotated[float, Meta(ge=0, le=VERIFY_S_MAX, examples=[30])] = VERIFY_S_DEFAULT
 
