@@ -8,17 +8,21 @@ from the class above it:
     class            file                  adds
     Raft             pysyncobj_base.py     PySyncObj's state under the names of the Raft paper: term, role, indexes
     Elections        elections.py          votes, pre-votes, and the recovery of a node that has lost its data
-    Histories        forced_bootstrap.py   keeps a cluster that was forced to continue apart from its old members
-    LogReplication   log_replication.py    AppendEntries, acknowledgements, the commit index, and snapshots
-    Membership       membership.py         adding and removing members, feature levels, and handing over the leadership
+    Histories        forced_bootstrap.py   refusing or joining a leader whose log split off in a forced bootstrap
+    LogReplication   log_replication.py    AppendEntries, acknowledgements, the commit index, and snapshot transfer
+    Membership       membership.py         changes of members, forced bootstrap, feature levels, leadership transfer
     Consensus        node.py               the constructor, proposals, applying entries, and the steps of an iteration
 
-The classes inherit from each other because PySyncObj calls their methods on itself: each class overrides the methods
-of PySyncObj that concern its part. So all classes share their attributes. A class declares and describes the attributes
-that it introduces, and may use those of the classes above it. A class changes the behaviour of a class above it by
-overriding a method, such as `_become_leader`, and calling `super()`.
+The classes inherit from each other because PySyncObj calls their methods on itself: all five except `Histories`
+override methods of PySyncObj. So all classes share their attributes. A class may use the attributes that the classes
+above it declare, and may also set them: many are initialised in `Consensus.__init__` and `Membership._begin_with`, or
+by PySyncObj. A class changes the behaviour of a class above it by overriding a method, such as `_become_leader`, and
+calling `super()`. Three calls go down the table: `Histories` calls `LogReplication._answer_append_entries` and
+`Membership._forget_acknowledged`, and `LogReplication` calls `Consensus._apply_committed`.
 
-A message from another node reaches `Consensus._receive`, which finds its handler in the table `_checks`. A handler
-returns True if PySyncObj should process the message afterwards. Handlers only change memory and queue messages.
-`Consensus.flush` then writes the changes to disk, and sends the messages that depend on them.
+A message from another node reaches `Consensus._receive`, which finds its handler in the table `_checks`. PySyncObj
+processes the message afterwards if the handler returns True, or if there is no handler. Handlers change memory and
+queue messages. `Consensus.flush` then writes the changes to disk, and sends the messages that depend on them. There are
+two exceptions. The handler that receives a snapshot writes to disk itself. And with `--fsync always`, `flush` sends a
+leader's new entries before it writes them, so that the leader and its followers sync at the same time.
 """

@@ -1,6 +1,6 @@
 """Clocks: monotonic time for timers, and the log's time, with which the leader stamps entries.
 
-No other code of a node reads the time; the simulator and tests pass their own `Clock`.
+The logic of consensus and of the replica reads the time from a `Clock`, so the simulator and tests can pass their own.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final, Protocol
 SLEW: Final = 20
 """The log's time runs at most 1/20 slower or faster while it is adjusted to the leader's wall clock."""
 FOLLOW_S: Final = 0.05
-"""How often a follower takes over the leader's time."""
+"""How often a follower sets its copy of the log's time from the leader's messages."""
 
 
 class Clock(Protocol):
@@ -24,7 +24,7 @@ class Clock(Protocol):
         """Milliseconds since the Unix epoch; may be set, even backwards."""
 
     def travelled_ms(self) -> int:
-        """How far tests have moved `wall_ms` forward, on all nodes alike, in ms; the log's time follows at once."""
+        """How far tests have moved the wall clock of all nodes forward, in ms. The log's time jumps by as much."""
 
 
 class SystemClock:
@@ -33,11 +33,11 @@ class SystemClock:
     monotonic_s = staticmethod(time.monotonic)  # called dozens of times per request
 
     def wall_ms(self) -> int:
-        """See `Clock`."""
+        """Milliseconds since the Unix epoch."""
         return time.time_ns() // 1_000_000
 
     def travelled_ms(self) -> int:
-        """See `Clock`."""
+        """Always 0, because tests do not move the machine's clock forward."""
         return 0
 
 
@@ -62,7 +62,7 @@ class LeaderClock:
         self._set(clock.wall_ms())
 
     def observe(self, log_ms: int, term: int, now_s: float) -> None:
-        """Follow the leader of `term`; called for each of its messages, of which one in every `FOLLOW_S` suffices."""
+        """Adopt the time `log_ms` from a leader's message, at most once per `FOLLOW_S` unless `term` is new."""
         if term != self._term or now_s >= self._follow_at_s:
             self._follow_at_s = now_s + FOLLOW_S
             self.follow(log_ms, term)
@@ -79,12 +79,12 @@ class LeaderClock:
         self._is_known = True
 
     def lead(self, log_ms: int) -> None:
-        """Continue the last leader's time; if unknown, use this node's wall clock, but never before `log_ms`."""
+        """On becoming leader: if the log's time is unknown, start it at the wall clock, but not before `log_ms`."""
         if not self._is_known:
             self.follow(max(log_ms, self._clock.wall_ms()))
 
     def adjust(self, log_ms: int) -> None:
-        """On the leader, called periodically: catch up with the log if behind, and approach the wall clock."""
+        """On the leader, periodically: move the time a little toward the wall clock, and at least up to `log_ms`."""
         slew_ms, now_ms = self._slew_ms(), self.now_ms()
         if slew_ms:
             now_ms += max(-slew_ms, min(slew_ms, self._clock.wall_ms() - now_ms))

@@ -9,12 +9,12 @@ campaign, or count toward a majority until it holds what the leader had when the
 voter. A node with a disk stores that flag, since it may crash during recovery. If every member reports that
 it has accepted no entry and given no vote, nothing can be lost, and the cluster starts fresh.
 
-A new node has given no votes or acknowledgements: it is a voter as soon as the log makes it a member, provided
-that it still has the memory with which it caught up. `incarnation` identifies that memory: it is new at each start
-without a disk, and stays the same as long as the data directory does.
+A new node has given no votes or acknowledgements: it is a voter as soon as the log makes it a member, provided that it
+still has the data with which it caught up. An `incarnation` is the id of that data: it is new at each start without a
+disk, and stays the same as long as the data directory does.
 
-From feature level `LIVES_LEVEL` on, the log has the newest incarnation of each member. So a node that returns with an
-earlier memory, such as another data directory, is recognised and has to recover like an emptied one.
+From feature level `LIVES_LEVEL` on, the log has the newest incarnation of each member. So a node that returns with
+older data, such as another data directory, is recognised and has to recover like a node without data.
 
 Sources: Raft (Ongaro 2014) 4, which assumes stable storage (3.8); Viewstamped Replication Revisited (Liskov,
 Cowling 2012) 4.3.
@@ -37,15 +37,16 @@ MEMBERS: Final = b"\x10"
 """First byte of an entry that holds a configuration. PySyncObj's own membership entries, which are pickled, use 2."""
 
 LIVES_LEVEL: Final = 4
-"""The feature level from which on configurations name the incarnation that each member is in."""
+"""The first feature level at which configurations record each member's incarnation, the id of its data."""
 
 
 class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The members of the cluster.
+    """The members of the cluster, each with its incarnation: an id that changes when the member loses its data.
 
-    number: grows by one with each change; 0 if it comes from the settings and not from a log.
-    members: {node id: its `incarnation`}, sorted by id. Positive: the node was added in it, and counts as soon as it
-        knows that. Negative: the node reported it as a member, and recovers before it counts. 0: not known.
+    number: grows by one with each change. It is 0 if the configuration comes from the settings and not from a log.
+    members: {node id: incarnation}, sorted by id. A positive value is the incarnation with which the node was added;
+        the node may vote as soon as it learns that. A negative value is an incarnation that a member reported later;
+        the member must recover before it votes. 0 means that the incarnation is unknown.
     level: the feature level that all members can decode (cqueue.core.feature_level).
     """
 
@@ -60,7 +61,7 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     @property
     def has_incarnations(self) -> bool:
-        """Whether it has the newest incarnation of each member, as far as the leader knew them."""
+        """Whether the feature level is high enough for this configuration to have the members' newest incarnations."""
         return self.level >= LIVES_LEVEL
 
     def incarnation_of(self, node_id: str) -> int:
@@ -85,7 +86,7 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     def at(self, level: int) -> Configuration:
         """The next configuration, with the same members and another feature level."""
-        # Up to the level before, a member could be in a later incarnation than the one in which it was added.
+        # Below LIVES_LEVEL, a member may have got a new incarnation since it was added, so the old values are reset.
         members = dict.fromkeys(self.members, 0) if self.level < LIVES_LEVEL <= level else self.members
         return Configuration(self.number + 1, members, level)
 
@@ -94,7 +95,7 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
         return self._next({**self.members, **{member: -reported for member, reported in incarnations.items()}})
 
     def forced(self, number: int, ids: Collection[str], node_id: str, incarnation: int) -> Configuration:
-        """The configuration of a forced bootstrap on the node `node_id`, which is in this incarnation."""
+        """The configuration with members `ids` that a forced bootstrap creates on `node_id`, in its `incarnation`."""
         known = {member: -self.incarnation_of(member) for member in sorted(ids)}
         return Configuration(number, {**known, node_id: -incarnation}, self.level)
 
@@ -103,21 +104,21 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
 
 TERMS_OF_HISTORY: Final = 1 << 28
-"""Terms available to each history, that is, to each forced cluster: one per second lasts for eight years."""
+"""The size of the range of terms that each forced bootstrap opens: one term per second lasts for eight years."""
 _SKIPPED_BYTES: Final = 2
-"""Size of the random distance to the next history. Terms stay below 2^53, which JSON readers can represent."""
+"""Bytes of the random number of term ranges that a forced bootstrap skips. Terms stay below 2^53, for JSON readers."""
 
 
 def history_of(term: int) -> int:
-    """The history a term belongs to; 0 if no operator ever forced this cluster."""
+    """The number of the range that contains `term`. Each forced bootstrap opens a new range; the first range is 0."""
     return term // TERMS_OF_HISTORY
 
 
 def forced_term(term: int, node_id: str, wall_ms: int) -> int:
     """The first term of the cluster that a forced bootstrap creates on `node_id`, after `term`.
 
-    The nodes left behind may go on electing leaders. Since no other history reaches these terms, an index and a
-    term identify one entry among all of them, which Raft's log comparison relies on (3.5).
+    The nodes left behind may go on electing leaders, but never reach these terms. So an index and a term still identify
+    one entry across both clusters, which Raft's log comparison relies on (3.5).
     """
     skipped = int.from_bytes(blake2b(f"{node_id} {wall_ms}".encode(), digest_size=_SKIPPED_BYTES).digest())
     return (history_of(term) + 1 + skipped) * TERMS_OF_HISTORY
@@ -154,7 +155,7 @@ class CatchUp:
 
     A round ends when the node has all entries that the leader had when the round began. A round shorter than an
     election timeout shows that the node keeps up; adding it earlier could block all commits.
-    incarnation: identifies the node's memory, as reported by the node; 0 for one that has lost nothing.
+    incarnation: the id of the node's data, as the node reports it. A node that is not recovering reports 0.
     """
 
     def __init__(self, last_index: int, now_s: float, round_s_max: float) -> None:

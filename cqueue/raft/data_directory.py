@@ -27,13 +27,13 @@ SNAPSHOT: Final = "snapshot"
 JOURNAL: Final = "journal"
 """Directory of the log, see `cqueue.raft.file_log_store`."""
 SQLITE_JOURNAL: Final = "journal.sqlite3"
-"""The log of versions before 0.3; since then, a file that they refuse."""
+"""The log file of versions before 0.3. Later versions put a dummy there, on which the old versions do not start."""
 BESIDE_SQLITE: Final = ("-wal", "-shm")
-"""SQLite's files that belong to one database; next to another one, they would damage it."""
+"""Suffixes of SQLite's side files. They belong to one database, and would damage another that takes its name."""
 PREPARED: Final = "restored"
-"""Subdirectory of the data directory. As soon as it exists under this name, its contents are the node's data."""
+"""The subdirectory with the complete data of a restored backup. Once it exists, its contents are the node's data."""
 PREPARED_PART: Final = f"{PREPARED}.part"
-"""The same while it is being prepared."""
+"""The subdirectory into which a backup is restored; it is renamed to `PREPARED` when it is complete."""
 REPLACED: Final = "replaced-{index}-of-term-{term}.cqueue"
 """Backup of the state that another cluster's leader replaced; `cqueue inspect` and `cqueue restore` read it."""
 
@@ -42,7 +42,7 @@ LOCK_NAME: Final = "lock"
 FILE_MODE: Final = 0o600
 _OF_DIRECTORIES: Final = 0o700
 _OF_A_NODE: Final = (JOURNAL, SNAPSHOT, REPLACED.partition("{")[0])
-"""Prefixes of the names with data. The log of earlier versions and SQLite's other files begin like the directory."""
+"""Prefixes of the names of files with queue data. The prefix `journal` also covers the SQLite files of old versions."""
 _OF_OTHERS: Final = 0o077
 _COPIED_BYTES: Final = 1024 * 1024
 
@@ -109,7 +109,7 @@ class DirectoryLock:
         """Lock the directory again if it or its file `lock` was deleted or replaced.
 
         Raises:
-            Unusable: another node was faster.
+            Unusable: another node has locked the directory meanwhile.
         """
         with suppress(FileNotFoundError):
             paths = (self._directory, self._directory / LOCK_NAME)
@@ -127,14 +127,13 @@ class DirectoryLock:
 
 
 def finish_replacement(directory: Path) -> None:
-    """Replace the present data with prepared data, or continue an interrupted replacement.
+    """Move the restored backup in the subdirectory `PREPARED`, if there is one, into place as the node's data.
 
-    What an interrupted preparation left is deleted, if the node has earlier data to go on with.
-
-    The caller holds the directory's lock.
+    This also continues an interrupted move. The files of an incomplete restore are deleted, if the node has earlier
+    data to go on with. The caller holds the directory's lock.
 
     Raises:
-        OSError: it is not possible now; the prepared data stays.
+        OSError: the files cannot be moved now; the restored data stays.
         Unusable: the node would start empty, although it was meant to start from a backup.
     """
     has_data = any((directory / name).exists() for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL, PREPARED))
@@ -197,7 +196,7 @@ def make_directory(directory: Path, mode: int = 0o777) -> None:
 
 
 def restore_file(path: Path, descriptor: int) -> int:
-    """Write an open file again if it was deleted; returns its descriptor from now on.
+    """If the open file `descriptor` was deleted, write it to `path` again; return the descriptor to use from now on.
 
     Raises:
         OSError: it cannot be written, or there is another file with this name, which stays.
@@ -212,7 +211,7 @@ def restore_file(path: Path, descriptor: int) -> int:
 
 
 def replace_by_copy(path: Path, descriptor: int) -> int:
-    """Replace a file by a copy of an open one, which is on disk afterwards; returns the descriptor of the copy.
+    """Replace `path` by a synced copy of the open file `descriptor`; close that, and return the copy's descriptor.
 
     Raises:
         OSError: it cannot be written. Nothing has changed.
@@ -238,7 +237,7 @@ class Damaged(Unusable):
     """Stored data is damaged or incomplete."""
 
     def in_directory(self, directory: Path, *, is_cluster: bool) -> Unusable:
-        """The same error, with the data directory and with the advice for a node of a cluster."""
+        """Return this error with the data directory in its message and, if `is_cluster`, the advice to empty it."""
         what = self.detail if str(directory) in self.detail else f"--data-dir: {directory}: {self.detail}"
         advice = ", or empty it: the node then gets its data from the other members" if is_cluster else ""
         return Unusable(what + advice, exit_code=self.exit_code)
@@ -250,7 +249,7 @@ def damaged(what: str) -> Damaged:
 
 
 def damaged_file(path: Path, what: str) -> Damaged:
-    """The same, for one file or directory."""
+    """The error to report when the file or directory `path` is damaged; `what` describes the damage."""
     return damaged(f"{path}: cannot be used: {what}")
 
 

@@ -1,6 +1,6 @@
-"""Leader election: votes, pre-votes, and the recovery of nodes that lost their memory.
+"""Leader election: votes, pre-votes, and the recovery of nodes that lost their data and must not vote yet.
 
-Overrides PySyncObj where it could elect two leaders in one term, or depose a healthy one.
+Overrides PySyncObj where it could elect two leaders in one term, or depose a healthy leader.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ log = logs.of(__name__)
 
 ASK_AGAIN_S: Final = 0.1
 RECOVERING_S: Final = 5 * ASK_AGAIN_S
-"""After this time without a query from a node, it is not considered recovering any more."""
+"""A peer counts as recovering from a loss of its data for this long after its last recovery query."""
 PAIR: Final = 2
-"""Cluster size at which nothing can be committed without this node."""
+"""The size of a two-node cluster, a special case in recovery because every commit needs both nodes."""
 
 Place = tuple[int, int]
 """(term, index) of an entry."""
 
 
 class Elections(Raft):
-    """Votes, pre-votes, and members that restarted without their memory.
+    """Handles votes and pre-votes, and keeps a node that lost its data from voting until it has recovered.
 
-    _has_voted: whether this node ever voted. _last_contact_s: when it last heard from a leader.
-    _voters: ids of the nodes that voted for this one in this term.
-    _pre_votes: ids of the nodes that would vote for this one; None: no pre-vote is running.
+    _has_voted: whether this node may ever have voted. _last_contact_s: when it last heard from a leader.
+    _voters: ids of the nodes that voted for this node in this term.
+    _pre_votes: ids of the nodes that would vote for this node, or None while no pre-vote is running.
     _may_campaign: whether an election may start in this iteration.
-    _recovery: None if this node is a full member.
+    _recovery: the progress of this node's recovery, or None if the node may vote.
     _configuration: the configuration in effect.
-    _incarnation: identifies this node's memory; unique among all nodes and their restarts.
-    _incarnations: {connected peer: the incarnation it is in}; versions before 0.4 do not send it.
-    _asked: {peer: when it last asked as a node that recovers, and the commit index then}.
+    _incarnation: the id of this node's data, which is new whenever the node starts without data.
+    _incarnations: {connected peer: the id of its data}; versions before 0.4 do not send that id.
+    _asked: {recovering peer: the time of its last recovery query, and this node's commit index at that time}.
     """
 
     _leader_clock: LeaderClock
@@ -62,8 +62,8 @@ class Elections(Raft):
     def _may_lead(self) -> bool:
         """Whether this node may stand for election.
 
-        A node whose removal is in its log but not committed still may: the others do not vote for a candidate with a
-        shorter log, so they may need this node as leader to commit the removal (Raft 4.2.2).
+        A node whose removal is in its log but not committed may still stand: the other nodes do not vote for a
+        candidate with a shorter log, so they may need this node as leader to commit the removal (Raft 4.2.2).
         """
         committed = self._journal.configuration_at(self.commit_index)
         is_needed = committed is not None and self._me.id in committed.members
@@ -73,38 +73,38 @@ class Elections(Raft):
     def recovering(self) -> bool:
         """Whether this node has to be brought up to date before it counts as a full member.
 
-        It restarted without its memory, or it follows a cluster created by a forced bootstrap and has none of its
-        entries yet.
+        That is the case after a restart without data, and while the node follows a cluster created by a forced
+        bootstrap but has none of that cluster's entries yet.
         """
         return self._recovery is not None or self._is_between_histories
 
     @property
     def _is_between_histories(self) -> bool:
-        """Whether the last entry's term belongs to another history than the node's current term."""
+        """Whether a forced bootstrap lies between the term of this node's last entry and its current term."""
         return history_of(self.last_term) != history_of(self.term)
 
     def _ignores_history(self, message: Message) -> bool:
-        """Whether to ignore a message because it comes from another history.
+        """Whether to ignore a message because a forced bootstrap separated the sender's cluster from this node's.
 
-        An older history gets no answer, so that its terms stay below this one's. A newer one is ignored while this node
-        has a leader, which an operator has to stop first.
+        A sender from before the bootstrap gets no answer, so that its terms stay below this node's. A sender from the
+        forced cluster is ignored while this node has a leader, which an operator has to stop first.
         """
         theirs, ours = history_of(message["term"]), history_of(self.term)
         return theirs < ours or (theirs > ours and self._has_leader_contact())
 
     @property
     def log_ms(self) -> int | None:
-        """The time of the log in ms since the Unix epoch, if this node knows it; see `LeaderClock`."""
+        """The time with which log entries are stamped, in ms since the Unix epoch; None until this node learns it."""
         return self._leader_clock.known_ms
 
     def _learn_time(self, message: Message) -> None:
-        """Take over the log's time from a node that knows it: this one may be elected before it hears from a leader."""
+        """Adopt the log's time from a message if it is unknown here: this node may win before it hears a leader."""
         log_ms = message.get("log_ms")
         if log_ms is not None and self.log_ms is None:
             self._leader_clock.follow(log_ms)
 
     def adjust_time(self, log_ms: int) -> None:
-        """On the leader, called periodically: let its stamps continue from the newest time in the log."""
+        """On the leader, periodically: steer the clock for entry stamps toward the wall clock, not below `log_ms`."""
         self._leader_clock.adjust(log_ms)
 
     def _on_request_vote(self, _node: Peer, message: Message) -> bool:
@@ -175,10 +175,10 @@ class Elections(Raft):
             self._send(peer, "pre_vote", round=self._pre_vote_round, **last)
 
     def _may_start_election(self) -> bool:
-        """Whether an election may start; PySyncObj's last check before it starts one.
+        """Whether the pre-vote has allowed an election; PySyncObj asks this just before it starts one.
 
-        PySyncObj reads the clock again. If the deadline passed after `_pre_vote` had read it, a node would campaign
-        that no other would vote for, or that lost its memory and must not vote for itself.
+        PySyncObj reads the clock again, and the deadline may have passed since `_pre_vote` read it. Without this check,
+        a node could then campaign although it cannot win, or although it lost its data and must not vote for itself.
         """
         return self._may_campaign
 
@@ -207,7 +207,7 @@ class Elections(Raft):
     def _has_leader_contact(self) -> bool:
         """Whether this node has heard from the leader within the minimum election timeout.
 
-        If this node leads: whether a majority has answered it within that time.
+        On the leader, the result is whether a majority has answered within that time.
         """
         since_s = self._clock.monotonic_s() - self._timing.election_s_min
         if self.is_leader:
@@ -265,9 +265,10 @@ class Elections(Raft):
                 self._send(peer, "recovery_query", round=recovery.round)
 
     def _is_incarnation_logged(self) -> bool:
-        """Whether the members would notice if this node returned with an earlier memory, once it has counted again.
+        """Whether the log has the id of this node's data (incarnation), so that a return with older data is noticed.
 
-        With two members nothing is committed without this node, so its own copy of the entry has to suffice.
+        Also True if the cluster logs no such ids. The entry must be committed, except with two members: there nothing
+        is committed without this node, so its own copy of the entry has to suffice.
         """
         held: Configuration | None = self._configuration
         if len(self._configuration.members) != PAIR:
@@ -276,7 +277,7 @@ class Elections(Raft):
         return held is None or not held.has_incarnations or held.incarnation_of(me) == self._incarnation
 
     def _has_earlier_memory(self, node: Peer) -> bool:
-        """Whether a node counts itself as a full member with a memory that is not its newest one."""
+        """Whether a peer runs with outdated data: it reports another data id (incarnation) than the log has for it."""
         newest = self._configuration.incarnation_of(node.id)
         return newest not in {0, self._incarnations.get(node, newest)}
 
@@ -287,9 +288,9 @@ class Elections(Raft):
 
     @property
     def without_data(self) -> list[str]:
-        """The members that do not count now, because they restarted without their memory or are new.
+        """The ids of the members that do not count toward a majority now, because they lost their data or are new.
 
-        Those that asked before the last commit are left out: a majority counts since.
+        Peers whose last recovery query came before the last commit are left out: that commit proves a working majority.
         """
         since_s, committed = self._clock.monotonic_s() - RECOVERING_S, self.commit_index
         asked = [(str(peer.id), *self._asked.get(peer, (since_s, 0))) for peer in self._peers]
@@ -298,7 +299,7 @@ class Elections(Raft):
 
     @property
     def is_majority_without_data(self) -> bool:
-        """Whether so many members recover that nothing can be committed."""
+        """Whether so many members are recovering from a loss of their data that nothing can be committed."""
         return not self._is_majority(1 + len(self._peers) - len(self.without_data))
 
     def _on_recovery_query(self, node: Peer, message: Message) -> bool:
@@ -317,7 +318,7 @@ class Elections(Raft):
         return False
 
     def _has_open_configuration(self) -> bool:
-        """Whether the members in effect are not committed yet."""
+        """Whether the set of members in effect comes from a log entry that is not committed yet."""
         committed = self._journal.configuration_at(self.commit_index)
         if committed is None:
             return self._configuration.number > 1
@@ -330,7 +331,7 @@ class Elections(Raft):
 
 
 class Recovery:
-    """Decides when a node that lost its memory may vote and count toward a majority again. Does no I/O.
+    """Decides when a node that lost its data may vote and count toward a majority again. Does no I/O.
 
     Votes that the node gave and entries that it acknowledged before may still count, but it does not know them. So it
     must not vote, campaign, or count toward a majority before it holds an entry that
@@ -339,7 +340,7 @@ class Recovery:
     - a majority committed without this node.
 
     Every majority that could still include an old vote or acknowledgement shares a node with the majority that
-    committed this entry. DESIGN.md shows why that makes the old ones harmless.
+    committed this entry. DESIGN.md shows why the old votes and acknowledgements are then harmless.
 
     _answers: {node id: its answer} in the current round of queries.
     _leader: term of the newest leader that answered, and its last log index in its first answer.
@@ -354,7 +355,7 @@ class Recovery:
         self._members: list[str] = []
 
     def ask_again(self, now_s: float) -> bool:
-        """Whether a new round of queries is due; if so, start it."""
+        """Whether it is time to ask the peers for their state again; if so, start a new round of queries."""
         if now_s - self._asked_s < ASK_AGAIN_S:
             return False
         self._asked_s = now_s
@@ -363,10 +364,10 @@ class Recovery:
         return True
 
     def answered(self, node_id: str, answer: dict[str, Any], last_index: int) -> bool:
-        """Record an answer. Answers to earlier rounds are ignored, since the node may have lost its memory since.
+        """Record a peer's answer to a recovery query; return True if the peer leads and should be asked for an entry.
 
-        Returns whether to ask that node, which leads, to append an entry: without clients, none might come for a long
-        time. last_index: that of this node's log.
+        Recovery needs a new entry, and without clients none might come for a long time. Answers to earlier rounds are
+        ignored, since the peer may have lost its data since. `last_index` is the last index of this node's log.
         """
         if answer["round"] != self.round:
             return False
@@ -383,8 +384,9 @@ class Recovery:
     def is_over(self, me: str, others: Collection[str], last: Place, committed: Place) -> bool:
         """Whether this node has recovered, and is a full member again.
 
-        others: the other members this node knows of. last, committed: the last entry in its log, and the last one it
-        knows to be committed.
+        others: the other members that this node knows of.
+        last: (term, index) of the last entry in this node's log.
+        committed: (term, index) of the last entry that this node knows to be committed.
         """
         answers = self._answers
         if all(other in answers and answers[other]["is_empty"] for other in others):

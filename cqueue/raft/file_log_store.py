@@ -36,30 +36,35 @@ from cqueue.system.files import sync_directory
 log = logs.of(__name__)
 
 ANY_NODE: Final = ""
-"""Node id of a store that the next node started on it takes over. As an argument: accept any node id."""
+"""As a stored node id: the next node that starts on the store becomes its owner. As an argument: accept any owner."""
 SEGMENT_BYTES: Final = 4 * 1024 * 1024
-"""After so much, a new segment begins. Space is returned to the file system in pieces of this size. A start may need as
-much for a copy: less than what `cqueue.replica.host_checks` frees on a full disk."""
+"""The file size at which a new segment begins. Space is returned to the file system in pieces of this size.
+
+A start may need as much space to copy a segment, which is less than `cqueue.replica.host_checks` frees on a full disk.
+"""
 SYNC_AFTER_S: Final = 0.5
 """With `--fsync interval`, a commit is synced after this time; the documented limit is one second."""
 SYNC_AFTER_S_MAX: Final = 30.0
-"""The same with `never`. The kernel writes changes of this age anyway, but does not report until where."""
+"""With `--fsync never`, a commit is synced after this time.
+
+The kernel writes changes of this age anyway, but does not report how far it has got.
+"""
 
 _encode_record = msgspec.msgpack.Encoder().encode
 
 
 class FileStore(Store):
-    """A `Store` in `<directory>/journal`, locked against a second process.
+    """Stores the Raft log in segment files in `<directory>/journal`, locked against a second process.
 
-    _unsynced: the segments that may hold more than is on disk; the last one is always among them.
-    _unsynced_s: since when something is not on disk, on the monotonic clock; None if all is.
-    _syncing: what is on disk once the sync in the thread has ended, as for `_on_synced`.
-    _needed_from: as of what is on disk, number of the first segment that is still needed.
+    _unsynced: the segments that may have unsynced records; the last segment is always among them.
+    _unsynced_s: when the oldest unsynced commit was made, on the monotonic clock; None if no commit waits for a sync.
+    _syncing: the arguments for `_on_synced` when the background sync ends; None if no such sync is running.
+    _needed_from: the number of the first segment that the synced part of the log still needs.
     _read: {index: entry} of the segment that `read` has read last.
 
     Args:
         directory: the data directory, created if it is missing.
-        node_id: the node it has to belong to, or `ANY_NODE`.
+        node_id: the node that must own the stored log, or `ANY_NODE`.
         on_commit: called after each commit with its duration in seconds.
 
     Raises:
@@ -146,7 +151,7 @@ class FileStore(Store):
         sqlite_journal.bar_earlier_versions(directory)
 
     def _take_over(self, contents: Contents) -> None:
-        """Continue the segments that were read. All of it is on disk afterwards."""
+        """Prepare the segments read at start for appending: remove unfinished writes, and sync everything else."""
         if cut_bytes := contents.cut_bytes:
             log.warning("journal_cut_off", path=str(self._directory), bytes=cut_bytes)
         for path in contents.leftovers:
@@ -163,7 +168,7 @@ class FileStore(Store):
         self._sync()
 
     def _convert(self, entries: list[Entry]) -> None:
-        """Write the log of an earlier version. It counts once that version's file is replaced."""
+        """Write the entries of an old SQLite journal to segments. The SQLite file stays valid until it is replaced."""
         size = 0
         for entry in entries:
             self.append(entry)
@@ -175,12 +180,12 @@ class FileStore(Store):
         log.info("journal_converted", entries=len(entries))
 
     def load(self) -> list[Entry]:
-        """See `Store`. What was read to open the store is not read again."""
+        """Return all entries of the log. The first call reuses the entries that were read to open the store."""
         contents, self._loaded = self._loaded or read_journal(self._directory), None
         return contents.entries
 
     def read(self, index: int) -> Entry:
-        """See `Store`. The entries that follow are mostly needed next, so it reads the whole segment."""
+        """Read a committed entry from disk. Its whole segment is cached, as the next entries are usually needed too."""
         if index not in self._read:
             # An earlier segment may hold an entry with this index that was replaced since.
             segment = next(each for each in reversed(self._segments) if 0 < each.first_index <= index)
@@ -194,19 +199,19 @@ class FileStore(Store):
         return self._read[index]
 
     def append(self, entry: Entry) -> None:
-        """See `Store`."""
+        """Append an entry, which the next `commit` writes."""
         self._appended.append(entry)
         self.meta.first = self.meta.first or entry.index
         self.meta.last = entry.index
 
     def delete_from(self, index: int) -> None:
-        """See `Store`."""
+        """Delete every entry at or after `index`, with the next `commit`."""
         self._appended = [entry for entry in self._appended if entry.index < index]
         self._cut = min(self._cut or index, index)
         self._set_range(self.meta.first, min(self.meta.last, index - 1))
 
     def delete_before(self, index: int) -> None:
-        """See `Store`."""
+        """Delete every entry before `index`, with the next `commit`."""
         self._appended = [entry for entry in self._appended if entry.index >= index]
         self._set_range(max(self.meta.first, index), self.meta.last)
 
@@ -214,7 +219,7 @@ class FileStore(Store):
         self.meta.first, self.meta.last = (first, last) if first <= last else (0, 0)
 
     def commit(self, *, sync: bool = False) -> None:
-        """See `Store`."""
+        """Write the changes since the last commit as one record; sync it now if `sync` or `--fsync always` is set."""
         if self._error is not None:
             raise NotWritten(self._error)
         begun_s = self._clock.monotonic_s()
@@ -254,17 +259,17 @@ class FileStore(Store):
         self._on_synced(*self._written())
 
     def _written(self) -> tuple[int, int, int]:
-        """What is on disk once everything written so far is; the arguments of `_on_synced`."""
+        """The current write position: the last segment's number and end, and the number of the first needed segment."""
         newest = self._segments[-1]
         return newest.number, newest.end, self._first_needed()
 
     def _first_needed(self) -> int:
-        """Number of the first segment with an entry of the log; without any, that of the last segment."""
+        """The number of the first segment with an entry of the log, or of the last segment if the log is empty."""
         first = self.meta.first or sys.maxsize
         return next((older.number for older in self._segments if older.last_index >= first), self._segments[-1].number)
 
     def _on_synced(self, number: int, end: int, needed_from: int) -> None:
-        """Everything is on disk up to `end` of the segment `number`, when `needed_from` was the first one needed."""
+        """Note that the log is synced up to offset `end` of segment `number`, and starts in segment `needed_from`."""
         self._syncing, self._needed_from = None, needed_from
         while self._unsynced[0].number < number:
             older = self._unsynced.pop(0)
@@ -273,7 +278,7 @@ class FileStore(Store):
         self._synced_end = end
 
     def maintain(self) -> None:
-        """See `Store`."""
+        """Start or finish a background sync, restore deleted files, and delete a segment that is no longer needed."""
         if self._background.is_busy:
             return
         now_s = self._clock.monotonic_s()
@@ -311,7 +316,7 @@ class FileStore(Store):
         sqlite_journal.bar_earlier_versions(directory)
 
     def close(self) -> None:
-        """See `Store`."""
+        """Sync the committed changes, discard uncommitted changes, and release the files and the lock."""
         if self._lock is None:
             return
         if self._error is None and self._segments:
@@ -334,7 +339,7 @@ class FileStore(Store):
 
 
 class Record(Struct, array_like=True):
-    """A transaction. The entries from `cut` on are deleted, unless it is 0; then `entries` are appended.
+    """One transaction of the log: delete the entries from index `cut` on, unless `cut` is 0, then append `entries`.
 
     Entries before `meta.first` are deleted too.
     """
@@ -348,7 +353,11 @@ _decode_record = msgspec.msgpack.Decoder(Record).decode
 
 
 class Contents(NamedTuple):
-    """What a journal holds. meta: None if it is new. leftovers: files that do not belong to it any more, or not yet."""
+    """The contents of a journal directory, as read at start.
+
+    meta: the term, vote and other state besides the entries; None if the journal is new.
+    leftovers: the files after the valid end of the journal, which are to be deleted.
+    """
 
     meta: Meta | None
     entries: list[Entry]
@@ -357,13 +366,13 @@ class Contents(NamedTuple):
 
     @property
     def cut_bytes(self) -> int:
-        """Size of the unfinished records at the end, and of what follows them."""
+        """The number of bytes that interrupted writes left after the last valid record, including leftover files."""
         records = (len(path.read_bytes().rstrip(b"\0")) - HEADER_BYTES for path in self.leftovers)
         return sum(segment.cut_bytes for segment in self.segments) + sum(max(0, size) for size in records)
 
 
 def read_journal(directory: Path, *, is_new: bool = False) -> Contents:
-    """Read a journal, without changing it. is_new: its creation may have been interrupted.
+    """Read a journal without changing it. With `is_new`, an unfinished first segment is not treated as damage.
 
     Raises:
         Unusable: it is damaged.
@@ -410,7 +419,7 @@ def _segments(directory: Path, *, is_new: bool) -> tuple[list[Segment], list[Pat
 
 
 def _repeat(record: Record, entries: list[Entry], path: Path) -> None:
-    """Repeat a transaction."""
+    """Replay the transaction `record` on the list `entries`, in place."""
     if entries and record.cut:
         del entries[max(0, record.cut - entries[0].index) :]
     if not record.meta.first:
@@ -423,7 +432,7 @@ def _repeat(record: Record, entries: list[Entry], path: Path) -> None:
 
 
 def note_indexes(segments: Sequence[Segment], cut: int, appended: Sequence[Entry]) -> None:
-    """Note which entries each segment holds, after a transaction that was written to the last one."""
+    """Update each segment's range of log indexes, after a transaction that was written to the last segment."""
     if cut:
         for segment in segments:
             segment.last_index = min(segment.last_index, cut - 1)

@@ -1,4 +1,4 @@
-"""Continues a cluster that lost its majority with one node, and lets the nodes left behind rejoin.
+"""Forced bootstrap: one node continues a cluster that lost its majority, and nodes left behind can rejoin later.
 
 After a forced bootstrap, the two parts of the old cluster have different histories. The forced cluster uses terms that
 the other part never reaches (`forced_term`), so a comparison of logs finds every entry that the two do not share. A
@@ -31,7 +31,7 @@ log = logs.of(__name__)
 
 
 class NodeData(NamedTuple):
-    """What a data directory holds. members: empty if no log ever named them."""
+    """A summary of a node's data directory. `members` is empty if no log ever named the members."""
 
     node: str
     members: list[str]
@@ -41,7 +41,7 @@ class NodeData(NamedTuple):
 
 
 def inspect(directory: Path) -> NodeData:
-    """Read what the directory of a stopped node holds; only its format may change.
+    """Summarise the data directory of a stopped node. The data is not changed, but an old format is converted.
 
     Raises:
         Unusable: the directory has no log, is in use, or is damaged.
@@ -51,14 +51,14 @@ def inspect(directory: Path) -> NodeData:
 
 
 def force(directory: Path, members: list[str]) -> NodeData:
-    """Make `members` the cluster's configuration; a single one is the directory's node, perhaps with a new address.
+    """Force a stopped node's cluster to consist of `members`, by appending that configuration to the node's log.
 
-    For a cluster whose majority is lost for good, which can elect no leader any more. The log stays as it is, and gets
-    the new configuration at its end; entries that only the lost nodes had are lost. `Consensus.bootstrap` does the same
-    on a running node.
+    This is for a cluster whose majority is lost for good, so that it can elect no leader. Entries that only the lost
+    nodes had are lost. If `members` has a single address, it becomes this node's address. `Consensus.bootstrap` forces
+    the members of a running node.
 
     Raises:
-        Unusable: as for `inspect`, or the node is not among several `members`.
+        Unusable: the directory has no log, is in use or is damaged, or the node is not among several `members`.
     """
     with _store(directory) as (store, journal):
         if store.meta.node not in members:
@@ -103,9 +103,9 @@ def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
 
 
 class Histories(Elections):
-    """Handles leaders of another history.
+    """Handles a leader of another history: a log that split off from this node's log, as in a forced bootstrap.
 
-    _needs_replacement: committed entries here are not the cluster's, and a snapshot has to replace them.
+    _needs_replacement: whether this node's committed entries differ from the leader's, so a snapshot must replace them.
     """
 
     _snapshots: Snapshots
@@ -113,20 +113,23 @@ class Histories(Elections):
     _needs_replacement = False
 
     def _forget_acknowledged(self, configuration: Configuration | None) -> Configuration | None:
-        """Begin to recover like an emptied node, as entries that this node acknowledged are about to be deleted.
+        """Begin to recover like a node without data, as entries that this node acknowledged are about to be deleted.
 
-        Returns the members that it is to know: those in the snapshot, `configuration`, may be of long ago, perhaps this
-        node alone, which would then lead a cluster of its own.
+        Returns the newer of this node's configuration and `configuration`, which is the snapshot's. An old
+        configuration may name this node alone, which would then lead a cluster of its own.
         """
         raise NotImplementedError
 
     @property
     def recovering(self) -> bool:
-        """See `Elections`; or its state has to be replaced."""
+        """Whether this node must be brought up to date before it counts, or a snapshot must replace its state."""
         return self._needs_replacement or super().recovering
 
     def _refuses_history(self, node: Peer, message: Message) -> bool:
-        """Whether to refuse a leader of another history because this node has another one; else take over its term."""
+        """If a leader has another history, either refuse it with a reason and return True, or take over its term.
+
+        It is refused if its history is older than this node's, or if this node still hears from another leader.
+        """
         if history_of(message["term"]) == history_of(self.term):
             return False
         leader = self._leader
@@ -148,8 +151,8 @@ class Histories(Elections):
         instead.
 
         Raises:
-            Unusable: both logs have the same history, where committed entries cannot differ, unless a power failure
-                may take them.
+            Unusable: committed entries differ, although neither a forced bootstrap nor a power failure without
+                `--fsync always` can explain it.
         """
         if index > self.commit_index:
             return False

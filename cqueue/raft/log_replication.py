@@ -24,9 +24,9 @@ from cqueue.raft.snapshots import Image, UnreadableImage
 log = logs.of(__name__)
 
 APPEND_BYTES_MAX: Final = 1024 * 1024
-"""Entry bytes in one AppendEntries message; a larger entry is sent alone."""
+"""Maximum size of the entries in one AppendEntries message; a larger entry is sent alone."""
 WINDOW_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Entry bytes sent to one follower and not yet acknowledged."""
+"""Maximum size of the entries that are sent to one follower and not yet acknowledged."""
 PIECE_BYTES: Final = 512 * 1024
 """Size of one piece of a snapshot."""
 PIECE_AGAIN_S: Final = 0.5
@@ -58,9 +58,9 @@ class LogReplication(Histories):
     _learners: nodes that receive the log and do not count toward a majority.
     _window_from: {follower: index after which sent entries count as unacknowledged}.
     _sent_commit: {follower: the commit index it was last sent}.
-    _recovering: {follower: its incarnation if it was recovering when it last answered, else 0}.
+    _recovering: {follower: the id of its data (incarnation), or 0 if it was not recovering when it last answered}.
     _acknowledged: (term, index) up to which this node has acknowledged that term's log since it started.
-    _quorum: (term, index) up to which this node and the leader of that term hold the log, where two are a majority.
+    _quorum: (term, index) up to which both this follower and its leader hold the log, if the two are a majority.
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
     _proposer: the follower that proposed an entry last. It is sent entries first, because its clients wait for them.
     """
@@ -106,13 +106,13 @@ class LogReplication(Histories):
 
     def _send_entries(self, peer: Peer) -> None:
         following = self._next_index
-        # A message without entries says that all before it are synced.
+        # A message without entries is never marked `unsynced`: it tells the follower that earlier entries are synced.
         unsynced = {"unsynced": True} if self._sends_before_sync else {}
         if unsynced and self._two_suffice(peer, self.last_index):
             self._send(peer, "synced", index=self.last_index)
         while True:
             previous = self._journal.entry_at(following[peer] - 1)
-            if previous is None:  # it claims more entries than the log has; its answer will say where its log ends
+            if previous is None:  # the peer claims more entries than this log has; its answer will correct that
                 following[peer] = self.last_index + 1
                 previous = self._journal[-1]
             acknowledged = self._window_from.setdefault(peer, previous.index)
@@ -135,7 +135,7 @@ class LogReplication(Histories):
 
     @property
     def _sends_before_sync(self) -> bool:
-        """Whether this iteration's entries are sent before they are on disk here: followers sync them meanwhile.
+        """Whether the leader sends its new entries before it syncs them, so that the followers sync at the same time.
 
         A cluster of one counts its entries as committed before they are on disk, which a learner must not learn yet.
         """
@@ -169,10 +169,11 @@ class LogReplication(Histories):
         return True
 
     def _keeps_leader(self, message: Message) -> bool:
-        """Whether a leader that gets such answers from a majority may go on.
+        """Whether a follower's answer counts toward the majority that a leader must hear from to stay leader.
 
-        Nodes that recover do not count: if they are too many, nothing is committed any more, and no node recovers. A
-        cluster of two is different, where the other node recovers with the leader's log alone.
+        Answers of nodes that are recovering lost data do not count: if there are too many such nodes, nothing is
+        committed any more, and none recovers. In a cluster of two they count, as the follower needs only the leader's
+        log.
         """
         return bool(message.get("counts", True)) or len(self._peers) == 1
 
@@ -226,7 +227,7 @@ class LogReplication(Histories):
         return not self._skip_known_entries(node, message)
 
     def _skip_known_entries(self, node: Peer, message: Message) -> bool:
-        """Remove entries this node already has from an AppendEntries; True if none is left and it was answered.
+        """Remove the entries that this node has from an AppendEntries; return True if the message was answered here.
 
         PySyncObj deletes everything after `prevLogIdx` and appends the entries anew, so that a late message deletes
         acknowledged entries. Entries may be deleted only where terms conflict (Raft 3.5, figure 3.1 step 3).
@@ -287,19 +288,19 @@ class LogReplication(Histories):
             self._journal.setRaftCommitIndex(index)
 
     def _on_synced(self, node: Peer, message: Message) -> bool:
-        """Count the leader's copy of entries that it sent before they were on its disk."""
+        """On a follower: the leader has synced entries that it sent earlier, so count its copy toward a majority."""
         term, index = self._acknowledged
         if node == self._leader and message["term"] == term == self.term:
             self._count_both(node, min(index, message["index"]))
         return False
 
     def _count_both(self, leader: Peer, index: int) -> None:
-        """Let `_commit_quorum` commit what this node and the leader hold up to `index`, if they are a majority."""
+        """On a follower: commit up to `index` after the next flush, if this node and the leader are a majority."""
         if self._recovery is None and self._two_suffice(leader, index):
             self._quorum = self.term, index
 
     def _two_suffice(self, peer: Peer, index: int) -> bool:
-        """Whether an entry is committed once this node and `peer` have it on disk, of which one leads.
+        """Whether this node and `peer`, one of which leads, are enough to commit the entry at `index`.
 
         Only copies of entries of this term count (Raft 3.6.2), by the newest configuration (4.1).
         """
@@ -309,10 +310,10 @@ class LogReplication(Histories):
         return is_of_term and configuration is not None and configuration.is_majority(both)
 
     def _commit_quorum(self) -> None:
-        """Commit and apply the entries whose majority was complete once they were on disk here.
+        """On a follower, after the flush: commit and apply the entries for which it and the leader are a majority.
 
-        The leader would announce them only after a round trip. It gets this node's acknowledgement first: its clients
-        wait for that.
+        The leader would announce the commit only after a round trip. The follower's acknowledgement is sent before this
+        call, because the leader's clients wait for it.
         """
         term, index = self._quorum
         if index > self.commit_index and term == self.term:
@@ -326,7 +327,7 @@ class LogReplication(Histories):
         nextNodeIdx: int | None = None,  # noqa: N803
         success: bool = False,  # noqa: FBT001, FBT002
     ) -> None:
-        """Answer an AppendEntries, in the term it was sent in.
+        """Answer an AppendEntries with success or failure, the next index that this node needs, and its term.
 
         PySyncObj's answer has no term (see `_is_answer`). It also steps back one index per heartbeat through a log that
         diverged, although the committed prefix is known to match (Raft 5.3), and it lets a node that lost its memory

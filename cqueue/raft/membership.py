@@ -49,20 +49,21 @@ PLACEHOLDER: Final = Peer("placeholder:0")
 REMOVED_GRACE_S: Final = 2.0
 """How long a removed node still receives the log, to answer its clients and to learn of its removal."""
 OUTCOMES_MAX: Final = 64
-"""Number of orders whose outcome is remembered, so that a repeated order is not carried out again."""
+"""How many outcomes of operators' orders, such as adding a node, are kept so that a repeated order runs only once."""
 
 Done = Callable[[Failure | None], None]
-"""Called once when an order succeeds (None) or is refused; never if this node stops leading first."""
+"""Called once with the failure of an operator's order, or None on success; never if this node stops leading first."""
 
 
 @dataclass(slots=True, eq=False)
 class _Change:
     """The membership change or leadership transfer this leader is working on.
 
-    key: (node id, that node's incarnation, number) of the order. until_s: deadline of the present phase.
+    key: identifies the operator's order: (id of the node that took it, that node's random start id, order number).
+    until_s: the deadline of the present phase.
     hands_over: whether leadership is being handed over. catch_up: the progress of a new node.
-    probe: index of the entry that shows which members are up. index: index of the entry with the new configuration.
-    Both are 0 before that entry is appended.
+    probe: the index of the no-op entry that shows which members are up, or 0 until it is appended.
+    index: the index of the entry with the new configuration, or 0 until it is appended.
     """
 
     order: Order
@@ -76,21 +77,22 @@ class _Change:
 
     @property
     def joining(self) -> set[Peer]:
-        """The node that is being added, while it is not a member yet."""
+        """A set with the node that is being added, until the new configuration is appended; otherwise an empty set."""
         return {Peer(str(self.order.node))} if self.catch_up is not None and not self.index else set()
 
 
 class Membership(LogReplication):
-    """The members as this node knows them, and on the leader the change under way, one at a time.
+    """Tracks the cluster's members, and on the leader carries out operators' orders to change them, one at a time.
 
     level_max: the highest feature level this node can decode (cqueue.core.feature_level).
     _first: the members according to the settings, used while the log has no configuration.
     _newer: a newer configuration received from another member, or None.
-    _linked: the nodes that the transport connects to. _leaving_members: those of them whose removal is not committed.
-    _unused_incarnation: the next one, if the present one is outdated; unique to this start.
-    _levels: {connected peer: the highest level it supports}.
-    _all_read_all: the members have agreed on this version's highest level. It never falls, so no further check is
-    needed.
+    _linked: the nodes that the transport connects to.
+    _leaving_members: the former members that stay connected because their removal is not committed.
+    _unused_incarnation: the id that this node's data gets if it turns out to be outdated; unique to this start.
+    _levels: {connected peer: the highest feature level it supports}.
+    _all_read_all: whether the members have agreed on this version's highest level. The level never falls, so
+        operations need no further check.
     _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
     _outcomes: {order's key: its outcome}, for the latest orders of this leader.
     _leaving: whether this node is shutting down.
@@ -139,7 +141,7 @@ class Membership(LogReplication):
 
     @property
     def level(self) -> int:
-        """The level that entries may use: the last committed one, or this node's own if it runs without a cluster."""
+        """The feature level that new entries may use: the last committed level, or `level_max` without a cluster."""
         if self.is_single:
             return self.level_max
         held = self._journal.configuration_at(self.commit_index)
@@ -179,8 +181,8 @@ class Membership(LogReplication):
     def _others(self) -> set[Peer]:
         """The other members, as PySyncObj needs them to compute majorities.
 
-        PySyncObj always counts this node as a member. If it is none, a placeholder that never answers makes up for
-        that.
+        PySyncObj always counts this node as a member. If this node is not a member, a placeholder that never answers is
+        added to correct the count.
         """
         others = {Peer(member) for member in self._configuration.others(self._me.id)}
         return others if self.is_member else {*others, PLACEHOLDER}
@@ -208,7 +210,7 @@ class Membership(LogReplication):
         """The former members whose removal is not known to be committed.
 
         The removal may be in this log alone. Such a member can then be elected, and has to reach this node to replace
-        the entry. A forced bootstrap is never undone, so the members that it left behind are not among them.
+        the entry. A forced bootstrap is never undone, so the members that it left behind are not included.
         """
         committed = self._journal.entry_at(self.commit_index)
         if (
@@ -283,9 +285,10 @@ class Membership(LogReplication):
     # -- incarnations of members ---------------------------------------------------------------
 
     def _check_incarnation(self, configuration: Configuration) -> None:
-        """Begin a new incarnation if the members know a later one of this node than that of its data directory.
+        """Start to recover if `configuration` has another id (incarnation) for this node's data than the node has.
 
-        What it voted for and acknowledged in that one is not here, so it has to recover like an emptied node.
+        The node then runs with outdated data, which lacks later votes and acknowledgements. So it takes a new
+        incarnation, and recovers like a node without data.
         """
         if self._recovery is not None or configuration.incarnation_of(self._me.id) in {0, self._incarnation}:
             return
@@ -310,10 +313,10 @@ class Membership(LogReplication):
             self._send_configuration(peer)
 
     def _log_incarnations(self) -> None:
-        """On a leader without other changes: log the incarnations of members that the log does not know yet.
+        """On the leader, between changes: log the members' data ids (incarnations) that the log does not have yet.
 
-        An answer in the present term shows that a node is in its incarnation now. A full member whose incarnation is
-        not the logged one has an earlier memory, and finds out by itself.
+        A recovering member's answer in the present term shows its current incarnation. If a member that is not
+        recovering has another incarnation than the logged one, its data is outdated, and it finds that out by itself.
         """
         held = self._configuration
         if self.is_single or not held.has_incarnations:
@@ -330,11 +333,11 @@ class Membership(LogReplication):
             self._append_configuration(held.reporting(reported))
 
     def _learn_of_joining(self, message: Message) -> None:
-        """Become a voter: another node's configuration names this node, which may have none of its entries yet.
+        """Become a voter, because a peer's configuration shows that this node was added with the data that it has now.
 
-        A leader that added this node may need its vote before it can send it the entry that says so. This node lost no
-        memory since it was added, and before that it was no member. Only in terms up to the sender's may an earlier
-        memory of it have voted.
+        The leader that added this node may need its vote before it can send the entry with that configuration. Voting
+        is safe: this node has lost no data since it was added, and was no member before. With earlier data it can have
+        voted only up to the sender's term, so it votes for no other node in that term.
         """
         if self._recovery is not None and not self._ignores_history(message):
             term = max(self.term, message["term"])
@@ -344,7 +347,7 @@ class Membership(LogReplication):
     # -- the feature level ---------------------------------------------------------------------
 
     def why_not_yet(self, operation: Operation) -> str | None:
-        """Why an operation must not be logged yet; None if it may be."""
+        """Why the members' feature level is too low to log `operation`; None if the operation may be logged."""
         if self._all_read_all:
             return None
         level = self.level
@@ -367,7 +370,7 @@ class Membership(LogReplication):
             )
 
     def _raise_level(self) -> None:
-        """On a leader without other changes: raise the level to what all nodes that receive the log support.
+        """On the leader, between changes: raise the feature level to the highest that all receivers of the log support.
 
         Removed nodes count as well while they still receive the log, which tells them of their removal.
         """
@@ -380,7 +383,7 @@ class Membership(LogReplication):
             log.info("level_raised", to=level)
 
     def _why_not_read(self, peer: Peer) -> str | None:
-        """Why a node's version is too old for a member; None if it is not, or if its level is unknown yet."""
+        """Why `peer` runs too old a version to be added; None if its feature level is high enough or still unknown."""
         level = self._configuration.level
         reads = self._levels.get(peer, level)
         if reads >= level:
@@ -397,7 +400,7 @@ class Membership(LogReplication):
 
         Args:
             order: what to do. Its `wait_ms` limits how long a new node may take to catch up.
-            key: (node id, that node's incarnation, number) of the order; a repeated order continues the first one.
+            key: identifies the order. An order with the same key continues the first attempt, or gets its outcome.
             done: called with the outcome.
         """
         if not self.is_leader or self._leaving or not self.is_member:
@@ -419,7 +422,7 @@ class Membership(LogReplication):
             change = self._change.order
             under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
             done(Failure("change_in_progress", under_way, 1))
-        elif not self._has_uncommitted():  # else the leader logs something of its own; the order will be sent again
+        elif not self._has_uncommitted():  # else an entry must be committed first; the order will be sent again
             self._begin(_Change(order, key, done, self._clock.monotonic_s() + order.wait_ms / 1000))
 
     def _has_uncommitted(self) -> bool:
@@ -580,7 +583,7 @@ class Membership(LogReplication):
         return super()._on_next_node_idx(node, message)
 
     def _on_other_history(self, node: Peer, message: Message) -> bool:
-        """End the change: the node that is being added reports why it stays in another cluster."""
+        """Fail the addition of a node that refuses this leader's log because it belongs to another cluster."""
         if self._change is not None and node in self._change.joining:
             self._end_change(Failure("not_caught_up", f"{message['why']}; it was not added"))
         return False
@@ -610,10 +613,10 @@ class Membership(LogReplication):
         return False
 
     def bootstrap(self, members: list[str]) -> Failure | None:
-        """Make `members`, which include this node, the cluster; None if that succeeded.
+        """Force the cluster to consist of `members`, which include this node; return the failure, or None on success.
 
-        For a cluster whose majority is lost for good, or has lost its memory: entries that only the lost nodes had are
-        lost.
+        This is for a cluster whose majority is down for good or has lost its data. Entries that only those nodes had
+        are lost.
         """
         leader = self._leader
         if leader is not None:

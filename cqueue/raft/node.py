@@ -31,21 +31,21 @@ from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
 FULL_TICK_S: Final = 0.02
-"""Interval of full iterations, which also check timers, while messages keep arriving."""
+"""Under load, the event loop checks its timers only this often, in a so-called full iteration."""
 _NEVER: Final = 1 << 60
 
 
 class Consensus(Membership):
     """One member of the Raft group.
 
-    is_full_tick: whether this iteration also checks timers: one does every `FULL_TICK_S`, after a pause, and always
-    while the members change.
-    _full_tick_index: the applied index when the last full iteration began.
+    is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
+        heartbeat or election is due, and always while the members change or this node recovers.
+    _full_tick_index: the applied index when the last such iteration began.
 
     Args:
         node_id: this node's host:port.
         peers: the other members' host:port, used until a log names the members.
-        incarnation: identifies this node's memory; unique to this start. A node with a disk keeps its first one.
+        incarnation: an id for this node's data, unique to this start. An id that is stored on disk takes precedence.
         on_apply: called with (index, entry bytes) for each committed entry, in order, once.
         on_install: called with the state of an installed snapshot, which replaces the present state.
         state: encodes the present state; called in a forked child.
@@ -179,7 +179,7 @@ class Consensus(Membership):
 
     @property
     def is_current(self) -> bool:
-        """Whether a leader is known and everything it is known to have committed is applied here.
+        """Whether a leader is known, and this node has applied every entry that the leader is known to have committed.
 
         A leader counts as current once it has applied the no-op entry that opens its term: before that, it may not know
         of everything its predecessor committed (Raft 6.4).
@@ -192,7 +192,7 @@ class Consensus(Membership):
         return known is not None and self.applied_index >= known
 
     def now_ms(self) -> int:
-        """The time for the leader's entry stamps, in ms since the Unix epoch."""
+        """The time with which the leader stamps new log entries, in ms since the Unix epoch."""
         return self._leader_clock.now_ms()
 
     def on_message(self, kind: str, handler: Callable[[str, Message], None]) -> None:
@@ -224,7 +224,7 @@ class Consensus(Membership):
         self._poller.wait(timeout_s)
 
     def begin_iteration(self) -> None:
-        """Decide whether this iteration is a full one, which also checks timers."""
+        """Decide whether this iteration of the event loop also checks timers, and set `is_full_tick` accordingly."""
         now_s = self._clock.monotonic_s()
         is_changing = self._change is not None or self._recovery is not None
         self.is_full_tick = is_changing or now_s >= min(self._full_tick_at_s, self._due_s())
@@ -233,7 +233,7 @@ class Consensus(Membership):
             self._full_tick_index = self.applied_index
 
     def tick(self) -> None:
-        """Commit, apply and send what is pending; in full iterations also run elections and other timers."""
+        """Commit, apply and send pending entries; if `is_full_tick` is set, also run elections and other timers."""
         if self.is_full_tick:
             self._recover()
             self._pre_vote()
@@ -249,10 +249,11 @@ class Consensus(Membership):
 
     @property
     def may_answer_first(self) -> bool:
-        """Whether clients can be answered before this iteration is on disk.
+        """Whether clients can be answered before `flush` writes the changes of this loop iteration to disk.
 
-        In a cluster, what was applied before `flush` is on the disks of a majority. A node without others applies its
-        entries before that. What else an iteration stores, such as new members, may be what an answer is about.
+        In a cluster they can, because applied entries are already on the disks of a majority. They must wait on a
+        single node, which applies entries before it stores them. They must also wait if the iteration stores more than
+        entries, such as new members, because an answer may be about that change.
         """
         return self._journal.has_only_entries and not self.is_alone
 
@@ -270,7 +271,7 @@ class Consensus(Membership):
 
     @property
     def is_settled(self) -> bool:
-        """Whether the last iteration was a full one, and no entry has been applied since it began."""
+        """Whether the last loop iteration checked the timers, and no entry has been applied since it began."""
         return self.is_full_tick and self._full_tick_index == self.applied_index
 
     def _due_s(self) -> float:
@@ -281,8 +282,8 @@ class Consensus(Membership):
     def _apply_at_once(self) -> None:
         """In a cluster of one, commit and apply this iteration's entries now instead of in the next iteration.
 
-        They are on disk once the iteration is flushed, which is before any client gets an answer. All of them are of
-        the current term: what was in the log at the start was committed under the term's no-op (Raft 5.4.2).
+        The entries are on disk once the iteration is flushed, which is before any client gets an answer. All of them
+        are of the current term: the entries from before the start were committed with the term's no-op (Raft 5.4.2).
         """
         _, last, term = self._journal[-1]
         if self.commit_index < last and term == self.term:
@@ -353,7 +354,7 @@ class Consensus(Membership):
 
 @contextmanager
 def _replaced_parts(journal: Journal) -> Iterator[None]:
-    """Let `SyncObj.__init__` use our log and poller, for which it takes no arguments."""
+    """Patch PySyncObj so that `SyncObj.__init__` uses `journal` and a `LoopPoller`; it has no arguments for them."""
     originals = pysyncobj_module.createJournal, pysyncobj_module.createPoller
     pysyncobj_module.createJournal = lambda _file: journal
     pysyncobj_module.createPoller = lambda _kind: LoopPoller()

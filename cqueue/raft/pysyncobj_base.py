@@ -1,9 +1,9 @@
 """PySyncObj's `SyncObj` with the names of the Raft paper, and the poller, transport and node classes of all of Raft.
 
-Its private attributes and methods have plain names here, to which `_NAMES` leads its own code. Methods are overridden
-in one class per area: elections.py, log_replication.py, node.py and others. They call `super()` for what PySyncObj does
-correctly, and their comments say what it does wrong; DESIGN.md has the complete table. "Raft" with a number refers to a
-section of the dissertation (Ongaro 2014).
+PySyncObj's private attributes and methods have plain names here, and `_NAMES` redirects PySyncObj's code to those
+names. Methods are overridden in one class per area: elections.py, log_replication.py, node.py and others. The overrides
+call `super()` for what PySyncObj does correctly, and their comments say what it does wrong; DESIGN.md has the complete
+table. "Raft" with a number refers to a section of the dissertation (Ongaro 2014).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from cqueue.raft.clock import Clock
 from cqueue.raft.raft_log import Journal
 
 Callback = Callable[[int, int], object]
-"""Called with (descriptor, events): a combination of READ, WRITE and ERROR of POLL_EVENT_TYPE."""
+"""Called with (descriptor, events), where events combines READ, WRITE and ERROR of POLL_EVENT_TYPE."""
 
 READ, WRITE, ERROR = POLL_EVENT_TYPE.READ, POLL_EVENT_TYPE.WRITE, POLL_EVENT_TYPE.ERROR
 _FAILED: Final = select.POLLERR | select.POLLHUP
@@ -43,14 +43,14 @@ Message = dict[str, Any]
 
 
 class Epoch(NamedTuple):
-    """A term and its leader, as far as this node knows. leader: None while no leader is known."""
+    """A term and its leader, as far as this node knows. `leader` is None while no leader is known."""
 
     term: int
     leader: TCPNode | None
 
 
 class LoopPoller(Poller):  # type: ignore[misc]
-    """Like PySyncObj's `PollPoller`, but only the event loop waits, which calls `wait`.
+    """Replaces PySyncObj's `PollPoller`: sockets are polled only when the event loop calls `wait`.
 
     PySyncObj polls at the end of every tick; messages read there would wait until the next iteration.
     woke_s: when `wait` last returned from polling.
@@ -74,7 +74,7 @@ class LoopPoller(Poller):  # type: ignore[misc]
             self._poll.unregister(descr)
 
     def poll(self, timeout: float) -> None:
-        """Do nothing."""
+        """Ignore PySyncObj's request to poll: only the event loop polls, with `wait`."""
 
     def wait(self, timeout_s: float) -> None:
         """Wait at most `timeout_s` seconds for events, and call back for every descriptor that is ready."""
@@ -121,7 +121,7 @@ class HoldingTransport(Transport):  # type: ignore[misc]
     discarded, so that nothing can send them while the node shuts down. Only messages with the field `unsynced` do not
     wait for the commit.
 
-    _held, _unheld: (node id, message), in the order of the calls.
+    _held, _unheld: the (node id, message) pairs that wait for the commit, and that do not, in the order of sending.
     """
 
     def __init__(self, raft: Any, me: Any, others: set[Any]) -> None:
@@ -137,7 +137,10 @@ class HoldingTransport(Transport):  # type: ignore[misc]
         return True
 
     def flush(self, commit: Callable[[], None]) -> None:
-        """Call `commit`, then send the messages held before. Messages sent by `commit` wait for the next flush."""
+        """Send the messages marked `unsynced`, call `commit` to write the log, then send the held messages.
+
+        Messages that `commit` itself sends wait for the next flush.
+        """
         if self._unheld:
             unheld, self._unheld = self._unheld, []
             self._write(unheld)
@@ -159,7 +162,7 @@ class HoldingTransport(Transport):  # type: ignore[misc]
 
 
 class Peer(int, TCPNode):  # type: ignore[misc]
-    """A node's address, and a number that represents it in sets and dicts.
+    """A node's address, which sets and dicts treat as an integer derived from that address.
 
     Every message takes a dozen lookups of nodes. Comparing integers is much faster than comparing PySyncObj's
     nodes. The number is the same in every process, so that sets have the same order everywhere.
@@ -180,14 +183,14 @@ class Peer(int, TCPNode):  # type: ignore[misc]
 
 
 class Raft(SyncObj):  # type: ignore[misc]
-    """`SyncObj` with Raft's names in place of its private ones, which lead to these: see `_NAMES`.
+    """PySyncObj's `SyncObj`, with its private attributes and methods renamed as in the Raft paper (see `_NAMES`).
 
     _leader: the leader this node knows of, which may be itself. _me: this node. _peers: the other members.
     _connected: the nodes with an open connection. _answered_s: {peer: when it last answered this leader}.
     _match_index, _next_index: {peer: last index known to be in its log, next index to send}.
-    _leader_commit_index: how far this node knows the leader to have committed.
-    _no_op_index: of the entry that opens the term of this leader.
-    _election_at_s, _heartbeat_at_s: when the next one is due, on the monotonic clock.
+    _leader_commit_index: the leader's commit index, as far as this node knows.
+    _no_op_index: the index of the no-op entry that opens this leader's term.
+    _election_at_s, _heartbeat_at_s: when the next election and the next heartbeat are due, on the monotonic clock.
     _is_transferring: whether the leader asked this node to campaign at once.
     """
 
@@ -287,7 +290,7 @@ _NAMES: Final = {
 
 
 def _rename(theirs: str, ours: str) -> None:
-    """Let PySyncObj's code use our attribute or method, and ours call its method by our name."""
+    """Redirect PySyncObj's private name `theirs` to `Raft`'s name `ours`, so that both mean the same member."""
     private = theirs if theirs.startswith("_") else f"_SyncObj__{theirs}"
     if hasattr(SyncObj, private):
         setattr(Raft, ours, getattr(SyncObj, private))

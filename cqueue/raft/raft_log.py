@@ -37,17 +37,17 @@ _BASE_COMMAND: Final = b"\x01"
 COMPACT_BYTES: Final = 64 * 1024 * 1024
 """Take a snapshot once it frees this much disk space, and at least as much as the last snapshot takes."""
 COMPACT_STRETCH: Final = 4
-"""Upper limit for the wait after a large snapshot, as a multiple of `COMPACT_BYTES`."""
+"""However large the last snapshot is, the next one is taken once it frees this many times `COMPACT_BYTES`."""
 REPLAY_S: Final = 5.0
-"""Take one, too, once it took this long to apply the entries since the last one, as after a restart it would again."""
+"""Take a snapshot once the entries since the last snapshot took this long to apply, as a restart would take as long."""
 TRAILING_ENTRIES: Final = 1_000
 """Entries kept in the log before the snapshot's index, so that slightly late followers need no snapshot."""
 TRAILING_BYTES: Final = 16 * 1024 * 1024
-"""Upper limit for the size of those entries, since one entry may be larger than a megabyte."""
+"""Maximum size of the entries kept before a snapshot's index, since one entry may be larger than a megabyte."""
 HELD_BYTES: Final = 16 * 1024 * 1024
-"""The commands that stay in memory although the store has them: twice what a follower is sent ahead of its answer."""
+"""Bytes of the newest entries that stay in memory although they are on disk: twice a follower's send window."""
 _DROPPED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Log bytes dropped in one iteration, so that dropping a long log does not stall the loop."""
+"""Maximum log bytes dropped in one loop iteration, so that dropping a long log does not stall the loop."""
 
 
 class NotWritten(Exception):
@@ -59,13 +59,13 @@ class NotWritten(Exception):
 
 
 class Meta(Struct, array_like=True):
-    """What is stored besides the entries.
+    """The node's persistent Raft state apart from the log entries: term, vote, members and identity.
 
-    node: the id of the node it belongs to.
+    node: the id of the node that owns the log.
     is_voter: whether the node may vote and count toward a majority; see `cqueue.raft.configuration`.
-    members: the encoded configuration as of `members_index`; later entries may hold newer ones.
-    incarnation: identifies the node's memory; unique among all nodes and their restarts, 0 before it is set.
-    first, last: indexes of the entries, 0 without any.
+    members: the encoded configuration as of `members_index`; later entries may hold newer configurations.
+    incarnation: the id of this node's data, unique among all nodes and their restarts. It is 0 until it is set.
+    first, last: the indexes of the first and the last entry. Both are 0 if the log is empty.
     """
 
     node: str
@@ -87,10 +87,10 @@ class Store:
     changes between two `commit` calls are one transaction: after a crash, all or none of them are there. They are
     passed in order, and a later one may undo an earlier one.
 
-    meta: what is stored besides the entries. Its changes are stored with the next `commit`.
-    may_forget: whether a power failure can take entries that the node has acknowledged.
+    meta: the term, vote and other state besides the entries. Its changes are stored with the next `commit`.
+    may_forget: whether a power failure can lose entries that the node has acknowledged.
     syncs: whether every commit is on disk when it returns, which takes time.
-    has_files: whether it can `read` the entries that it has committed.
+    has_files: whether `read` can return committed entries.
     """
 
     has_files = False
@@ -122,7 +122,7 @@ class Store:
         """Delete every entry before `index`."""
 
     def commit(self, *, sync: bool = False) -> None:
-        """Commit the changes since the last commit. sync: sync them to disk now, whatever `--fsync` says.
+        """Commit the changes since the last commit. With `sync`, sync them to disk now, whatever `--fsync` says.
 
         Raises:
             NotWritten: this commit, an earlier one or a sync failed; nothing more can be written.
@@ -136,17 +136,17 @@ class Store:
         """
 
     def close(self) -> None:
-        """Sync what was committed, and release the files. The rest may be half of a change, and is lost."""
+        """Sync what was committed, and release the files. Uncommitted changes may be incomplete, and are discarded."""
 
 
 class Journal(PySyncObjJournal):  # type: ignore[misc]
     """The Raft log. Its first entry is the base: everything up to it may exist only in a snapshot.
 
-    _entries: the entries, with consecutive indexes. Before the index `_held_from`, the commands are
-    empty: use `command_at` or `slice` to get a command.
+    _entries: the entries, with consecutive indexes. Before the index `_held_from` their commands are only on disk and
+        are empty here: use `command_at` or `slice` to get a command.
     _ends: for each entry, the total size in bytes of all commands up to and including it.
-    _configurations: list of (index, Configuration), ascending: one as of `Meta.members_index`, which overrides all
-    entries up to there, and those in later entries.
+    _configurations: (index, Configuration) pairs, ascending: first the configuration as of `Meta.members_index`, which
+        overrides all entries up to that index, then the configurations in later entries.
     """
 
     def __init__(self, store: Store) -> None:
@@ -175,7 +175,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return len(self._entries)
 
     def entry_at(self, index: int) -> Entry | None:
-        """The entry with this log index, perhaps without its command, or None if the log does not hold it."""
+        """The entry at this log index, or None if the log lacks it. An old entry's command is empty if only on disk."""
         position = index - self._entries[0].index
         return self._entries[position] if 0 <= position < len(self._entries) else None
 
@@ -206,7 +206,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return base + bisect_left(self._ends, end - bytes_max)
 
     def count_first(self, bytes_max: int) -> int:
-        """The number of entries at the start of the log that take at most `bytes_max` beside the first one."""
+        """How many entries from the start of the log fit into `bytes_max`, not counting the first entry's size."""
         return bisect_right(self._ends, self._ends[0] + bytes_max)
 
     def slice(self, index: int, bytes_max: int) -> list[Entry]:
@@ -337,7 +337,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._changed = True
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803 - PySyncObj's name
-        """Store the commit index with the next transaction; it needs none of its own."""
+        """Note the commit index, to be stored with the next transaction; this change alone causes no write."""
         self._meta.commit_index = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 - PySyncObj's name
@@ -358,7 +358,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return self._meta.voted_for
 
     def incarnation(self, fresh: int) -> int:
-        """The number that identifies this node's memory: the stored one, else `fresh`, which is then stored."""
+        """Return the stored id of this node's data; if there is none yet, store and return `fresh`."""
         if not self._meta.incarnation:
             self._meta.incarnation = fresh
             self._changed = self._has_promised = True
@@ -370,12 +370,12 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return self._meta.is_voter
 
     def set_voter(self) -> None:
-        """Store that it may."""
+        """Store that this node may vote and count toward a majority."""
         self._meta.is_voter = True
         self._changed = self._has_promised = True
 
     def begin_life(self, incarnation: int) -> None:
-        """Store that this node's memory is outdated: it is no voter, and its memory has a new number."""
+        """Store a new id for this node's outdated data, and store that the node must recover before it votes."""
         self._meta.incarnation, self._meta.is_voter = incarnation, False
         self._changed = self._has_promised = True
 
@@ -401,7 +401,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return self.has_only_entries and self._store.syncs
 
     def maintain(self) -> None:
-        """See `Store`."""
+        """Let the store do its background work, such as syncing and freeing space."""
         self._store.maintain()
 
     def _destroy(self) -> None:
@@ -411,10 +411,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 class LogCompaction:
     """Decides when to take a snapshot, and how much of the log to keep.
 
-    is_wanted: take a snapshot even if it frees little: a follower waits for it, or the disk is nearly full.
+    is_wanted: whether to take a snapshot even if it frees little: a follower needs it, or the disk is nearly full.
     applying_s: how long it took to apply the entries since the last snapshot was begun.
-    _latest: the newest snapshot; of index 0 if there is none. _bytes_then: memory used by the state when it was taken;
-    _bytes_begun: when the one under way began. _drop_before: entries before this index may be dropped.
+    _latest: the newest snapshot. Its index is 0 if there is no snapshot.
+    _bytes_then, _bytes_begun: the state's size in memory when the newest snapshot, and the running one, began.
+    _drop_before: entries before this index may be dropped.
     """
 
     def __init__(
@@ -465,26 +466,26 @@ class LogCompaction:
             self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))
 
     def take_early(self, applied: int, snapshot_bytes: int, freed_bytes_min: int) -> None:
-        """Want a snapshot of `snapshot_bytes` now if it frees at least `freed_bytes_min` of disk space.
+        """Request a snapshot now, if one of size `snapshot_bytes` would free at least `freed_bytes_min` of disk space.
 
-        It frees the last snapshot, and the log from there to the applied index.
+        A new snapshot frees the last snapshot, and the log from there to the index `applied`.
         """
         freed_bytes = self._journal.bytes_between(self._latest.index, applied) + self._latest.bytes - snapshot_bytes
         self.is_wanted = self.is_wanted or freed_bytes >= freed_bytes_min
 
     def _note_installed(self) -> None:
-        """After a snapshot from the leader, forget what an own one allowed to drop.
+        """If a snapshot from the leader was installed, stop dropping the entries that this node's own snapshot covered.
 
         After a forced bootstrap the leader's snapshot may be older. The new log then continues from there.
         """
         latest = self._snapshots.latest
-        if latest is not None and latest is not self._latest:  # None: this node stores none
+        if latest is not None and latest is not self._latest:  # None if this node stores no snapshots
             self._latest, self._bytes_then, self._drop_before = latest, self._state_bytes(), 0
 
     def _is_worth_it(self, applied: int) -> bool:
         """Whether a snapshot frees enough of the log and the last snapshot, or saves enough time at the next start.
 
-        Its cost is its size (Raft 5.1.2).
+        The larger the snapshot, the more it costs, and so the more it has to save (Raft 5.1.2).
         """
         bytes_now, kept_bytes = self._state_bytes(), self._latest.bytes
         needed_bytes = kept_bytes * bytes_now // self._bytes_then if bytes_now < self._bytes_then else kept_bytes

@@ -31,7 +31,7 @@ HANDSHAKE_BYTES_MAX: Final = 512
 """Maximum length of a frame before authentication."""
 
 TLS_RECORDS: Final = frozenset({0x15, 0x16})
-"""First byte of a TLS alert or handshake; as the first byte of a frame's length, it would exceed the limit."""
+"""The first bytes of a TLS alert and handshake. No handshake frame begins so, as its length would exceed the limit."""
 _LENGTH = struct.Struct(">I")
 _COUNT = struct.Struct(">IQ")
 _encode = msgspec.msgpack.Encoder().encode
@@ -45,7 +45,7 @@ class LinkRefused(Exception):
 
 
 class Link:
-    """One end of a link.
+    """One end of an authenticated, encrypted connection between two nodes.
 
     Args:
         peers: ids that the other end may have.
@@ -146,7 +146,7 @@ class Link:
                 self._on_proof(body)
 
     def _on_greeting(self, body: bytes) -> None:
-        """As the acceptor: the connector has sent its id; answer with a proof of the secret."""
+        """On the accepting end: check the connecting node's id, and answer with a proof of the cluster secret."""
         key, peer = self._split(body, 0)
         if peer not in self._peers:
             raise LinkRefused("it claims to be a node that is not a member")
@@ -155,7 +155,7 @@ class Link:
         self._claimed = peer, key
 
     def _on_acceptance(self, body: bytes, expected: str) -> None:
-        """As the connector: check the acceptor's proof, and answer with one."""
+        """On the connecting end: check the other end's proof of the cluster secret, and send this end's proof."""
         key, peer = self._split(body, PROOF_BYTES)
         self._transcript = _transcript(self._public_key, self._me, key, peer)
         proof = body[len(MAGIC) + KEY_BYTES :][:PROOF_BYTES]
@@ -165,7 +165,7 @@ class Link:
         self._become_open(peer, key, b"connector", b"acceptor")
 
     def _on_proof(self, body: bytes) -> None:
-        """As the acceptor: check the connector's proof."""
+        """On the accepting end: check the other end's proof of the cluster secret, and open the link."""
         if not hmac.compare_digest(body, self._proof(b"connector")):
             raise LinkRefused("it does not know the cluster secret")
         self._become_open(*self._claimed, b"acceptor", b"connector")
@@ -214,7 +214,7 @@ def _frame(body: bytes) -> bytes:
 
 
 def _transcript(connector_key: bytes, connector: str, acceptor_key: bytes, acceptor: str) -> bytes:
-    """Everything both ends have sent, and the role of each; the proofs cover all of it."""
+    """Encode the keys and ids of both ends in the order of their roles, as the input of the handshake's proofs."""
     return _encode((MAGIC, connector_key, connector, acceptor_key, acceptor))
 
 

@@ -1,13 +1,13 @@
-"""One file of a node's journal: a header, then records, each with a checksum of its contents and its place.
+"""One file of a node's journal: a header, then records, each with a checksum of its contents and its position.
 
     file    header · records · zeros, where space was allocated ahead
     header  NAME · format u8 · is followed u8 · number u64 · end of the previous segment u64 · synced end u64 ·
             CRC-32 of these
     record  length u32 · CRC-32 · payload
 
-All integers are big-endian. The first record that cannot be read ends the segment if its writer was interrupted: a part
-of it was not written and is zero. Otherwise it is damaged. Everything before the *synced end* was on disk when the
-header was written, so a bad record there is damage in any case. So is a missing segment after one that *is followed*.
+All integers are big-endian. An unreadable record ends the segment if its write was interrupted, which shows in a part
+that is still zero. Otherwise the record is damaged. Everything before the *synced end* was on disk when the header was
+written, so a bad record there is always damage. If a segment *is followed*, a missing next segment is damage too.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from cqueue.system.files import sync_directory
 
 NAME: Final = b"cqueue journal"
 FORMAT: Final = 2
-"""Format 1 was a SQLite file, see `cqueue.raft.sqlite_journal`."""
+"""The version of the journal's file format. Format 1 was a SQLite file, see `cqueue.raft.sqlite_journal`."""
 ALLOCATED_BYTES: Final = 256 * 1024
-"""Space is allocated so far ahead: syncing a file that does not grow takes half the time."""
+"""Bytes that are allocated ahead of the last record: syncing a file that does not grow takes half the time."""
 _FIELDS: Final = struct.Struct(f">{len(NAME)}sB?QQQ")
 _CRC: Final = struct.Struct(">I")
 _RECORD: Final = struct.Struct(">II")
@@ -39,19 +39,23 @@ HEADER_BYTES: Final = _FIELDS.size + _CRC.size
 _SECTOR_BYTES: Final = 512
 """The least that a disk writes at once."""
 _UNWRITTEN: Final = bytes(64)
-"""So many zeros in a row are a part of a record that was not written. A cache line: while a page is on its way to disk,
-the next record may be copied into it."""
+"""A run of zeros that shows that a part of a record was never written.
+
+Its size is a cache line: while a page is on its way to disk, the next record may be copied into the page.
+"""
 
 
 class Segment:
     """A file of the journal, open for writing once `append` or `create` was called.
 
-    number: counts the segments. previous_end: size of the one before, without allocated space.
-    synced_end: up to here, and in all earlier segments, everything is known to be on disk; 0: not even those.
+    number: the segment's sequence number.
+    previous_end: the size of the previous segment, without preallocated space.
+    synced_end: the offset up to which this segment and all earlier ones are known to be on disk. It is 0 if even the
+        earlier segments may not be on disk.
     is_followed: whether a later segment is known to be on disk.
-    end: where the next record begins. cut_bytes: size of the unfinished record that `records` found there.
+    end: the offset of the next record. cut_bytes: the size of the unfinished record that `records` found there.
     last_index: highest log index of an entry that only this segment holds; see `cqueue.raft.file_log_store`.
-    first_index: lowest log index of an entry that was written to it; 0: none.
+    first_index: lowest log index of an entry that was written to this segment, or 0 if no entry was written.
     """
 
     def __init__(
@@ -71,7 +75,7 @@ class Segment:
 
     @classmethod
     def create(cls, directory: Path, previous: Self | None, *, is_synced: bool) -> Self:
-        """Create the segment after `previous`. is_synced: whether everything before it is on disk."""
+        """Create the segment after `previous`; `is_synced` says whether all earlier segments are on disk."""
         number, previous_end = (1, 0) if previous is None else (previous.number + 1, previous.end)
         segment = cls(directory / f"{number:012}", number, previous_end, HEADER_BYTES if is_synced else 0)
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -104,7 +108,7 @@ class Segment:
         return fields + _CRC.pack(zlib.crc32(fields))
 
     def records(self) -> Iterator[memoryview]:
-        """Read the payload of each record, and set `end` and `cut_bytes`.
+        """Yield each record's payload; set `end` after the last one, and `cut_bytes` to the size of a torn record.
 
         Raises:
             Unusable: a record is damaged.
@@ -145,7 +149,7 @@ class Segment:
             place = begin + length
 
     def _is_unfinished(self, rest: bytes) -> bool:
-        """Whether the writer of the unreadable record at `end`, where `rest` begins, may have been interrupted."""
+        """Whether the unreadable record at the start of `rest` looks like an interrupted write rather than damage."""
         if len(rest) < _RECORD.size:
             return True
         length, crc = _RECORD.unpack_from(rest)
@@ -158,20 +162,20 @@ class Segment:
         return (
             len(record) < _RECORD.size + length
             or _UNWRITTEN in record
-            # The first bytes of most lengths are zero. If they were not, the record goes on where it seems to end.
+            # Most lengths begin with zeros. If this length did not, the record continues past its apparent end.
             or (begins_with_zeros and (first >= _LENGTH_BYTES or not self._is_end(self.end + len(record), later)))
             or (last > 0 and not record[-last:].strip(b"\0"))
         )
 
     def _is_end(self, place: int, later: bytes) -> bool:
-        """Whether a record ended here: what follows is another one, or nothing."""
+        """Whether a record ends at the offset `place`: the bytes `later` are a valid next record, or only zeros."""
         if not later.strip(b"\0"):
             return True
         length, crc = _RECORD.unpack_from(later.ljust(_RECORD.size, b"\0"))
         return bool(length) and crc == self._checksum(later[_RECORD.size : _RECORD.size + length], place)
 
     def _other_length(self, rest: bytes, length: int, crc: int) -> int:
-        """The length with which the record at `end` is complete, if one byte of it differs from `length`; else 0."""
+        """Find a length, one byte different from `length`, with which a bad record matches `crc`; else return 0."""
         found, before = self._checksum(b""), 0
         for other in sorted(
             {length & ~(255 << shift) | byte << shift for shift in (0, 8, 16, 24) for byte in range(256)}
@@ -184,7 +188,7 @@ class Segment:
         return 0
 
     def _checksum(self, payload: bytes | memoryview, place: int = 0) -> int:
-        """The checksum of the record at `place`; by default, at `end`."""
+        """The checksum of a record with this payload at the file offset `place`; by default, at the segment's end."""
         return zlib.crc32(payload, zlib.crc32(_PLACE.pack(self.number, place or self.end)))
 
     def append(self, payload: bytes) -> None:
@@ -213,14 +217,14 @@ class Segment:
         return self._descriptor
 
     def write_again(self) -> None:
-        """Put what `records` read on disk, in a new file, unless a sync has confirmed all of it.
+        """At start: replace the file by a synced copy, unless the header shows that all its records are on disk.
 
-        It may be in the kernel's memory only: what a failed sync could not write counts as written afterwards, and the
-        next sync succeeds without it. Writing to the same blocks again does not help: ext4 takes them for written as
-        well, and reads them as zeros after a power failure.
+        After a failed sync, records may be in the kernel's memory only: they count as written, and the next sync
+        succeeds without them. Writing to the same blocks again does not help: ext4 treats them as written as well, and
+        reads them as zeros after a power failure.
 
         Raises:
-            OSError: that is impossible. The old file is unchanged.
+            OSError: the copy cannot be written. The old file is unchanged.
         """
         if not HEADER_BYTES < self.end <= self.synced_end:
             self._descriptor = replace_by_copy(self.path, self._open())
@@ -237,13 +241,13 @@ class Segment:
             self._is_new = False
 
     def confirm(self, synced_end: int, *, is_followed: bool = False) -> None:
-        """Note in the header that everything up to `synced_end` is on disk, and perhaps a later segment."""
+        """Note in the header that the file is synced up to `synced_end` and, if `is_followed`, the next segment too."""
         if synced_end != self.synced_end or is_followed:
             self.synced_end, self.is_followed = synced_end, is_followed
             self._write(self._header(), 0)
 
     def cut_off(self) -> None:
-        """Remove what is after the last record: allocated space, or the rest of an interrupted one."""
+        """Truncate the file after the last complete record, to remove preallocated space or an unfinished record."""
         self._allocated_end = 0
         os.ftruncate(self._open(), self.end)
 
@@ -268,7 +272,7 @@ class Segment:
 
 
 class BackgroundSync:
-    """Runs one sync at a time."""
+    """Syncs journal segments to disk in a background thread, one run at a time."""
 
     def __init__(self) -> None:
         self._thread: Thread | None = None

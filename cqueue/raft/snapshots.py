@@ -11,7 +11,7 @@ file.
     file     header (64 bytes) · state · members
     header   MAGIC (8) · index u64 · term u64 · state bytes u64 · SHA-256 of everything else in the file (32)
 
-Members is the cluster's configuration as of `index` (see membership.py), empty if there is none. All integers are
+Members is the cluster's configuration as of `index` (see configuration.py), empty if there is none. All integers are
 big-endian. A truncated file, or one whose digest does not match, is refused as a whole, and the error names it.
 """
 
@@ -47,14 +47,14 @@ HEADER_BYTES: Final = _FIELDS.size + 32
 AGAIN_S: Final = 10.0
 """Time until the next attempt after a failed snapshot; a lack of memory or disk space rarely ends sooner."""
 TIDY_S: Final = 0.5
-"""Time between two checks whether the file was deleted."""
+"""Time between two checks whether another program has deleted the snapshot file."""
 _PART_NAME: Final = f"{SNAPSHOT}.part"
 _RECEIVED_NAME: Final = f"{SNAPSHOT}.received.part"
 _STEP_BYTES: Final = 4 * 1024 * 1024
-"""So much is read at a time, or written between two syncs."""
+"""The number of bytes that are read at a time, and that are written between two syncs."""
 
 Members = bytes
-"""An encoded `membership.Configuration`; empty if there is none."""
+"""An encoded `configuration.Configuration`, which names the cluster's members; empty if there is none."""
 EncodeState = Callable[[], Iterable[Piece]]
 """Encodes the present state of the state machine."""
 
@@ -73,9 +73,9 @@ class UnreadableImage(Exception):
 
 
 class Snapshots:
-    """Holds a node's newest snapshot, `latest`; None until there is one.
+    """The interface of a store for a node's newest snapshot, `latest`, which is None until a snapshot exists.
 
-    This class itself stores none, for a node without a cluster or a data directory, whose log can simply be dropped.
+    This base class stores nothing. A single node without a data directory uses it, and can simply drop its log.
     """
 
     latest: Image | None = None
@@ -87,7 +87,7 @@ class Snapshots:
         return True
 
     def finished(self) -> Image | None:
-        """Return a snapshot completed since the last call, which a store then has as `latest`; else None."""
+        """Return the snapshot completed since the last call, or None. A store with files also makes it `latest`."""
         finished, self._finished = self._finished, None
         return finished
 
@@ -106,7 +106,7 @@ class Snapshots:
         """Store the next piece of a snapshot that another node sends.
 
         Raises:
-            Unusable: it cannot be written. The node cannot follow the others then, just as without its log.
+            Unusable: the piece cannot be written, so the node cannot catch up and has to stop.
         """
 
     def received(self) -> Image:
@@ -118,13 +118,13 @@ class Snapshots:
         raise UnreadableImage("this node stores no snapshots")
 
     def install(self, image: Image) -> None:
-        """Make the snapshot that was `received` the newest one, durably if this store is durable."""
+        """Make the received and verified snapshot the newest one, durably if this store is durable."""
 
     def drop_received(self) -> None:
-        """Delete what was received and not installed."""
+        """Delete the pieces of a received snapshot that was not installed."""
 
     def keep_replaced(self, index: int, term: int, state: EncodeState) -> str | None:  # noqa: ARG002 - for stores
-        """Store a backup of the state that another cluster's is about to replace; returns why that is impossible.
+        """Back up the state before another cluster's state replaces it; return None, or why no backup is possible.
 
         Raises:
             OSError: the backup cannot be written.
@@ -133,7 +133,7 @@ class Snapshots:
 
 
 class PacedWriter:
-    """Appends to a large file, and syncs it every few megabytes, if `syncs`.
+    """Appends to a large file, and syncs the file every few megabytes unless `syncs` is False.
 
     The next sync of a journal on the same disk has to wait for this file's. One sync of a gigabyte at the end would
     stall the node for longer than an election timeout.
@@ -213,7 +213,7 @@ def _pieces_of(descriptor: int, offset: int) -> Iterator[bytes]:
 
 
 class Check:
-    """Verifies a snapshot piece by piece, without holding all of it. bytes: number of bytes processed."""
+    """Verifies a snapshot piece by piece, without holding all of it. `bytes` counts the bytes processed."""
 
     def __init__(self) -> None:
         self.bytes = 0
@@ -251,14 +251,15 @@ class Check:
 class FileSnapshots(Snapshots):
     """Stores the newest snapshot in one file.
 
-    With a data directory, it is synced before it replaces the last one, whatever `--fsync` says: the log up to there is
-    deleted next.
+    With a data directory, a new snapshot is synced before it replaces the last one, whatever `--fsync` says, because
+    the log up to its index is deleted next.
 
-    _file: descriptor of the newest snapshot. _part: descriptor of the one that `_work`, a child process, is writing.
-    _received: the file of the one that another node is sending.
+    _file: the descriptor of the newest snapshot.
+    _part: the descriptor of the snapshot that the child process `_work` is writing.
+    _received: the file of the snapshot that another node is sending.
 
     Args:
-        directory: the data directory. None: use a deleted temporary file, whose space is freed when the process ends.
+        directory: the data directory. With None, a deleted temporary file is used, which goes when the process ends.
         on_made: called with the seconds it took to create each snapshot.
     """
 
@@ -301,11 +302,11 @@ class FileSnapshots(Snapshots):
         return self.latest
 
     def state(self) -> Piece:
-        """See `Snapshots`."""
+        """The encoded state in the newest snapshot, mapped from its file; empty if there is no snapshot."""
         return b"" if self._file is None or self.latest is None else state_in(self._file, self.latest)
 
     def begin(self, index: int, term: int, state: EncodeState, members: bytes = b"") -> bool:
-        """See `Snapshots`. Also False for `AGAIN_S` after a failure."""
+        """Fork a child that writes a snapshot; return False if one is running, or if one failed within `AGAIN_S`."""
         if self._work is not None or time.monotonic() < self._not_before_s:
             return False
         self._making, self._begun_s = Image(index, term, 0, members), time.monotonic()
@@ -353,7 +354,7 @@ class FileSnapshots(Snapshots):
             sync_directory(self._directory)
 
     def finished(self) -> Image | None:
-        """See `Snapshots`."""
+        """If the child has completed its snapshot, make that the newest snapshot and return it; else return None."""
         if self._work is None or self._part is None:
             return None
         try:
@@ -375,7 +376,7 @@ class FileSnapshots(Snapshots):
         return self.latest
 
     def maintain(self) -> None:
-        """See `Snapshots`.
+        """Write the newest snapshot again if its file was deleted.
 
         Raises:
             Unusable: it cannot be written.
@@ -390,23 +391,23 @@ class FileSnapshots(Snapshots):
                 raise unusable(path, error) from error
 
     def read(self, offset: int, count: int) -> bytes:
-        """See `Snapshots`."""
+        """Read `count` bytes at `offset` from the file of the newest snapshot."""
         return b"" if self._file is None else os.pread(self._file, count, offset)
 
     def receive(self, piece: bytes) -> None:
-        """See `Snapshots`."""
+        """Append the next piece of a snapshot that another node sends to a temporary file."""
         with self._receiving():
             if self._received is None:
                 self._received = PacedWriter(self._create(_RECEIVED_NAME), syncs=self._directory is not None)
             self._received.write(piece)
 
     def received(self) -> Image:
-        """See `Snapshots`."""
+        """Verify the snapshot that another node has sent, and return its description."""
         with self._receiving():
             return super().received() if self._received is None else verify(self._received.descriptor)
 
     def install(self, image: Image) -> None:
-        """See `Snapshots`."""
+        """Make the received snapshot the newest one, and abandon a snapshot that this node is still writing."""
         if self._work is not None:
             # The snapshot being created is older than the one received.
             self._work.end()
@@ -420,7 +421,7 @@ class FileSnapshots(Snapshots):
                 (self._directory / _PART_NAME).unlink(missing_ok=True)
 
     def drop_received(self) -> None:
-        """See `Snapshots`."""
+        """Delete the pieces of a received snapshot that was not installed."""
         if self._received is not None:
             with self._receiving():
                 if self._directory is not None:
@@ -436,7 +437,7 @@ class FileSnapshots(Snapshots):
             raise unusable(self._directory or Path(gettempdir()), error) from error
 
     def keep_replaced(self, index: int, term: int, state: EncodeState) -> str | None:
-        """See `Snapshots`."""
+        """Back up the state before another cluster's state replaces it; return None, or why no backup is possible."""
         if self._directory is None:
             return "holds the data of another cluster in memory: restart it, and add it again"
         write_backup(self._directory / REPLACED.format(index=index, term=term), index, term, state())

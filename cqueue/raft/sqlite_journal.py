@@ -1,7 +1,7 @@
-"""Reads the journal of versions before 0.3, a SQLite file, and keeps those versions from starting without it.
+"""Reads the SQLite journal of versions before 0.3, and keeps those versions from starting after its conversion.
 
-Such a version would take a data directory without its file for a new one. So a file with a newer format number stays in
-its place, which it refuses.
+Such a version would treat a data directory without the SQLite file as new and empty. So a SQLite file with a newer
+format number stays under that name, and the old version refuses to start on it.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ _NEXT_FORMAT: Final = 2
 SQLITE_MIN: Final = (3, 37)
 """The first version with STRICT tables."""
 _BARRIER_ID: Final = 0x63_71_32_00
-"""SQLite's `application_id` of the file that only bars earlier versions."""
+"""SQLite's `application_id` of the dummy file that keeps versions before 0.3 from starting."""
 _ID_PLACE: Final = slice(68, 72)
 _HEADER_BYTES: Final = 100
 """Size of the header in SQLite's file format; a shorter file is truncated. Source: sqlite.org/fileformat.html."""
 _ENTRY_BYTES: Final = 32
-"""What an entry takes besides its command, at most."""
+"""The most bytes that an entry takes in the new journal besides its command."""
 _ROOM_BYTES: Final = 1024 * 1024
-"""Space for allocated files and for `bar_earlier_versions`."""
+"""Extra disk space that a conversion needs, for preallocation and for the file of `bar_earlier_versions`."""
 _READ_ERRORS: Final = (sqlite3.Error, msgspec.MsgspecError, ValueError, TypeError, OverflowError)
 """Errors that reading a damaged file can cause: SQLite's own, and those of values with the wrong type."""
 
 
 class _Meta(Struct):
-    """`raft_log.Meta` as it was then: `is_whole` and `life` are `is_voter` and `incarnation` today."""
+    """`raft_log.Meta` as stored before version 0.3: `is_whole` and `life` are `is_voter` and `incarnation` today."""
 
     node: str
     term: int = 0
@@ -102,7 +102,7 @@ def read(directory: Path) -> Earlier | None:
 
 
 def _read(path: Path, db: sqlite3.Connection) -> Earlier:
-    """Verify and read everything."""
+    """Read the term, the vote and all entries from the database, and verify their checksums and completeness."""
     row = db.execute("SELECT crc, value FROM meta").fetchone()
     if row is None:
         raise damaged_file(path, "its record of term and vote is missing")
@@ -125,10 +125,10 @@ def _read(path: Path, db: sqlite3.Connection) -> Earlier:
 
 
 def check_room(directory: Path, earlier: Earlier) -> None:
-    """Check that the journal of an earlier version fits beside itself in today's format.
+    """Check that the disk has room for a converted copy of the old journal beside the original.
 
     Raises:
-        Unusable: it does not; the message says how much is missing.
+        Unusable: the disk has too little room; the message says how much is needed and how much is free.
     """
     needed = sum(len(command) + _ENTRY_BYTES for command, _, _ in earlier.entries) + _ROOM_BYTES
     free = shutil.disk_usage(directory).free
@@ -141,11 +141,11 @@ def check_room(directory: Path, earlier: Earlier) -> None:
 
 
 def bar_earlier_versions(directory: Path) -> None:
-    """Replace the file of an earlier version, whose contents are stored elsewhere now, by one that it refuses.
+    """Replace the SQLite journal, once converted, by a dummy file on which versions before 0.3 refuse to start.
 
     Raises:
         OSError: the file cannot be written.
-        Unusable: the same.
+        Unusable: SQLite cannot write the file.
     """
     path = directory / SQLITE_JOURNAL
     if path.exists():

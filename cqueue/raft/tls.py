@@ -27,7 +27,7 @@ log = logs.of(__name__)
 
 _RECORD_BYTES_MAX: Final = 16 * 1024
 _RETRY_S: Final = 1.0
-"""Time between attempts to load unchanged files again: a certificate may become valid, or the clock be corrected."""
+"""Time until rejected, unchanged files are loaded again: a certificate may become valid, or the clock be corrected."""
 
 
 class Certificates:

@@ -53,7 +53,7 @@ HANDSHAKE_S_MAX: Final = 2.0
 UNAUTHENTICATED_MAX: Final = 64
 """Accepted connections that are not authenticated yet; beyond this limit, the oldest is closed."""
 ACCEPTED_MAX: Final = 16
-"""Connections accepted per iteration. A flood of them must not block the loop, nor make other nodes wait for long."""
+"""Most connections accepted per loop iteration, so that a flood neither blocks the loop nor delays nodes for long."""
 BACKLOG: Final = 256
 ACCEPT_PAUSE_S: Final = 1.0
 """How long to stop accepting connections when descriptors or memory run out."""
@@ -227,7 +227,7 @@ class TcpTransport(HoldingTransport):
         )
 
     def opened(self, peer: str, connection: Connection) -> None:
-        """The other end has proved to be `peer`: use this connection for it from now on."""
+        """Use `connection` for messages to `peer` from now on; called when the other end has proved to be `peer`."""
         self._unauthenticated.pop(connection, None)
         self._attempts.pop(peer, None)
         if peer not in self._nodes:
@@ -241,11 +241,11 @@ class TcpTransport(HoldingTransport):
         self._onNodeConnected(self._nodes[peer])
 
     def received(self, peer: str, message: Message) -> None:
-        """`peer` sent a message."""
+        """Pass a message from `peer` on to Raft."""
         self._onMessageReceived(self._nodes[peer], message)
 
     def closed(self, connection: Connection, reason: str, *, quietly: bool) -> None:
-        """The connection is closed; the next tick opens a new one."""
+        """Forget a closed connection, and tell Raft if it was in use. A failed attempt is logged unless `quietly`."""
         peer = connection.link.peer
         self._unauthenticated.pop(connection, None)
         called = connection.link.connect_to
@@ -289,7 +289,7 @@ class Connection:
 
     Args:
         connected: the non-blocking socket, either accepted or still connecting.
-        link: the link; its `connect_to` tells which of the two.
+        link: authenticates and encrypts the messages. Its `connect_to` is None if the socket was accepted.
         tls: the TLS layer; None without TLS.
         host: the other end, as far as known: an IP address, or a node's id.
         give_up_s: when the transport should close the connection if it is not open by then, in monotonic seconds.
@@ -433,7 +433,7 @@ class Resolver:
     """Resolves the host names of other nodes in threads, without blocking the event loop.
 
     A lookup can block for seconds, and a container's address may change when it restarts. So results are cached for a
-    few seconds only. Until there is one, the result is None, and the transport tries again with its next connection.
+    few seconds only. Until the first lookup ends, `resolve` returns None, and the transport tries again later.
 
     _addresses: {host: (time of the lookup in monotonic seconds, address or None)}.
     """
@@ -444,7 +444,7 @@ class Resolver:
         self._failed: set[str] = set()
 
     def resolve(self, hostname: str) -> str | None:
-        """The host's last known address, or None; starts a lookup if that is outdated."""
+        """Return the host's last known address, or None; start a lookup in a thread if the cached result is old."""
         if _is_address(hostname):
             return hostname
         looked_up_s, address = self._addresses.get(hostname, (float("-inf"), None))

@@ -61,7 +61,7 @@ class Backups:
         self._until_s = 0.0
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:
-        """See `LongRequest`."""
+        """Start a child process that writes the backup, unless another backup is being written."""
         if self.open is not None:
             self._fail(request, "busy", "this node is already making a backup")
             return
@@ -79,7 +79,7 @@ class Backups:
         self._until_s = self._clock.monotonic_s() + wait_ms / 1000
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Answer the open request if its backup is complete, has failed, or is out of time."""
         request = self.open
         if request is None:
             return
@@ -98,7 +98,7 @@ class Backups:
             self._give_up(request, "it did not finish in time")
 
     def stop(self, request: Request, index: int) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Abort the request's backup, and answer that this node is shutting down."""
         if request is self.open:
             self._give_up(request, "this node is shutting down")
 
@@ -112,9 +112,9 @@ class Backups:
 
 
 def _write(path: str, index: int, term: int, machine: StateMachine, tail: list[Entry]) -> bytes:
-    """Write the state after the entries `tail`, of which the last one has this index and term.
+    """Apply the log entries `tail` to `machine`, and write the state to `path` as a snapshot at `index` and `term`.
 
-    This runs in the child, whose changes of `machine` do not reach the replica.
+    This runs in a forked child, so the changes of `machine` do not reach the replica.
     """
     for command, at, _ in tail:
         if command[:1] == REGULAR:
@@ -130,7 +130,7 @@ def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool
     The first node that is started on the directory takes it over. Existing data stays until all of the new data has
     been written next to it.
 
-    directory: created if it is missing. force: replace the data of an existing node; other files are left alone.
+    `directory` is created if it is missing. `force` replaces an existing node's data, and leaves other files alone.
 
     Raises:
         Unusable: the directory is in use, not writable, or not empty; nothing was changed.

@@ -1,4 +1,4 @@
-"""What operators ask of all nodes: status, changes of members, a comparison of states, and who waits for a job."""
+"""Operators' requests about the whole cluster: status, changes of members, state comparison, waiting consumers."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ log = logs.of(__name__)
 
 ORDER: Final = "order"
 ANSWER: Final = "order_answer"
-"""Message types.
+"""Types of the messages that carry an operator's order to the leader (ORDER), and its outcome back (ANSWER).
 
-ORDER has the fields number, life, attempt, verb, node and wait_ms; ANSWER has number, life, attempt, failure
-and members.
+Both have the fields number, life (the random start id of the asking node) and attempt. ORDER also has verb, node and
+wait_ms; ANSWER also has failure and members.
 """
 SEND_AGAIN_S: Final = 1.0
 
 MARK_AGAIN_S: Final = 1.0
-"""A mark that is not applied after this time may be lost, and is proposed again."""
+"""The log entry at which the nodes compare their states is proposed again if it is not applied after this time."""
 ASK_AGAIN_S: Final = 0.1
 DIGEST_WANTED: Final = "digest_wanted"
-"""Message type that asks for a digest, by the number of its mark."""
+"""Type of the message that asks a node for the digest of its state, by the number of the comparison."""
 DIGEST: Final = "digest"
-"""Message type of the answer: number, index, digest (empty if the node could not compute it)."""
+"""Type of the message with a node's state digest: number, index, and digest (empty if it could not be computed)."""
 _KEPT_MAX: Final = 16
-"""Number of digests a node keeps; requests for older ones have timed out."""
+"""How many digests of its state a node keeps; comparisons that need older digests have timed out."""
 
 
 def node_status(
@@ -55,8 +55,10 @@ def node_status(
 ) -> NodeStatus:
     """The node's status.
 
-    mode: its durability mode. draining: whether it is shutting down. consumers: how many wait for a job.
-    waiting: how many requests wait, and how many may.
+    mode: the node's durability mode.
+    draining: whether the node is shutting down.
+    consumers: how many consumers wait for a job.
+    waiting: the number of waiting requests, and the limit for that number.
     """
     peers, clock_offset = dict(consensus.peer_states), checks.clock_offset
     not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
@@ -103,7 +105,7 @@ def why_not_ready(consensus: Consensus) -> str | None:
 
 
 def why_no_leader(consensus: Consensus) -> str:
-    """Why the node could not answer a request."""
+    """The message that tells a client why this node cannot get a request committed, such as a missing leader."""
     if not consensus.is_member:
         members = ", ".join(consensus.members)
         return f"this node is no member of the cluster: it was removed, or not added yet; the members are {members}"
@@ -130,9 +132,9 @@ def _why_without_data(consensus: Consensus) -> str:
 
 @dataclass(slots=True)
 class _Open:
-    """An order taken by this node and not answered yet.
+    """An operator's order, such as adding a node, that this node has received and not answered yet.
 
-    first_leader: the leader it was first sent to; None before that. sends: how often it was sent.
+    first_leader: the first leader that the order was sent to; None until it is sent. sends: how often it was sent.
     """
 
     request: Request
@@ -152,7 +154,7 @@ class AdminCommands:
     raft/membership.py executes them.
 
     open: {number: order taken here and not answered yet}.
-    life: a random number, new at each start of the node.
+    life: a random number, new at each start of the node, so that answers to an earlier start are ignored.
     """
 
     def __init__(self, consensus: Consensus, life: int) -> None:
@@ -164,7 +166,7 @@ class AdminCommands:
         consensus.on_message(ANSWER, self._on_answer)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Accept an order for the leader. A forced bootstrap runs here at once; a node without a cluster refuses."""
         order: Order = request.body
         if self._consensus.is_single:
             self._answer(
@@ -178,10 +180,10 @@ class AdminCommands:
             self.open[self._number] = _Open(request, order, request.deadline_s + order.wait_ms / 1000)
 
     def stop(self, request: Request, index: int) -> None:
-        """See `LongRequest`. Does nothing: the operator goes on waiting for the outcome."""
+        """Ignore the call to answer early: the operator goes on waiting for the outcome."""
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Send the open orders to the leader when that is due, and fail the orders that are out of time."""
         for number, opened in list(self.open.items()):
             if opened.request.done:
                 del self.open[number]
@@ -268,9 +270,10 @@ class AdminCommands:
 
 
 class _Comparison:
-    """A comparison requested from this node.
+    """A comparison of all members' states that an operator requested from this node.
 
-    digests: {node id: (index, digest)}. index: of the mark, 0 until it is applied.
+    digests: {node id: (log index, digest of the node's state at that index)}.
+    index: the index of the log entry at which the states are compared, or 0 until that entry is applied.
     """
 
     def __init__(self, request: Request, number: int, until_s: float) -> None:
@@ -283,7 +286,7 @@ class _Comparison:
 
 
 class ConsistencyCheck:
-    """Checks that all nodes hold the same state, by comparing digests taken at one log index; see `LongRequest`.
+    """Checks that all nodes hold the same state, by comparing digests taken at one log entry, called the mark.
 
     The node that receives the request proposes a mark: an entry without operations, but with a number. Each node that
     applies it forks a child, which computes the SHA-256 of the encoded state right after the mark. The first node then
@@ -293,10 +296,10 @@ class ConsistencyCheck:
     when it applied the mark; the answer names such nodes.
 
     open: the comparison requested from this node, or None.
-    _kept: {number: (index, digest)} of this node, oldest first.
+    _kept: {number of a mark: (its index, this node's digest)}, oldest first.
 
     Args:
-        first: start of the marks' numbers; random, so that nodes do not use the same ones.
+        first: where the numbering of marks starts; random, so that nodes use different numbers.
     """
 
     def __init__(self, consensus: Consensus, first: int, clock: Clock, state: EncodeState, start: Start) -> None:
@@ -313,7 +316,7 @@ class ConsistencyCheck:
         consensus.on_message(DIGEST, self._on_digest)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:
-        """See `LongRequest`."""
+        """Start a comparison, unless another one is running or the members run different versions."""
         failure = None
         if self.open is not None:
             failure = Failure("busy", "this node is already comparing digests", 1)
@@ -328,7 +331,7 @@ class ConsistencyCheck:
         self.open = _Comparison(request, self._number, self._clock.monotonic_s() + wait_ms / 1000)
 
     def advance(self, index: int, now_s: float) -> None:
-        """See `LongRequest`."""
+        """Propose the mark and collect the members' digests; answer when all have arrived or the time is up."""
         self._check_work()
         comparison = self.open
         if comparison is None:
@@ -351,7 +354,7 @@ class ConsistencyCheck:
                     self._consensus.send_message(node_id, DIGEST_WANTED, number=comparison.number)
 
     def stop(self, request: Request, index: int) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """End the request's comparison early: the next `advance` answers with the digests known so far."""
         if self.open is not None and self.open.request is request:
             self.open.until_s = float("-inf")
 
@@ -423,14 +426,17 @@ class ConsistencyCheck:
 
 WAITS_WANTED: Final = "waits_wanted"
 WAITS: Final = "waits"
-"""Message types. Both have the field number, and WAITS also waits: those of the node, see `ipc.Waits`."""
+"""Types of the messages that ask which consumers wait at a node, and answer with `ipc.Waits`; both have a number."""
 SURVEY_S: Final = 1.0
-"""How long members have to answer. Those of older versions do not."""
+"""How long members have to report their waiting consumers. Members of older versions never answer."""
 
 
 @dataclass(eq=False)
 class _Survey:
-    """An open question. silent: the members that have not answered. waits: those known so far."""
+    """An open request to learn which consumers wait for a job anywhere in the cluster.
+
+    silent: the members that have not answered. waits: the (consumer, queue) pairs known so far.
+    """
 
     request: Request
     until_s: float
@@ -439,9 +445,9 @@ class _Survey:
 
 
 class ConsumerSurvey:
-    """Asks all connected members which consumers wait for a job, as the log does not have them; see `LongRequest`.
+    """Asks all connected members which consumers wait for a job, since the log does not record waiting consumers.
 
-    waits: those of this node. open: {number: question}.
+    waits: returns the consumers that wait at this node. open: {number: unanswered request}.
     """
 
     def __init__(self, consensus: Consensus, clock: Clock, waits: Callable[[], ipc.Waits]) -> None:
@@ -452,7 +458,7 @@ class ConsumerSurvey:
         consensus.on_message(WAITS, self._on_waits)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Start a survey: note this node's waiting consumers, and ask the connected members for theirs."""
         self._number += 1
         others = {node_id for node_id, is_linked in self._consensus.peer_states if is_linked}
         until_s = self._clock.monotonic_s() + SURVEY_S
@@ -462,14 +468,14 @@ class ConsumerSurvey:
         self._end_if_complete(self._number)
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Answer the surveys that are out of time, with the consumers known so far."""
         for number, survey in list(self.open.items()):
             if survey.until_s <= now_s:
                 survey.silent.clear()
                 self._end_if_complete(number)
 
     def stop(self, request: Request, index: int) -> None:
-        """See `LongRequest`. Does nothing: the answer comes soon."""
+        """Ignore the call to answer early, since a survey ends within `SURVEY_S` anyway."""
 
     def _end_if_complete(self, number: int) -> None:
         survey = self.open[number]

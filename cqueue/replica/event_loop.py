@@ -48,13 +48,13 @@ log = logs.of(__name__)
 RETRY_S: Final = 0.5
 """Time between two attempts to connect to a node."""
 LINK_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Longest message between nodes, and most unsent data per connection, each plus two request bodies of maximum size."""
+"""Limit for a message between nodes, and for a connection's unsent data. Twice the largest request body is added."""
 LOG_BYTES_ALONE: Final = 1024 * 1024
 """Log size at which a single node without a data directory drops its log, which no other node needs."""
 LEAVE_S_MAX: Final = 1.5
 """How long a leader tries to hand leadership over before it stops anyway."""
 LONGEST_LOGGED_S: Final = 1.0
-"""The longest iteration of each such period is logged, to help find what delays a node."""
+"""Once per this period, the longest loop iteration is logged, to help find what delays a node."""
 ITERATION_S_LONG: Final = 0.1
 """Iterations at least this long are logged as warnings: with the default settings, a heartbeat is late."""
 
@@ -64,8 +64,9 @@ def run(
 ) -> None:
     """Run the node's replica until SIGUSR1.
 
-    listener: the listening unix socket that the web workers connect to. on_started: called once, when the replica is
-    about to answer workers. clock: None: the machine's.
+    listener: the listening unix socket that the web workers connect to.
+    on_started: called once, when the replica is about to answer workers.
+    clock: the source of time. With None, the machine's clock is used.
 
     Raises:
         Unusable: the node cannot start or continue; the message says why.
@@ -106,7 +107,7 @@ def _reading(settings: Settings) -> Iterator[None]:
 
 
 def prepare(settings: Settings, listener: socket.socket, clock: Clock) -> tuple[Consensus, Replica, IpcServer]:
-    """Create the parts of a node's replica, with the state restored from disk; arguments as for `run`.
+    """Create the replica's parts with the state restored from disk. Web workers connect to `listener`.
 
     Raises:
         Unusable: the node cannot start; the message says why.
@@ -143,7 +144,7 @@ def run_iteration(consensus: Consensus, replica: Replica, inbox: IpcServer) -> N
 
 
 def step(consensus: Consensus, replica: Replica, answer: Callable[[], None]) -> None:
-    """Run the part of an iteration after reading messages; the simulator uses it too. answer: sends the answers."""
+    """Run a loop iteration from after the reading of messages, also in the simulator. `answer` sends the answers."""
     consensus.begin_iteration()
     replica.advance()
     consensus.tick()
@@ -163,7 +164,7 @@ def _leave(consensus: Consensus, replica: Replica, inbox: IpcServer, clock: Cloc
 
 
 def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: int, state: EncodeState) -> Consensus:
-    """Create the node's consensus, with the state restored from disk. state: encodes the state for a snapshot."""
+    """Create the node's consensus, and restore its state from disk. `state` encodes the state for a snapshot."""
     timing = Timing(settings.election_ms_min / 1000, settings.election_ms_max / 1000, settings.heartbeat_ms / 1000)
     store: Store = Store()
     snapshots = Snapshots()

@@ -35,37 +35,37 @@ log = logs.of(__name__)
 
 TIME_QUERY: Final = "time_query"
 TIME_ANSWER: Final = "time_answer"
-"""Message types.
+"""Types of the messages that ask another member for its wall clock, and that answer.
 
 asked_ms: the asking node's monotonic clock. wall_ms: the answering node's wall clock.
 """
 ASK_TIME_S: Final = 5.0
 ROUND_TRIP_MS_MAX: Final = 1_000
-"""Slower answers are ignored, since they may be wrong by half of their round trip."""
+"""Slower answers about a member's clock are ignored, since they may be wrong by half of their round trip."""
 OFFSET_KEPT_S: Final = 60.0
-"""Older answers are ignored: the member is down, or was removed."""
+"""Older answers about a member's clock are ignored, because that member is down or was removed."""
 CLOCK_OFF_MS: Final = 5_000
 """Above this offset the clock counts as wrong, and a warning is logged."""
 CLOCK_RIGHT_MS: Final = 2_000
-"""Below this offset it counts as right again."""
+"""A clock that was reported as wrong counts as right again when its offset falls below this value."""
 
 DISK_SPACE: Final = "disk_space"
 """Message type that tells the leader whether a node is low on space. It may be lost: see `REPORT_S_MAX`."""
 MEASURE_S: Final = 0.1
-"""Time between two measurements; a fast client writes a few megabytes in this time."""
+"""Time between two measurements of free disk space; a fast client writes a few megabytes in this time."""
 NOTIFY_S: Final = 1.0
 """How often a node that is low on space notifies the leader."""
 REPORT_S_MAX: Final = 5.0
-"""After this time without a report a low member has space again; one that is disconnected counts as having none."""
+"""A report of low disk space expires after this time. A member disconnected for longer counts as having no space."""
 
 RESERVE_SHARE: Final = 20
-"""The default reserve is 1/20 of the file system, within the following two limits."""
+"""By default, 1/20 of the file system is kept free, within `RESERVE_BYTES_MIN` and `RESERVE_BYTES_MAX`."""
 RESERVE_BYTES_MIN: Final = 16 * 1024 * 1024
-"""The journal allocates a quarter of a megabyte at a time, and more for large batches."""
+"""The least disk space kept free by default: the journal allocates 256 KiB at a time, and more for large batches."""
 RESERVE_BYTES_MAX: Final = 1024 * 1024 * 1024
 BALLAST_NAME: Final = "ballast"
 BALLAST_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Maximum size of the ballast, which is half of the reserve."""
+"""Maximum size of the ballast, a file that is deleted when the disk is full. It takes half of the disk reserve."""
 SNAPSHOT_LEAVES_BYTES: Final = 4 * 1024 * 1024
 """A snapshot is not written if less than this would stay free, since the log needs space meanwhile."""
 SNAPSHOT_JOB_BYTES: Final = 128
@@ -80,21 +80,21 @@ WHY_DISK_FULL: Final = (
 )
 
 LATELY_MS: Final = 10_000
-"""How long the status of a node names a refusal. A large request is refused before the limit is near."""
+"""How long a node's status reports a refusal at a limit. Usage may not show it: a large request is refused early."""
 _AT_A_LIMIT: Final = frozenset(("queue_full", "keys_full"))
 
 CHECK_S: Final = 0.05
-"""Time between two checks; under load the event loop runs far more often."""
+"""Time between two runs of the host checks; under load the event loop runs far more often."""
 
 
 class HostChecks:
-    """The checks of one node.
+    """Runs one node's checks of disk, memory and clock, and on the leader derives the cluster's job limits from them.
 
     Args:
         bounds: the node's limits for the number of jobs and bytes in the cluster.
-        cluster_number: that of a cluster which answers together with others.
-        disk_reserve: None: the node has no data directory.
-        clock_offset, memory: None: not measured.
+        cluster_number: selects the range of job ids if several clusters work together; otherwise None.
+        disk_reserve: watches the free disk space. It is None if the node has no data directory.
+        clock_offset, memory: watch the members' clocks and memory. None switches that check off.
     """
 
     def __init__(
@@ -150,7 +150,7 @@ class HostChecks:
         self.bounds.keep(self._consensus, machine, now_s, wanted)
 
     def why_no_room(self, operation: Operation, machine: StateMachine) -> Failure | None:
-        """Why the disks or the memory of the members have no room for an operation; None: they have."""
+        """The failure for an operation for which the members lack disk space or memory; None if there is room."""
         if not accepts_jobs(machine) and adds_jobs(operation):
             return Failure(DISK_FULL, WHY_DISK_FULL, RETRY_AFTER_S)
         if self.memory is None or self.memory.failure is None:
@@ -159,19 +159,19 @@ class HostChecks:
         return self.memory.failure if is_too_much else None
 
     def note_refusals(self, results: list[Result], now_ms: int) -> None:
-        """Remember it if an entry has refused a request at a limit."""
+        """Remember for the node's status if one of `results` is a refusal with `queue_full` or `keys_full`."""
         for result in results:
             if isinstance(result, Refusal) and result.code in _AT_A_LIMIT:
                 self._refused = result.code, now_ms
 
     @property
     def refused_lately(self) -> str | None:
-        """The code of the last refusal at a limit, if that was within `LATELY_MS`."""
+        """The code (`queue_full` or `keys_full`) of the last such refusal within `LATELY_MS`; otherwise None."""
         code, at_ms = self._refused
         return code if self._consensus.now_ms() < at_ms + LATELY_MS else None
 
     def capacity(self, machine: StateMachine) -> dict[str, tuple[int, int]]:
-        """What is used and what is allowed, for the limits of `cqueue.core.capacity`, the disk and the memory."""
+        """Return {limit: (used, allowed)} for the limits of `cqueue.core.capacity`, the disk and the memory."""
         found = capacity_of(machine, self._consensus.now_ms())
         disk = self.disk_reserve
         if not accepts_jobs(machine):
@@ -185,17 +185,18 @@ class HostChecks:
 
 
 class Bounds:
-    """Keeps the cluster's limits in the log up to date, and its job ids in the range of its number.
+    """Keeps the limits for jobs and bytes in the log up to date, and the job ids in the range given to this cluster.
 
-    The limits are the leader's settings; while disks are nearly full, a maximum of 0 jobs, which no setting allows,
-    refuses all new ones. Every node reads them from the log, so an enqueue is refused before its payload takes space
-    there.
+    The limits are the leader's settings. While disks are nearly full, the leader logs a maximum of 0 jobs, which no
+    setting allows, to refuse all new jobs. Every node reads the limits from the log, so an enqueue is refused before
+    its payload takes space there.
 
-    A cluster that answers together with others has a number. No job is added before the log has the first id. A cluster
-    whose jobs have ids of another number does not start: a consumer could conclude a job of one cluster while it means
-    that of another.
+    If several clusters work together, each has a number that selects its range of job ids. No job is added before the
+    log has the first id of the range. A cluster whose jobs have ids of another range does not start: a consumer could
+    conclude a job of one cluster while it means a job of another.
 
-    first_id: 0: the cluster answers alone. settings: the limits (jobs, bytes) to use while the disks have space.
+    first_id: the first job id of this cluster's range, or 0 if the cluster works alone.
+    settings: the limits (jobs, bytes) to use while the disks have space.
     _proposed: the last proposal, which is not repeated before `_again_s`.
     """
 
@@ -208,10 +209,10 @@ class Bounds:
         self._accepts_jobs = True
 
     def check(self, state: State) -> None:
-        """Check that no id of another range was given.
+        """Check that the job ids assigned so far are in this cluster's range.
 
         Raises:
-            Unusable: one was.
+            Unusable: the ids are in the range of another cluster number.
         """
         given = number_of(state.next_id)
         if self._number not in {None, given} and state.next_id > 1:
@@ -224,7 +225,10 @@ class Bounds:
             )
 
     def why_no_ids(self, consensus: Consensus, state: State) -> str | None:
-        """Why the first job has to wait a moment; None: it need not, or only for the upgrade of other members."""
+        """Why the node is not ready yet: the log is about to get the first job id of this cluster's range.
+
+        Returns None if the log has that id, or cannot get it before other members are upgraded.
+        """
         is_soon = state.next_id < self.first_id and not consensus.why_not_yet(SetBounds(*self.settings, self.first_id))
         return "the cluster gets its first job id now" if is_soon else None
 
@@ -239,7 +243,7 @@ class Bounds:
         if not consensus.is_leader:
             return
         state, operation = machine.state, replace(wanted, first_id=self.first_id)
-        # Lease tokens of such a cluster follow the time.
+        # A cluster with a range of job ids also derives its lease tokens from the log's time.
         has_ids = state.next_id >= self.first_id and state.next_token >= TIMED_TOKENS
         has_bounds = SetBounds(state.max_jobs, state.max_bytes, memory_bytes=state.memory_bytes) == wanted
         is_in_log = has_bounds and (has_ids or not self.first_id)
@@ -258,7 +262,7 @@ def accepts_jobs(machine: StateMachine) -> bool:
 
 
 def adds_jobs(operation: Operation) -> bool:
-    """Whether an operation adds jobs, now or by a schedule. All others are needed to finish or purge existing jobs."""
+    """Whether an operation adds jobs, now or by a schedule. Other operations stay allowed, to finish or purge jobs."""
     operation = log_entry.inner_of(operation)
     return isinstance(operation, Enqueue | Spawn | SetSchedule) or (
         isinstance(operation, ChangeSchedule) and operation.verb == "run"
@@ -266,7 +270,7 @@ def adds_jobs(operation: Operation) -> bool:
 
 
 def with_reason(result: Result) -> Result:
-    """Replace "queue_full" by the real reason, for an operation applied while the disks were nearly full."""
+    """Turn a "queue_full" refusal into "disk_full", for an operation applied while the disks were nearly full."""
     if isinstance(result, Refusal) and result.code == "queue_full":
         return Refusal(DISK_FULL, WHY_DISK_FULL)
     return result
@@ -283,11 +287,11 @@ class DiskReserve:
     space that it needs until jobs can be purged. Source: cockroachlabs.com/docs/stable/cockroach-debug-ballast
 
     is_low: whether this node is low on space.
-    required_bytes, free_bytes: space that has to be free now, and that is, as last measured; 0 without a directory.
+    required_bytes, free_bytes: the required and the free space, as last measured. Both are 0 without a directory.
 
     Args:
-        directory: the data directory; None: the node has none, and always has space.
-        reserve_bytes: space that has to be free after the next snapshot; 0: the default.
+        directory: the data directory. A node without one passes None, and always has space.
+        reserve_bytes: space that has to be free after the next snapshot. 0 selects a default from the disk's size.
         usage: returns the (total, used, free) bytes of a directory's file system.
     """
 
@@ -319,7 +323,7 @@ class DiskReserve:
         consensus.on_message(DISK_SPACE, self._on_space)
 
     def prepare(self) -> None:
-        """If the disk is full, delete the ballast; called before the log is opened."""
+        """If the disk is full, delete the ballast file, which only reserves space; called before the log is opened."""
         if self._directory is None:
             return
         ballast = self._directory / BALLAST_NAME
@@ -359,7 +363,7 @@ class DiskReserve:
             self._consensus.send_message(str(leader), DISK_SPACE, is_low=self.is_low)
 
     def _update_is_low(self, free_bytes: int, reserve_bytes: int) -> None:
-        """Update `is_low`; to reset it, another quarter of the reserve has to be free, so that it does not toggle."""
+        """Update `is_low`. It is cleared only with an extra quarter of the reserve free, so that it does not flap."""
         if not self.is_low and free_bytes < self.required_bytes:
             self.is_low, self._notify_at_s = True, 0.0
             log.warning("disk_low", free_bytes=free_bytes, required_bytes=self.required_bytes)
@@ -368,7 +372,7 @@ class DiskReserve:
             log.info("disk_recovered", free_bytes=free_bytes, required_bytes=self.required_bytes)
 
     def encode_if_it_fits(self, state: EncodeState) -> Iterable[Piece]:
-        """Encode the state for a snapshot. If space may be short, it is encoded once more before, to learn its size.
+        """Encode the state for a snapshot. If disk space may be short, first encode it once just to learn its size.
 
         Raises:
             OSError: writing it would leave too little space for the log.
@@ -412,7 +416,7 @@ class DiskReserve:
 
 
 def default_reserve_bytes(total_bytes: int) -> int:
-    """The default reserve for a file system of this size."""
+    """How much disk space to keep free by default on a file system of this size."""
     return min(max(total_bytes // RESERVE_SHARE, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
 
 
@@ -437,7 +441,7 @@ class ClockOffset:
     old. The offset is the median over all members, including the node itself: of three nodes, only the one whose clock
     is wrong reports an offset.
 
-    offset_ms: how far it is ahead of the others, negative if behind; None if no member has answered.
+    offset_ms: how far this node's clock is ahead, negative if behind; None if no member has answered.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -489,7 +493,7 @@ class ClockOffset:
 
 
 def median_offset(offsets_ms: list[int]) -> int | None:
-    """How far a clock is ahead, computed from its offset to each other clock; None if there is no other one.
+    """The median of a clock's offsets to the other clocks and to itself (0); None if there is no other clock.
 
     With an even number of clocks two values are in the middle. The one further from zero counts, so that both of
     two nodes report their difference.

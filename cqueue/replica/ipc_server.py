@@ -23,7 +23,7 @@ from cqueue.socket_writer import SocketWriter
 log = logs.of(__name__)
 
 _ARRAY_OF_TWO: Final = b"\x92"
-"""The first byte of such an array in msgpack."""
+"""The first byte of an array of two items in msgpack."""
 
 _NOTICES: Final = frozenset((ipc.CANCEL, ipc.DRAIN, ipc.REPORT, ipc.STOP))
 _RECEIVED: Final = memoryview(bytearray(256 * 1024))
@@ -184,9 +184,10 @@ class Connection:
 
 
 def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: ReplyCallback) -> Request:
-    """Submit both operations of a NEXT, and return the request that can be stopped or cancelled; see `Replica.submit`.
+    """Submit a NEXT request: an operation that ends a consumer's jobs, then a dequeue for its next jobs.
 
-    They are submitted without waiting in between, so that they share a log entry, in which dequeues come last.
+    Both are submitted without waiting in between, so that they share a log entry, in which dequeues come last. Returns
+    the request with which the NEXT can be stopped or cancelled.
 
     Raises:
         InvalidRequest: `body` cannot be decoded; nothing was changed.
@@ -205,7 +206,7 @@ def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: ReplyCallbac
 
 
 class _PartReply(Struct, gc=False):
-    """The reply to one of the two operations: its outcome (see `cqueue.ipc`), the log index, and the encoded result."""
+    """The reply to one of the two operations of a NEXT request: outcome (see `cqueue.ipc`), log index and result."""
 
     outcome: int
     index: int
@@ -213,9 +214,10 @@ class _PartReply(Struct, gc=False):
 
 
 class _Both(Struct, eq=False):
-    """Collects the replies to the two operations.
+    """Combines the replies to a NEXT request's two operations: ending a consumer's jobs, and dequeuing the next jobs.
 
-    settled, dequeued: the reply to each operation, or None until it arrives. is_over: the request is answered.
+    settled, dequeued: the reply to each operation, or None until it arrives.
+    is_over: whether the request is answered.
     """
 
     replica: Replica
@@ -227,7 +229,7 @@ class _Both(Struct, eq=False):
     is_over: bool = False
 
     def on_settled(self, outcome: int, index: int, body: bytes) -> None:
-        """Take the reply to the first operation. If it was not done, that is the reply to both."""
+        """Take the reply to ending the jobs. If that operation failed, send its failure and cancel the dequeue."""
         self.settled = _PartReply(outcome, index, body)
         dequeue = self.dequeue
         if outcome != ipc.RESULT:
@@ -241,7 +243,7 @@ class _Both(Struct, eq=False):
             self.replica.stop_waiting(dequeue)
 
     def on_dequeued(self, outcome: int, index: int, body: bytes) -> None:
-        """Take the reply to the second operation."""
+        """Take the reply to the dequeue, and answer the request if the other reply has arrived too."""
         self.dequeued = _PartReply(outcome, index, body)
         if self.settled is not None and not self.is_over:
             self._answer(self.settled, self.dequeued)
@@ -256,7 +258,7 @@ class _Both(Struct, eq=False):
 
 
 def _is_refusal(body: bytes) -> bool:
-    """Whether the first job, or the whole operation, was refused."""
+    """Whether an encoded result refuses the whole operation, or the first job that the operation names."""
     try:
         result = decode_settled(body)
     except msgspec.MsgspecError:

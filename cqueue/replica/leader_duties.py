@@ -20,9 +20,9 @@ from cqueue.raft.node import Consensus
 log = logs.of(__name__)
 
 PROPOSE_AGAIN_S: Final = 1.0
-"""Time after which the same slots are proposed again, since a proposal may be lost."""
+"""Time after which a schedule's run times (slots) are proposed again, since a proposal may be lost."""
 AHEAD_MS: Final = 86_400_000
-"""How far ahead slots are planned, except the next one. So newer time zone data applies within a day."""
+"""How far ahead a schedule's run times are logged, apart from its next run. So new time zone data applies in a day."""
 PLANS_MAX: Final = 100
 """Maximum number of schedules planned in one iteration."""
 PLANNING_S_MAX: Final = 0.01
@@ -30,7 +30,7 @@ PLANNING_S_MAX: Final = 0.01
 
 
 class LeaderDuties:
-    """Proposes ticks and schedule slots when they are due, by the node's `clock`."""
+    """Proposes ticks (empty entries that advance the log's time) and slots (run times of schedules) when due."""
 
     def __init__(self, clock: Clock) -> None:
         self._planner = Planner(clock)
@@ -44,7 +44,7 @@ class LeaderDuties:
             consensus.propose(log_entry.TICK)
 
     def wait_s_max(self, consensus: Consensus, machine: StateMachine) -> float:
-        """How long nothing will be due unless an entry is applied, in seconds."""
+        """Seconds until the leader has to propose something, unless an entry is applied before then."""
         return 0.0 if self._planner.has_work(consensus, machine) else self._due_in_s(consensus, machine)
 
     def _due_in_s(self, consensus: Consensus, machine: StateMachine) -> float:
@@ -56,10 +56,10 @@ class LeaderDuties:
 
 
 class Planner:
-    """Proposes the next slots of each schedule before they are due.
+    """Computes the next run times (slots) of each schedule, and proposes them to the log before they are due.
 
-    A proposal continues from the last slot in the log, or is ignored there: proposing slots twice, or by two leaders,
-    does no harm. _last: the last plan proposed, which may not be applied yet.
+    The state machine ignores a proposal that does not continue from the last slot in the log. So it does no harm if
+    slots are proposed twice, or by two leaders. _last: the last plan proposed, which may not be applied yet.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -110,7 +110,7 @@ class Planner:
 
 
 def _next_slots(schedule: Schedule, now_ms: int) -> tuple[int, ...]:
-    """The next slots after those already planned, without missed ones that the log would ignore."""
+    """A schedule's next run times after those already logged, without missed runs that will not be caught up on."""
     rule, after_ms = schedule.settings.rule, cron.plan_end_ms(schedule)
     late_ms = now_ms - limits.SLOT_LATE_MS
     missed: tuple[int, ...] = ()

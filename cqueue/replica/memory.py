@@ -6,7 +6,8 @@ Each member measures its memory and reports to all others. Four rules follow fro
 - While a running member has less than its reserve free, the limit stays at what is stored: new jobs can only take the
   place of finished ones.
 - While one has less than half of its reserve free, every node refuses new jobs, before they reach the log.
-- If the jobs are then far above their limit, reports that would enlarge them for long are refused, too.
+- If the jobs are then far above their limit, consumers' results, errors and steps that would enlarge jobs for
+  long are refused, too.
 """
 
 from __future__ import annotations
@@ -31,30 +32,33 @@ log = logs.of(__name__)
 
 MIB: Final = 1024 * 1024
 MEMORY: Final = "memory"
-"""Message type with the fields of a `Memory`. Versions before 0.6 neither send nor read it."""
+"""Type of the message in which a member reports its `Memory`. Versions before 0.6 neither send nor read it."""
 MEASURE_S: Final = 0.25
 MEASURE_BYTES: Final = MIB
-"""A member measures again after that time, or when the jobs have grown by this much."""
+"""A member measures its memory again after `MEASURE_S`, or as soon as the jobs have grown by this much."""
 REPORT_S: Final = 1.0
-"""Time between two reports. A member whose reserve is touched sends each measurement."""
+"""Time between two memory reports to other members. A member that is short of memory sends every measurement."""
 
 NODE_BYTES: Final = 300 * MIB
 JOBS_PERCENT: Final = 130
-"""A node takes at most `NODE_BYTES` and so many percent of what its jobs count."""
+"""A node needs at most `NODE_BYTES` of memory plus this percentage of the counted size of its jobs."""
 SMALL_NODE_SHARE: Final = 8
-"""Jobs may take at least one part in so many of the memory: a node with few jobs needs less than `NODE_BYTES`."""
+"""Jobs may always take 1/SMALL_NODE_SHARE of the memory, since a node with few jobs needs less than `NODE_BYTES`."""
 RESERVE_SHARE: Final = 10
 RESERVE_BYTES_MAX: Final = 256 * MIB
-"""The reserve is one part in `RESERVE_SHARE` of the memory, and at most this."""
+"""A member tries to keep 1/RESERVE_SHARE of its memory free, but at most this many bytes."""
 STEP_BYTES: Final = 16 * MIB
-"""While the jobs get fewer, a limit above what fits follows them in such steps, and freed memory is returned."""
+"""Each time the jobs shrink by this much, freed memory is returned, and a byte limit that is too high is lowered."""
 COLLECT_JOBS: Final = 50_000
-"""After so many new jobs, garbage is collected. Python does not count jobs when it plans a collection, but visits all
-that were added since the last one: for five million, that delays a heartbeat."""
+"""Garbage is collected after this many new jobs, to keep each collection short.
+
+Python does not count jobs when it plans a collection, but visits all jobs that were added since the last collection.
+With five million jobs, that delays a heartbeat.
+"""
 
 
 class Memory(NamedTuple):
-    """The memory of a member in bytes: what it may have at most, what its replica takes, and what is still free."""
+    """A member's memory in bytes: its limit, the amount that its replica process uses, and the amount that is free."""
 
     limit_bytes: int
     used_bytes: int
@@ -62,30 +66,30 @@ class Memory(NamedTuple):
 
     @property
     def fitting_bytes(self) -> int:
-        """The highest `--max-bytes` that fits."""
+        """The highest `--max-bytes` at which the jobs fit into this member's memory."""
         fitting = max((self.limit_bytes - NODE_BYTES) * 100 // JOBS_PERCENT, self.limit_bytes // SMALL_NODE_SHARE)
         return fitting // MIB * MIB
 
     @property
     def reserve_bytes(self) -> int:
-        """What should stay free, for large requests and for the pages that a snapshot's process copies."""
+        """The memory that should stay free, for large requests and for the pages that a snapshot's process copies."""
         return min(self.limit_bytes // RESERVE_SHARE, RESERVE_BYTES_MAX)
 
     @property
     def allowed_bytes(self) -> int:
-        """What its replica can take until new jobs are refused."""
+        """The memory use of the replica process at which new jobs are refused."""
         return max(self.used_bytes + self.free_bytes - self.reserve_bytes // 2, 0)
 
 
 def measure() -> Memory:
-    """The memory of this process, by the lowest of its limits."""
+    """Measure this process's memory against the tightest of its limits: the machine, cgroups and rlimits."""
     own = own_memory()
     limits_bytes, free_bytes = zip(*_limits(own), strict=True)
     return Memory(min(limits_bytes), own.get("RssAnon", 0), min(free_bytes))
 
 
 def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
-    """Each limit of this process with what is free under it, in bytes. own: the sizes of the process."""
+    """Yield (limit, free) in bytes for each memory limit of this process; `own` has the process's current sizes."""
     machine = machine_memory()
     total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     yield total_bytes, machine.get("MemAvailable", total_bytes) + machine.get("SwapFree", 0)
@@ -98,16 +102,16 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
 
 
 class MemoryWatch:
-    """Measures this node's memory, and knows that of the other members.
+    """Measures this node's memory, exchanges reports with the other members, and derives the limit for jobs.
 
     Attributes:
-        failure: the answer to new jobs while a member has too little memory; None: they are accepted.
+        failure: the answer to new jobs while a member has too little memory; None while new jobs are accepted.
         _reports: {member: its last report}, also of this node and of members that are down.
-        _running: the same for the members that run.
+        _running: {member: its last report}, only for this node and the connected members.
         _peak_bytes: the most that the jobs took since freed memory was last returned.
 
     Args:
-        given_bytes: `--max-bytes`; 0: derive the limit.
+        given_bytes: the value of `--max-bytes`. With 0, the limit is derived from the members' memory.
     """
 
     def __init__(self, given_bytes: int, measure: Callable[[], Memory] = measure) -> None:
@@ -164,11 +168,11 @@ class MemoryWatch:
 
     @property
     def fullest(self) -> Memory | None:
-        """The running member that is nearest to its limit."""
+        """The memory report of the running member that is nearest to its limit; None before the first measurement."""
         return max(self._running.values(), key=lambda each: each.used_bytes / (each.allowed_bytes or 1), default=None)
 
     def refuses_report(self, operation: Operation, state: State) -> bool:
-        """While memory is low: whether the jobs have grown too much to take this report of a consumer."""
+        """While memory is low: whether to refuse a result, error or step because the jobs far exceed their limit."""
         margin_bytes = min([memory.reserve_bytes for memory in self._running.values()]) // 4
         is_far_above = state.taken_bytes > state.max_bytes + margin_bytes
         return is_far_above and _enlarges_kept_jobs(inner_of(operation), state)
@@ -183,12 +187,12 @@ class MemoryWatch:
 
     @property
     def limiting_bytes(self) -> int:
-        """The memory of the smallest member, if it is so little that it limits the keys; otherwise 0."""
+        """The smallest member's memory, if it is small enough to limit the space for idempotency keys; otherwise 0."""
         is_little = self._smallest_bytes // limits.KEYS_MEMORY_SHARE < limits.KEYS_BYTES_MAX
         return self._smallest_bytes if is_little else 0
 
     def max_bytes(self, state: State) -> int:
-        """On the leader: the limit for the jobs that the log should have."""
+        """On the leader: compute the limit for the total size of the jobs, which is to be written to the log."""
         if not self._consensus.is_current:  # what is stored is not known yet
             return self._given_bytes or state.max_bytes
         fitting_bytes = min([limits.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in self._of_members)])
@@ -204,7 +208,7 @@ class MemoryWatch:
 
 
 def _enlarges_kept_jobs(operation: Operation, state: State) -> bool:
-    """Whether a report adds an error to a job that is retried, a step, or a result that other jobs wait for."""
+    """Whether an operation stores data that stays long: a retried job's error, a step, or a result other jobs need."""
     if isinstance(operation, Conclude):
         jobs = state.jobs.find([item.id for item in operation.jobs if item.result is not None])
         return any(job is not None and (job.origin or state.dependencies.is_needed(job.id)) for job in jobs)

@@ -36,9 +36,9 @@ _OTHER: Final = (OTHER, OTHER)
 class ReplicaMetrics:
     """The node's metrics.
 
-    _levels: {worker: its gauges}. _leader: (term, leader) last known.
-    _of_jobs: {(queue, type): histograms of the time such jobs waited and ran}, for the first `labels_max` pairs;
-    all others share one pair of histograms.
+    _levels: {web worker: its gauges}. _leader: the last known term and leader.
+    _of_jobs: {(queue, job type): histograms of waiting and running times}, for the first `labels_max` combinations. All
+        later combinations share one pair of histograms.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class ReplicaMetrics:
         return metrics.encode(self._counted)
 
     def observe_leader(self, epoch: Epoch) -> None:
-        """Count changes of the leader: the first one known is none, the same one in a new term is one."""
+        """Count a change of leader. The first known leader is no change; the same leader in a new term is a change."""
         if epoch == self._leader or epoch.leader is None:
             return
         if self._leader is not None:
@@ -90,7 +90,7 @@ class ReplicaMetrics:
         self._leader = epoch
 
     def slots_came_up(self, outcomes: list[Outcome]) -> None:
-        """Count schedule slots that came up in an entry this node proposed as the leader."""
+        """Count, by outcome, the scheduled runs that became due in an entry that this node applied as the leader."""
         for outcome in outcomes:
             self._counted.count(("cqueue_schedule_slots_total", outcome))
 
@@ -104,7 +104,7 @@ class ReplicaMetrics:
         handed_out: list[Job] = []
         for result in results:
             if isinstance(result, Settled):
-                # A result has the job if it is that of one job, which was not refused.
+                # `result.job` is set only if the operation was about one job, and was not refused.
                 has_fenced = has_fenced or (result.job is None and _fenced(result) > 0)
             elif isinstance(result, Dequeued):
                 handed_out += result.jobs
@@ -137,7 +137,7 @@ class ReplicaMetrics:
             self._of(queue, kind)[1].observe_all([job.finished_ms - job.started_ms for job in alike], 1000)
 
     def _of(self, queue: str, kind: str) -> tuple[Histogram, Histogram]:
-        """The histograms of the times such jobs waited and ran."""
+        """The histograms of waiting time and of running time for the jobs of this queue and job type."""
         given = (queue, kind)
         found = self._of_jobs.get(given)
         if found is None:
@@ -164,7 +164,7 @@ def _by_kind(jobs: list[Job]) -> Iterator[tuple[tuple[str, str], list[Job]]]:
 
 
 def _of_schedules(schedules: Schedules, now_ms: int) -> dict[Series, int]:
-    """The number of schedules, and by how many seconds the oldest slot that has not come up yet is late."""
+    """Gauges of the active and paused schedules, and of the seconds by which the most overdue scheduled run is late."""
     paused = sum([schedule.paused for schedule in schedules])
     first_ms = min([schedule.slots[0] for schedule in schedules if schedule.slots], default=now_ms)
     return {

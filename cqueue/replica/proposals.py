@@ -34,9 +34,11 @@ A single operation may be larger, up to the limit for request bodies.
 class Batch:
     """A proposed entry, and the requests that wait for it.
 
-    requests: in entry order. operations: theirs, which stay when a request is answered early.
-    queries: answered after the entry is applied, and not part of it.
-    begun_s, proposed_s: when it was proposed first, and last. proposals: how often it went to the present leader.
+    requests: the requests with an operation, in the order of the entry.
+    operations: the operations of those requests, kept here because a request that is answered early drops its body.
+    queries: the reads that are answered after the entry is applied; they are not part of the entry.
+    begun_s, proposed_s: when the entry was first proposed, and last proposed.
+    proposals: how often the entry was sent to the present leader.
     """
 
     data: bytes
@@ -50,7 +52,7 @@ class Batch:
 
 
 class Proposals:
-    """This node's operations and linearizable queries, until they are applied.
+    """Holds this node's operations and linearizable queries, and proposes them in batches until they are applied.
 
     queue: the requests not proposed yet, in order. _batches: {number: batch in flight}, ascending.
 
@@ -77,7 +79,7 @@ class Proposals:
         return not self.queue and not self._batches
 
     def may_propose(self, sessions: Sessions) -> bool:
-        """Whether a batch can be proposed now. Until the log knows the session, one may be in flight."""
+        """Whether requests are queued and another batch may be in flight: only one until the log knows this session."""
         limit = BATCHES_IN_FLIGHT_MAX if self._session in sessions else 1
         return bool(self.queue) and len(self._batches) < limit
 

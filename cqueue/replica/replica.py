@@ -44,10 +44,10 @@ from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
 
 SHORT_BYTES: Final = 250
-"""Shorter operations name few jobs."""
+"""An encoded operation up to this size names few jobs, so it is never split into several log entries."""
 
 _TRIES_S: Final = 1.0
-"""How long a dequeue is tried again while there are due jobs to become ready."""
+"""How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
 _OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
 
 
@@ -61,13 +61,13 @@ class Replica:
         mode: the node's durability mode, for `status`.
         request_timeout_s: time limit for a request, without its wait.
         bounds: limits for the number of jobs and bytes in the cluster, in effect while this node leads.
-        cluster_number: see `Bounds`.
-        events_max: how many of the latest changes are kept for subscribers; 0: none.
+        cluster_number: selects the range of job ids if several clusters work together; otherwise None.
+        events_max: how many of the latest changes are kept for subscribers. With 0, subscriptions are refused.
         waiting_max: how many requests may wait for a job, or for one to finish.
         start: starts child processes for work outside the loop.
-        disk_reserve: reserves disk space in the data directory; None: no data directory.
-        clock_offset: measures this node's clock against the others'; None: not measured.
-        memory: watches the memory of the members, and replaces the limit for bytes in `bounds`; None: not measured.
+        disk_reserve: reserves disk space in the data directory. It is None if the node has no such directory.
+        clock_offset: compares this node's clock with the other members' clocks. With None, clocks are not compared.
+        memory: derives the limit for bytes from the members' memory. With None, the limit in `bounds` applies.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class Replica:
         self._start = start
 
     def attach(self, consensus: Consensus) -> None:
-        """Set the consensus, whose `on_apply` is this replica's."""
+        """Connect this replica to its Raft node, which must have been created with this replica's `on_apply`."""
         self._consensus = consensus
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
@@ -162,7 +162,7 @@ class Replica:
         return request
 
     def _queue(self, request: Request) -> None:
-        """Let a request be proposed in this iteration, unless it can be answered now."""
+        """Queue a request for the next log entry, unless it can be refused or answered at once."""
         if not self._consensus.is_member:
             # Other nodes can handle it at once, while this one would have to wait.
             why = cluster_commands.why_no_leader(self._consensus)
@@ -188,7 +188,7 @@ class Replica:
 
     @property
     def _is_latest(self) -> bool:
-        """Whether this node's state is the latest; true only for a single node that has applied its whole log."""
+        """Whether reads can skip the log: true only if this node is the only member and has applied all commits."""
         return self._consensus.is_alone and self._consensus.is_current
 
     def _why_not_now(self, operation: Operation) -> Failure | None:
@@ -205,7 +205,7 @@ class Replica:
         self._waiting.leave(request)
 
     def stop_waiting(self, request: Request) -> None:
-        """End a request's wait because its worker is about to stop or time is up.
+        """End a request's wait, because the web worker that sent it is about to stop, or because its time is up.
 
         A dequeue is answered without jobs, a query with the job as it is; other long requests are stopped by their
         handler.
@@ -368,7 +368,7 @@ class Replica:
             request.answer(ipc.RESULT, self.index, ipc.encode(result))
 
     def _may_try_again(self, request: Request, result: Result) -> bool:
-        """Whether a dequeue without a wait that found no job gets one soon, such as one of an enqueue of thousands."""
+        """Whether to retry a dequeue that found no job because due jobs become ready soon, as after a huge enqueue."""
         if request.done or not isinstance(result, Dequeued) or result.jobs or self._draining:
             return False
         operation = request.body.operation if isinstance(request.body, Idempotent) else request.body
@@ -378,7 +378,7 @@ class Replica:
         )
 
     def _give_back_unwanted(self, result: Result, operation: Operation) -> None:
-        """Release jobs whose client is gone, except for idempotent requests, which can be repeated to get them."""
+        """Release jobs dequeued for a client that is gone, unless it can get them again with its idempotency key."""
         if isinstance(result, Dequeued) and result.jobs and not isinstance(operation, Idempotent):
             release = Release.of_unbegun(result.jobs)
             self.submit(ipc.OPERATE, ipc.encode(release), 0, lambda *_reply: None)
@@ -393,7 +393,7 @@ class Replica:
     def _answer_query(self, request: Request) -> None:
         if request.done:
             return
-        # Without a leader, the jobs of the last known state grow no older: they may have ended long ago.
+        # Without a leader, the reported ages of jobs stop growing, because the jobs may have ended long ago.
         now_ms = 0 if self._consensus.leader_id is None else self._consensus.now_ms()
         result = self.machine.query(request.body, now_ms)
         may_wait = request.wait_until_s > self._clock.monotonic_s()
@@ -421,20 +421,20 @@ class Replica:
 
 
 def is_over(query: Query, job: Job) -> bool:
-    """Whether a query that waits for the end of this job is to be answered."""
+    """Whether a query's wait for `job` is over: the job has finished or, with `until_failed`, is a dead letter."""
     if isinstance(query, ScopedQuery):
         query = query.query
     return job.status in FINISHED or (job.is_dead_letter and isinstance(query, GetJob) and query.until_failed)
 
 
 def is_divided(operation: Operation, consensus: Consensus) -> bool:
-    """Whether an operation is done in parts."""
+    """Whether an operation names so many jobs that it is split into several log entries."""
     # Older versions do not know the idempotency keys of the parts.
     return is_long(operation) and not (isinstance(operation, Idempotent) and consensus.level < V0_4)
 
 
 class EncodedOutcomes(Struct, array_like=True, tag=4):
-    """The first field of `results.Settled`, whose items stay encoded."""
+    """The outcome for each job of an operation, left encoded; a partial view of `results.Settled`."""
 
     outcomes: list[Raw]
 
@@ -445,8 +445,8 @@ decode_settled: Final = msgspec.msgpack.Decoder(Refusal | EncodedOutcomes).decod
 class LongOperation(Struct, eq=False):
     """An operation on many jobs, done in several log entries, one after the other, with one reply.
 
-    Each part is submitted once the one before it is applied. Requests that arrived meanwhile come first.
-    It goes on if its client is gone, like one that is in the log as a whole.
+    Each part is submitted once the previous part is applied. Requests that arrived meanwhile come first. The operation
+    continues even if its client is gone, just as an operation in a single entry does.
     """
 
     replica: Replica
@@ -462,7 +462,7 @@ class LongOperation(Struct, eq=False):
     def _on_reply(self, outcome: int, index: int, body: bytes) -> None:
         settled = decode_settled(body) if outcome == ipc.RESULT else None
         if isinstance(settled, EncodedOutcomes):
-            # A repeated request gets the outcomes of its first attempt, which other versions did not divide.
+            # A repeated request may get all outcomes at once, if another version handled its first attempt unsplit.
             self.outcomes += settled.outcomes
             if len(self.outcomes) < count_of(self.operation):
                 self.request.proposed = True

@@ -31,15 +31,19 @@ _NOT_REACHED: Final = ipc.encode(
 
 
 def _no_reply(_outcome: int, _index: int, _body: bytes) -> None:
-    """The `reply` of a request that is done."""
+    """Discard an answer; replaces the `reply` callback of a request that is done."""
 
 
 class Request(Struct, eq=False):
     """A request to this replica. `deadline_s` and `wait_until_s` are monotonic seconds.
 
-    body: decoded. number: order of arrival. encoded: an operation's original bytes, for the log.
-    proposed: it is part of a batch in flight. parked: it waits for an event.
-    woken: it waited, and is trying again. empty_index: log index at which a dequeue last found no job.
+    body: the decoded body.
+    number: the position in the order of arrival.
+    encoded: an operation's original bytes, for the log.
+    proposed: whether the request is part of a proposed log entry that is not applied yet.
+    parked: whether the request waits for a job to arrive or to finish.
+    woken: whether the request is a dequeue that has waited and is now trying again.
+    empty_index: the log index at which a dequeue last found no job.
     """
 
     kind: int
@@ -152,8 +156,8 @@ class _WaitEnd(NamedTuple):
 class Timeouts:
     """The time limits of requests: when each must be answered at the latest, and when its wait for an event ends.
 
-    _deadlines: requests without a wait, by arrival. _wait_ends: heap of (time of the next check, request) for the
-    others.
+    _deadlines: the requests without a wait, by arrival.
+    _wait_ends: a heap of (time of the next check, request) for the requests with a wait.
     """
 
     def __init__(self) -> None:
@@ -191,9 +195,9 @@ class Timeouts:
 class LongRequest(Protocol):
     """Handles one kind of request that spans several iterations, such as backups.
 
-    It keeps its own requests and time limits, and answers every request once.
+    A handler keeps its own requests and time limits, and answers every request once.
 
-    open: the unfinished requests, if any. Iterations that only handle new messages skip handlers without them.
+    open: the unfinished requests, if any. A handler without any is advanced only in iterations that check timers.
     """
 
     @property
@@ -218,8 +222,8 @@ class _IndexWait(NamedTuple):
 class IndexWaiters:
     """Requests that wait until this replica has applied a log index.
 
-    _waiting: the requests, lowest wanted index first. open: the same requests by arrival; answered ones stay in it
-    until their deadline.
+    _waiting: the requests, lowest wanted index first.
+    open: the same requests by arrival. An answered request stays until all earlier requests have left.
     """
 
     def __init__(self) -> None:
@@ -227,7 +231,7 @@ class IndexWaiters:
         self.open: deque[_IndexWait] = deque()
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Answer at once if the wanted log index is already applied; otherwise keep the request waiting."""
         wanted: int = request.body
         if wanted <= index:
             request.answer(ipc.RESULT, index, b"")
@@ -245,7 +249,10 @@ class IndexWaiters:
             del waiting[:count]
 
     def advance(self, index: int, now_s: float) -> None:
-        """See `LongRequest`. Also needed because Raft's own entries and snapshots move the index without `reached`."""
+        """Answer the requests whose index is applied, and fail the requests that are out of time.
+
+        The index is checked here too, because Raft's own entries and snapshots move it without a call of `reached`.
+        """
         self.reached(index)
         by_arrival = self.open
         while by_arrival and (by_arrival[0].request.done or by_arrival[0].request.deadline_s <= now_s):
@@ -253,7 +260,7 @@ class IndexWaiters:
             self._drop(wanted, request, index)
 
     def stop(self, request: Request, index: int) -> None:
-        """See `LongRequest`."""
+        """Fail a request that is still waiting, with `index_not_reached`."""
         self._drop(request.body, request, index)
 
     def _drop(self, wanted: int, request: Request, index: int) -> None:

@@ -1,4 +1,4 @@
-"""Web workers that follow this node: subscriptions to changes, and the queues whose jobs the node pushes."""
+"""Long polls of web workers: for changes of jobs, and for the list of queues whose jobs this node pushes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cqueue.replica.requests import Request
 SUBSCRIPTIONS_MAX: Final = 10_000
 """Maximum number of requests that wait for changes on one node."""
 AHEAD_S_MAX: Final = 1.0
-"""How far a node may lag behind the one a client used before. A position not reached by then is from another log."""
+"""How long a subscriber's position may be ahead of this node's log before it is refused as being from another log."""
 _BEGINNING: Final = (0, 0)
 """The position before all changes; it stands for the start of the feed."""
 
@@ -28,10 +28,10 @@ _NONE: Final[Queues] = {}
 
 @dataclass(slots=True, eq=False)
 class _Subscription:
-    """A waiting request.
+    """A subscriber's request that waits for changes in the change feed.
 
-    after: the position up to which the feed was searched for it.
-    begun_s: when it arrived. until_s: when it is answered even without changes.
+    after: the position up to which the feed was searched for this request.
+    begun_s: when the request arrived. until_s: when it is answered even without changes.
     """
 
     request: Request
@@ -42,7 +42,7 @@ class _Subscription:
 
 
 class Subscriptions:
-    """The requests that wait for changes after a position; see `LongRequest`.
+    """The requests that wait for changes after a position in the change feed; see `LongRequest`.
 
     A subscriber continues from the position in the last answer when it is ready for more. So the node buffers nothing
     per subscriber, and one that is too slow gets an error once the feed has dropped the changes after its position.
@@ -50,7 +50,7 @@ class Subscriptions:
     open: the waiting requests, oldest first. _seen: the feed and position up to which all of them were checked.
 
     Args:
-        feed: returns the present feed; None: changes are not kept.
+        feed: returns the present change feed, or None if this node keeps no changes.
         is_current: whether this node has applied everything its leader is known to have committed.
     """
 
@@ -68,7 +68,7 @@ class Subscriptions:
         return bool(self.open) and feed is not None and self._seen != (id(feed), feed.last)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:
-        """See `LongRequest`."""
+        """Answer with the changes after the request's position, or let it wait for some, or refuse it with a reason."""
         feed, wanted = self._feed(), request.body
         if feed is None:
             self._refuse(request, index, Failure("events_off", "this node keeps no events: --events-max is 0"))
@@ -89,7 +89,7 @@ class Subscriptions:
                 self.open.append(subscription)
 
     def advance(self, index: int, now_s: float) -> None:
-        """See `LongRequest`."""
+        """Answer the waiting requests that have new changes or are out of time, and refuse invalid positions."""
         feed = self._feed()
         if not self.open or feed is None:
             return
@@ -107,7 +107,7 @@ class Subscriptions:
                 self.open.append(subscription)
 
     def stop(self, request: Request, index: int) -> None:
-        """See `LongRequest`."""
+        """Answer a waiting request now, without changes."""
         for subscription in [each for each in self.open if each.request is request]:
             self.open.remove(subscription)
             self._answer(subscription, [], index)
@@ -141,13 +141,13 @@ def _text(place: Place) -> str:
 
 
 class PushTargets:
-    """The queues whose jobs this node pushes: on the leader those with a push target, elsewhere none.
+    """Tells a web worker which queues' jobs to push to their URLs: on the leader all push queues, elsewhere none.
 
     A web worker of the node does the pushing. It asks repeatedly (see `LongRequest`), and is answered when the targets
     change. Two nodes may push at the same time for a moment; that does no harm, since jobs are leased.
 
-    seen: the queues with a target, as last checked. _ours: those this node pushes. _revision: counts changes of
-    `_ours`.
+    seen: the queues with a push target, as last checked. _ours: the queues that this node pushes.
+    _revision: counts the changes of `_ours`.
     open: always None, so that a waiting worker does not cause any work.
 
     Args:
@@ -165,7 +165,7 @@ class PushTargets:
         self._waiting: list[Request] = []
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - the worker cancels the request itself
-        """See `LongRequest`."""
+        """Answer with the push targets, unless the worker already has their revision: then wait for a change."""
         self._waiting = [each for each in self._waiting if not each.done]
         if request.body == self._revision:
             self._waiting.append(request)
@@ -173,7 +173,7 @@ class PushTargets:
             self._answer(request, index)
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
-        """See `LongRequest`."""
+        """Answer the waiting workers if the queues that this node pushes have changed."""
         self.seen = self._pushed()
         ours = self.seen if self._leads() else _NONE
         if ours is self._ours:
@@ -185,7 +185,7 @@ class PushTargets:
             self._answer(request, index)
 
     def stop(self, request: Request, index: int) -> None:
-        """See `LongRequest`."""
+        """Answer a waiting worker with an empty list of targets, because the worker is about to stop."""
         request.answer(ipc.RESULT, index, ipc.encode(Pushed(self._revision, [])))
 
     def _answer(self, request: Request, index: int) -> None:

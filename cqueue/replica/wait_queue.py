@@ -1,4 +1,4 @@
-"""Requests that wait for an event: dequeues for a job, and queries with a wait for a job to finish.
+"""Parked requests: dequeues that wait for a job to arrive, and queries that wait for a job to finish.
 
 This module knows which request waits for what, and selects those to try again. It knows neither time nor the log: the
 replica decides when a wait ends, and a dequeue that tries again is proposed like any other operation.
@@ -29,17 +29,20 @@ Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str],
 """(queues, types, tags, knows_step_errors) of a dequeue, which determine the jobs it can get."""
 
 What = str | tuple[str | None, tuple[str, str]] | tuple[str, str] | None
-"""What finds a group in a queue: a type; a type or None with a tag, for new jobs; a tag, for jobs whose limit key has
-opened; None: any job in that queue."""
+"""The key under which a group of waiting dequeues is indexed within a queue.
+
+A job type finds the groups that want that type. (Job type or None, tag) finds groups for a new job with that tag. A tag
+alone finds groups for jobs whose limit key allows jobs again. None finds the groups that may take any job.
+"""
 
 _KEYS_MAX: Final = 128
-"""Maximum number of pairs of queue and `What` per group; a group with more is found by its queues alone."""
+"""Maximum number of index keys for a group of waiting dequeues; a group with more is indexed by its queues alone."""
 
 _JOINING_MAX: Final = 64
-"""Maximum number of groups that are compared for each enqueue; if there are more, `wake` is left to find the oldest."""
+"""Maximum groups of waiting dequeues searched at an enqueue. With more, they are woken after the enqueue is applied."""
 
 _WAITS_MAX: Final = 2_000
-"""Maximum number of pairs of consumer and queue that a node names to others."""
+"""Maximum number of waiting (consumer, queue) pairs that a node reports to other nodes."""
 
 _TOO_MANY: Final = ipc.encode(
     Failure("too_many_waiting", "too many requests are waiting on this node: see --waiting-max", 5)
@@ -47,10 +50,10 @@ _TOO_MANY: Final = ipc.encode(
 
 
 def with_default_wait(reply: ReplyCallback, operation: Operation, machine: StateMachine) -> ReplyCallback:
-    """Wrap `reply` so that it tells the default wait if `operation`, a dequeue, finds no job.
+    """Wrap `reply` so that a dequeue that finds no job is answered with how long it should wait by default.
 
-    That is the setting `wait_ms` of its first queue. Only the replica knows the settings, and only the web worker can
-    watch a waiting client. So the replica answers with the wait, see `cqueue.ipc`.
+    The default is the setting `wait_ms` of the dequeue's first queue. Only the replica knows the settings, and only the
+    web worker can watch a waiting client. So the web worker sends the dequeue again with that wait, see `cqueue.ipc`.
     """
     if isinstance(operation, Idempotent):
         operation = operation.operation
@@ -67,9 +70,9 @@ def _reply(reply: ReplyCallback, wait_ms: int, outcome: int, index: int, body: b
 
 
 class _Group:
-    """Dequeues with the same criteria.
+    """Waiting dequeues that ask for the same queues, job types and tags, and so can get the same jobs.
 
-    parked: those waiting, oldest first. woken: the number of those trying again now.
+    parked: the dequeues that wait, oldest first. woken: how many other dequeues of the group are trying again now.
     """
 
     __slots__ = ("criteria", "keys", "operation", "parked", "woken")
@@ -94,7 +97,7 @@ def _keys_of(criteria: Criteria, rarest_tag: tuple[str, str] | None) -> list[tup
 
 
 def _keys_for(what: str | tuple[str | None, tuple[str, str]]) -> tuple[What, ...]:
-    """The keys of the groups for which something may have become available; see `cqueue.core.state.Ready`."""
+    """The index keys under which to look for waiting dequeues, when jobs of the type or tag `what` became ready."""
     if isinstance(what, str):
         return what, None
     kind, tag = what
@@ -102,13 +105,13 @@ def _keys_for(what: str | tuple[str | None, tuple[str, str]]) -> tuple[What, ...
 
 
 class WaitQueue:
-    """All requests that wait on this node.
+    """All requests that wait on this node. Dequeues that ask for the same jobs are kept together in a group.
 
-    _groups: {criteria: group}, without empty groups. _group_of: the group of each dequeue that is parked or woken.
-    _found_by: {queue: {`What`: its groups}}.
-    candidates: groups for which a job may have become available. The others are skipped, so that the cost of an
-    iteration depends on what changed and not on how many wait.
-    _watched: {job id: the queries waiting for it to finish}. _job_of: the inverse.
+    _groups: {criteria: group}, without empty groups. _group_of: the group of each dequeue that waits or tries again.
+    _found_by: the index {queue: {job type or tag (`What`): groups}}.
+    candidates: the groups for which a job may have become available. Other groups are skipped, so that the cost of an
+        iteration depends on what changed and not on how many requests wait.
+    _watched: {job id: the queries waiting for that job to finish}. _job_of: {query: the id of its job}.
 
     Args:
         limit: maximum number of waiting requests, of both kinds together.
@@ -136,7 +139,7 @@ class WaitQueue:
 
     @property
     def capacity(self) -> tuple[int, int]:
-        """How many requests wait, and how many may."""
+        """The number of waiting requests, and the limit for that number."""
         return len(self._group_of) + len(self._job_of), self._limit
 
     def waits(self) -> ipc.Waits:
@@ -177,7 +180,7 @@ class WaitQueue:
         self._group_of[request] = group
 
     def _rarest(self, criteria: Criteria) -> tuple[str, str] | None:
-        """The tag for which the fewest groups wait, so that a job with a common tag does not find all of them."""
+        """Choose the tag with the fewest groups as a new group's index key, so that a common tag finds few groups."""
         queues, _, tags, _ = criteria
         found = self._found_by.get(queues[0], {})
         return min(tags, key=lambda tag: len(found.get(tag, ())), default=None)
@@ -188,7 +191,7 @@ class WaitQueue:
         return bool(self.candidates) and any(group.parked for group in self.candidates)
 
     def add_ready(self, ready: set[Ready]) -> None:
-        """Note what an entry made ready, for the dequeues parked so far."""
+        """Mark the groups that may get the jobs that a log entry made ready, so that `wake` checks those groups."""
         if found_by := self._found_by:
             for queue, what in ready:
                 groups = found_by.get(queue, {})
@@ -213,10 +216,10 @@ class WaitQueue:
         return sorted(woken)
 
     def join(self, request: Request, machine: StateMachine) -> list[Request]:
-        """Select the oldest dequeues that can get the jobs that `request` adds, to propose all of them together.
+        """If `request` is an enqueue, wake the oldest dequeues that can get its jobs, to propose them in one entry.
 
-        Without that, they would need an entry of their own. Jobs that are not handed out at once are left to `wake`,
-        and so are dequeues for tags.
+        Otherwise the dequeues would need a log entry of their own. `wake` handles the jobs that cannot be handed out at
+        once, and the dequeues that ask for tags.
         """
         operation = _operation_of(request)
         if not self._found_by or not isinstance(operation, Enqueue):
@@ -232,7 +235,7 @@ class WaitQueue:
         return joined
 
     def _groups_for(self, queue: str, kind: str) -> list[_Group]:
-        """The groups that get jobs of a queue and type, whatever their tags; none if there are too many."""
+        """The groups that take any job of this queue and type; an empty list if there are more than `_JOINING_MAX`."""
         found = self._found_by.get(queue, {})
         groups = (*found.get(kind, ()), *found.get(None, ()))
         if len(groups) > _JOINING_MAX:
@@ -240,7 +243,7 @@ class WaitQueue:
         return [group for group in groups if group.operation.types is None or kind in group.operation.types]
 
     def _take(self, groups: list[_Group], count: int) -> list[Request]:
-        """Remove the oldest dequeues of these groups, until they can get `count` jobs."""
+        """Remove and return the oldest dequeues of these groups, as many as are needed to take `count` jobs."""
         taken: list[Request] = []
         room = 0
         for request in merge(*(group.parked for group in groups)):
@@ -254,7 +257,7 @@ class WaitQueue:
         return taken
 
     def settle(self, request: Request) -> None:
-        """Record that a woken dequeue has tried again, or will not."""
+        """Remove a woken dequeue from its group once its new attempt is over or dropped, and recheck the group."""
         if request.woken:
             request.woken = False
             group = self._group_of.pop(request)
