@@ -1,6 +1,6 @@
 """cqueue: a job queue that runs with one command and can be used with curl.
 
-`App` makes functions tasks. `Client` and `Worker` add and run jobs of any type, with JSON as their payload.
+`App` turns functions into tasks. `Client` and `Worker` add and run jobs of any type, with JSON as their payload.
 
 Importing this package loads nothing else: each name below is imported on first use.
 """

@@ -1,4 +1,4 @@
-"""Addresses of nodes: where to find them, and their form. The client uses this without the server."""
+"""The `host:port` format of node addresses, and the variable that lists nodes. Shared by the client and the server."""
 
 from __future__ import annotations
 

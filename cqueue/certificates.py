@@ -20,7 +20,7 @@ from cqueue.tls import CA, CERT, KEY, TlsFiles
 
 
 class Chain(NamedTuple):
-    """own: the certificate itself. between: intermediate certificates. authorities: the certificates of the CA file."""
+    """The parsed certificates of a TLS endpoint: its `own`, the intermediates `between`, and the CA `authorities`."""
 
     own: x509.Certificate
     between: list[x509.Certificate]
@@ -49,7 +49,7 @@ def check(files: TlsFiles, now: datetime, uses: Iterable[x509.ObjectIdentifier])
 
 
 def check_serves(files: TlsFiles, now: datetime) -> Chain:
-    """`check` for a server, which only accepts connections."""
+    """Read the TLS files, and check that they are valid now for a server. Raises `Unusable` if they are not."""
     return check(files, now, (ExtendedKeyUsageOID.SERVER_AUTH,))
 
 
@@ -110,7 +110,7 @@ def _complaint(certificate: x509.Certificate, now: datetime) -> str | None:
 
 BOTH_USES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 _CLOCKS_DIFFER: Final = timedelta(hours=1)
-"""Certificates are valid from this long ago, because clocks differ."""
+"""New certificates are backdated by this much, because the clocks of machines differ."""
 
 
 class Issued(NamedTuple):
@@ -123,7 +123,7 @@ class Issued(NamedTuple):
 class Authority:
     """A new CA for development and tests, with its own key, which stays in memory.
 
-    name: as certificates show it. days: how long it is valid. since: start of its validity; None: an hour ago.
+    `name` is the CA's common name. The CA is valid for `days` days from `since`, which by default is an hour ago.
     """
 
     def __init__(self, name: str, *, days: float, since: datetime | None = None) -> None:
@@ -157,7 +157,7 @@ class Authority:
         since: datetime | None = None,
         uses: Sequence[x509.ObjectIdentifier] = BOTH_USES,
     ) -> Issued:
-        """Issue a certificate with a new key for these names and addresses. days, since: as for the class."""
+        """Issue a certificate and a new key for `hosts`, valid for `days` from `since` (by default an hour ago)."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(x509.Name([]), key.public_key(), days, since).add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False

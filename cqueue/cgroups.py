@@ -41,7 +41,7 @@ def _cpu_quotas() -> Iterator[float]:
 
 
 def memory_limits() -> Iterator[tuple[int, int]]:
-    """The limit and the free memory in bytes, of the process's group and of each group above it that has a limit.
+    """Yield (limit, free bytes) for this process's cgroup and each of its ancestors that has a memory limit.
 
     Cached files count as free, because the kernel drops them before it kills a process.
     """
@@ -62,9 +62,10 @@ def memory_limits() -> Iterator[tuple[int, int]]:
 
 
 def _groups(controller: str) -> list[Path]:
-    """The directories of the process's group and of the groups above it. controller: of version 1; "" for version 2.
+    """Return the directories of this process's cgroup and of its ancestors.
 
-    Some of the directories may not exist: a container sees its own group as the topmost one.
+    `controller` names a controller of cgroup version 1, or is "" for version 2. Some of the directories may not exist,
+    because a container sees its own group as the topmost one.
     """
     group = "/"
     with suppress(OSError):

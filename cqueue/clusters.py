@@ -1,4 +1,4 @@
-"""Reads the file of `--clusters`: all clusters that answer as one, and which of them has a queue.
+"""Reads the `--clusters` file, which lists several clusters that serve one API, and assigns queues to them.
 
     [clusters]
     north = {number = 0, nodes = ["https://n1:3000", "https://n2:3000"]}
@@ -7,8 +7,8 @@
     "mail-*" = "south"
     "*" = "north"
 
-New jobs go to the cluster of their queue; others may have older ones, see `cqueue.web.clusters.queues`. Jobs are
-found by their ids, which begin with the number of their cluster (`cqueue.core.id_ranges`).
+New jobs go to the cluster of their queue. Other clusters may still hold older jobs of that queue; see
+`cqueue.web.clusters.queues`. A job's id begins with the number of its cluster (`cqueue.core.id_ranges`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _QUEUES_KNOWN_MAX: Final = 10_000
 
 
 class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
-    """One cluster. nodes: origins of their HTTP ports."""
+    """One cluster in the file. `nodes` has the base URLs of its nodes' HTTP ports."""
 
     number: Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
     nodes: Annotated[tuple[str, ...], Meta(min_length=1)]
@@ -49,10 +49,11 @@ class _File(Struct, forbid_unknown_fields=True):
 
 
 class Clusters:
-    """All clusters, seen from a node of the cluster `own`.
+    """All clusters, as seen from a node of the cluster named `own`.
 
-    by_name: all of them. digest: the same for files that mean the same. of_queue: the cluster that gets the new jobs of
-    a queue.
+    by_name: every cluster, by its name.
+    digest: a hash that is equal for files with the same clusters and rules.
+    of_queue: returns the name of the cluster that gets the new jobs of a queue.
     """
 
     def __init__(self, file: _File, own: str) -> None:
@@ -68,12 +69,12 @@ class Clusters:
         return next(to for pattern, to in self._rules if reaches(pattern, queue))
 
     def of_job(self, job_id: int) -> str:
-        """The cluster that has a job; the own one, if no cluster has the id."""
+        """Return the name of the cluster whose id range contains `job_id`, or of this node's cluster if none does."""
         return self._by_number.get(job_id // IDS_EACH, self.own)
 
 
 def load(settings: Settings) -> Clusters | None:
-    """Read the file that the settings name; None: the cluster answers alone.
+    """Read the file that `--clusters` names. Returns None if that setting is empty, as it is for a lone cluster.
 
     Raises:
         Unusable: the file cannot be read, or is invalid; the message says where.
@@ -126,7 +127,7 @@ def _faults_of_queues(file: _File) -> Iterator[str]:
 
 
 def _listed(to: str | tuple[str, ...]) -> tuple[str, ...]:
-    """The clusters of a rule. Up to version 0.5 those with old jobs had to follow the first one."""
+    """Return the clusters that a queue rule names. Up to version 0.5, clusters with old jobs followed the first one."""
     return (to,) if isinstance(to, str) else to
 
 

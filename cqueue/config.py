@@ -28,7 +28,7 @@ FSYNC_MODES: Final = ("always", "interval", "never")
 SECRET_CHARS_MIN: Final = 32
 
 ENV_PREFIX_ORIGINAL: Final = "CFQUEUE_"
-"""The original queue's prefix. Accepted for `SETTINGS_ORIGINAL` only; `CQUEUE_` variables override it."""
+"""The variable prefix of cqueue's predecessor. Accepted only for `SETTINGS_ORIGINAL`; `CQUEUE_` overrides it."""
 SETTINGS_ORIGINAL: Final = ("addr", "port", "log_level")
 
 ANY_ORIGIN: Final = "*"
@@ -54,7 +54,7 @@ def _setting(
     metavar: str = "",
     see: str = "",
 ) -> Any:
-    """Define a setting. see: the page in docs/ with details, for docs/settings.md."""
+    """Define a field of `Settings`. `text` is its help, and `see` the page in docs/ that docs/settings.md links to."""
     spec = {"help": text, "low": low, "high": high, "choices": choices, "metavar": metavar, "see": see}
     return field(default=default, metadata=spec)
 
@@ -291,7 +291,7 @@ def variable_of(name: str) -> str:
 def load(flags: Mapping[str, Any], environ: Mapping[str, str] = os.environ) -> Settings:
     """Combine flags, environment and file, and validate the result.
 
-    flags: values by field name, None where a flag was not given; `config` is the path of the TOML file.
+    `flags` maps field names to values, or to None for omitted flags. Its key `config` has the path of the TOML file.
 
     Raises:
         Unusable: a value is invalid; the message names its flag, variable or key.
@@ -401,7 +401,7 @@ _FORMS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "push_hosts": (is_host, "is not a host, *.example.com, *, address or network such as 10.0.0.0/8"),
     "trusted_proxies": (_is_network, "is neither an address nor a network such as 10.0.0.0/8"),
 }
-"""{setting: (check of each of its values, what is wrong if that fails)}."""
+"""For each setting with a fixed format: the function that checks one value, and the message if the check fails."""
 
 
 def _check(settings: Settings) -> Settings:

@@ -1,4 +1,4 @@
-"""Computes the slots of a schedule: cron expressions, time zones and daylight saving.
+"""Computes the slots of a schedule, which are the times at which it enqueues a job, from a cron rule or an interval.
 
 The slots depend only on the rule, never on the start of the search. Daylight saving is handled as in Debian's cron:
 slots in a skipped hour run at its end, and slots at a fixed time run once in a repeated hour.
@@ -82,11 +82,11 @@ def next_slots(rule: Rule, after_ms: int, count: int) -> tuple[int, ...]:
 
 
 def plan_end_ms(schedule: Schedule) -> int:
-    """After which time to look for more slots of a schedule than those in the log.
+    """Return the time after which to search for new slots, beyond the slots that are already planned in the log.
 
-    Its last slot may come from a node with other time zone data. This node may have the same slot up to `_SHIFT_MS`
-    later, and that must not run too. A slot at another distance is none of these: the rule was changed in the
-    millisecond of the last slot.
+    The last planned slot may come from a node with different time zone data. This node may compute the same slot up to
+    `_SHIFT_MS` later, and must not plan it a second time. Only a distance of whole quarter hours counts as such a
+    shift. Any other distance means that the rule was changed in the millisecond of the last slot.
     """
     rule, end_ms = schedule.settings.rule, schedule.planned_ms
     is_slot = end_ms in {*schedule.slots[-1:], schedule.last_ms, schedule.skipped_ms}
@@ -98,12 +98,12 @@ def plan_end_ms(schedule: Schedule) -> int:
 
 
 def why_no_zone(name: str) -> str | None:
-    """Why a time zone name is invalid; None: it is valid."""
+    """Return the error message for an unknown time zone name, or None if the name is valid."""
     return None if name in _zones() else "expected a time zone of the IANA database, such as Europe/Berlin"
 
 
 def why_no_cron(rule: Rule, now_ms: int) -> str | None:
-    """Why the cron expression of a rule with a valid time zone is invalid; None: it is valid."""
+    """Return the error message for an invalid cron expression, or None if it is valid. The zone must be valid."""
     if len(rule.cron.split()) != CRON_FIELDS:
         return f"expected {CRON_FIELDS} fields: minute, hour, day of the month, month, day of the week"
     try:

@@ -1,11 +1,11 @@
-"""The line of an error text that names the error, and groups of errors that differ only in their values.
+"""Finds the main line of an error text or stack trace, and groups errors that differ only in their values.
 
 Error texts are what consumers send with `fail`: a message, a stack trace of any language, or the end of a command's
 output. Every function here takes time in proportion to the length of the text, at most.
 
-The replicated state has lines and ids from here. So they must be the same on all nodes: non-ASCII characters count as
-letters, because versions of Python know different ones, and a change of these rules is a change of the log's
-(`log_entry.FORMAT`).
+The replicated state stores these lines and group ids, so all nodes must compute the same ones. Therefore all non-ASCII
+characters count as letters, because versions of Python disagree on which are letters. Changing these rules changes the
+format of the log (`log_entry.FORMAT`).
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from hashlib import blake2b
 from typing import Final
 
 LINE_CHARS_MAX: Final = 500
-"""Of longer lines the start is kept."""
+"""A longer main line is cut to this length, keeping its start."""
 _PART_CHARS: Final = 4_096
 _PART_LINES: Final = 100
-"""Of texts without a traceback of Python, only the start and the end are read, this much of each."""
+"""In a text without a Python traceback, only this many lines at the start and at the end are read."""
 
 _TRACEBACK: Final = "Traceback (most recent call last)"
 _BELOW_FRAMES: Final = re.compile(r"\n(?=[^\s+|│╰])")
@@ -27,11 +27,11 @@ _BELOW_FRAMES_IN_GROUP: Final = re.compile(r"\n[ |│]*+(?:(?<=[|│])|(?<=[|│
 """The lines of an exception group of Python begin with bars, and at most one space after the last of them."""
 
 _FRAME: Final = re.compile(r"\n[ \t]+(?:at|from) [^\n]*[(:]|\n\t[^\n]*(\.go:)")
-"""Java, JavaScript, .NET and Ruby; Go."""
+"""Matches a stack frame of Java, JavaScript, .NET, Ruby or Go. Group 1 is set for Go."""
 _NOT_INDENTED: Final = re.compile(r"\n([^\s…][^\n]*)")
-"""A text that was too long begins with an ellipsis, in the middle of a line."""
+"""Matches a line without indentation, unless an ellipsis at its start shows that the line was cut."""
 _TRACE: Final = ("#0 ", "Stack trace:", "stack backtrace:", "note: run with `RUST_BACKTRACE", "goroutine ")
-"""PHP, Rust and Go. These lines are not indented."""
+"""The beginnings of unindented lines that start a stack trace in PHP, Rust and Go."""
 _PART_OF_TRACE: Final = ("Caused by: ", "Suppressed: ", "--- ", "}")
 _RUBY_FRAME: Final = re.compile(r"\S+:[0-9]+:in [`'][^`']+'")
 _RUBY_PLACE: Final = re.compile(r"\S+:[0-9]+:in [`'][^`']+': ")
@@ -60,7 +60,7 @@ _ID_CHARS_MIN: Final = 16
 _CODE: Final = re.compile(
     r"(?:error |(?:code|errno|exit|http(?:/[0-9.]+)?|signal|sqlstate|status)[ =:(\[]{1,3})$", re.IGNORECASE
 )
-"""In front of a status code, which says what went wrong."""
+"""Matches the words before a status code, such as "HTTP ". Such a number identifies the error, so it is kept."""
 _CODE_DIGITS_MAX: Final = 3
 
 _QUOTED: Final = re.compile(
@@ -76,13 +76,13 @@ _OTHERS: Final = (
     ("?", re.compile(r"(?<=\?)[\w.%-]+=\S*", re.ASCII)),  # the query of a URL
     ("@", re.compile(r"(?<![\w.+-])[\w.+-]+@[\w.-]+", re.ASCII)),  # an e-mail address
 )
-"""Other values, with a text that each of them contains."""
+"""Patterns for values other than numbers, each with a substring that is checked first because that is faster."""
 _SEVERAL: Final = re.compile(r"(?:(?<!\w)[-+])?#(?:(?:, ?|[-.:/+ ])?[-+]?#)*", re.ASCII)
-"""Numbers that belong together: a time, an IP address with its port, a list of ids."""
+"""Matches a run of `#` placeholders that form one value: a time, an IP address with its port, a list of ids."""
 
 
 def last_line(error: str) -> str:
-    """The line that names the error, without indentation; "": the text is empty.
+    """Return the line of an error text that names the error, without indentation, or "" if the text is empty.
 
     In a stack trace that is the line with the exception, wherever the language prints it. Otherwise it is the last line
     that reports a failure, or else the last line. If it ends in a colon, the next line is added.
@@ -135,16 +135,16 @@ def _fold_number(found: re.Match[str]) -> str:
 def failure_id(kind: str, error: str | None) -> str:
     """The id of the group to which a failure of a job of the type `kind` belongs: 16 hexadecimal digits.
 
-    error: the whole text; None: the lease ended, or the consumer sent no text.
+    `error` is the whole error text, or None if the lease expired or the consumer sent no text.
     """
     return blake2b(f"{kind}\n{folded(last_line(error or ''))}".encode(), digest_size=8).hexdigest()
 
 
 def _start_above_frames(error: str) -> int:
-    """Where the exception above the last stack trace starts; without one, the line that names the error."""
+    """Return the offset of the exception line above the last stack trace, or else of the likeliest error line."""
     error = f"\n{error}"
     heading: list[int] = []  # lines without indentation since the last frame
-    above: list[int] = []  # the same above the last stack trace
+    above: list[int] = []  # lines without indentation directly above the last stack trace
     end = 0
     for found in _NOT_INDENTED.finditer(error):
         line, start = found[1], found.start()
@@ -171,7 +171,7 @@ def _start_above_frames(error: str) -> int:
 
 
 def _last(is_found: Callable[[str], object], error: str, starts: list[int], otherwise: int) -> int:
-    """The last of these lines that a pattern finds."""
+    """Return the last offset in `starts` whose line satisfies `is_found`, or `otherwise` if no line does."""
     lines = ((start, error[start + 1 : start + LINE_CHARS_MAX].partition("\n")[0]) for start in reversed(starts))
     return next((start for start, line in lines if is_found(line)), otherwise)
 

@@ -31,8 +31,8 @@ since it started.
     NEXT      encoded Next (two operations)       an array of both encoded Results
     WAITS     empty                               which consumers wait for a job: Waits
 
-If only the first operation of a NEXT has a result, the outcome is FIRST, with the encoded First. If the first one has
-none either, the reply is the one to the first.
+If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
+first operation has no result, the reply reports only that operation's failure.
 
 The outcomes REFUSED (nothing was done: the current state does not allow it), UNAVAILABLE (nothing was done, but a retry
 may succeed) and UNKNOWN (it may have been done) carry a `Failure`.
@@ -90,7 +90,7 @@ FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 _LENGTH: Final = struct.Struct(">I")
 REQUEST: Final = struct.Struct(">IIBI")
 REPLY: Final = struct.Struct(">IIBQ")
-"""The fields in front of a body, see above."""
+"""`REQUEST` and `REPLY` are the frame headers: length, request id, kind or outcome, and wait or log index."""
 
 Frame = tuple[int, int, int, bytes]
 """A request as `(request_id, kind, wait_ms, body)`, or a reply as `(request_id, outcome, index, body)`."""
@@ -116,7 +116,7 @@ Mode = Annotated[str, _one_of("memory", "replicated-memory", "durable")]
 
 
 class Failure(Struct, array_like=True, frozen=True):
-    """Why there is no result. retry_after_s: when to retry, in seconds from now; 0: at once."""
+    """Why a request has no result. The client may retry after `retry_after_s` seconds, or at once if that is 0."""
 
     code: str
     detail: str
@@ -142,10 +142,11 @@ class Change(Struct, frozen=True):
 
 
 class Order(Struct, frozen=True):
-    """An administrative command for the cluster. verb: "add", "remove", "transfer" or "bootstrap".
+    """An administrative command for the cluster: `verb` is "add", "remove", "transfer" or "bootstrap".
 
-    node: the member concerned; None with "transfer": any suitable one. wait_ms: how long a new node may take to catch
-    up. members: with "bootstrap", the new membership; empty: this node alone.
+    node: the member concerned. For "transfer", None lets the leader choose a suitable member.
+    wait_ms: how long a new node may take to catch up.
+    members: the new membership for "bootstrap". An empty list means this node alone.
     """
 
     verb: str
@@ -155,21 +156,24 @@ class Order(Struct, frozen=True):
 
 
 class Ordered(Struct, frozen=True):
-    """The members and the leader after a change."""
+    """The members and the leader after a change of membership or leadership."""
 
     members: list[NodeId]
     leader: NodeId | None
 
 
 class NodeStatus(Struct, frozen=True):
-    """The state of a node, for `GET /cluster` and `/readyz`. not_ready: why `/readyz` fails; None: the node is ready.
+    """The state of a node, for `GET /cluster` and `/readyz`.
 
-    level: the feature level all members support; level_max: the one this node supports (cqueue.core.feature_level).
-    consumers_waiting: dequeues waiting for a job on this node. accepts_jobs: False while too few members have free disk
-    space for new jobs. disk_low: this node has too little; disk_required_bytes: how much it needs, 0 without a data
-    directory. clock_offset_ms: how far its clock is ahead of the other members' clocks; None: no other member has
-    responded. last_index, last_term: of the last entry in its log, whether committed or not. capacity: {limit:
-    (used, allowed)} for each limit at which requests are refused. refused: the code of a recent such refusal.
+    not_ready: why `/readyz` fails, or None if the node is ready.
+    level, level_max: the feature level that all members support, and this node's highest (cqueue.core.feature_level).
+    consumers_waiting: how many dequeues wait for a job on this node.
+    accepts_jobs: False while too few members have free disk space for new jobs.
+    disk_low, disk_required_bytes: whether this node lacks that space, and how much it needs (0 without a directory).
+    clock_offset_ms: how far this node's clock is ahead of the other members' clocks, or None if none has responded.
+    last_index, last_term: identify the last entry in this node's log, whether committed or not.
+    capacity: the pair (used, allowed) for each limit at which requests are refused.
+    refused: the error code, if such a limit has recently refused a request.
     """
 
     node: NodeId
@@ -218,11 +222,11 @@ class Verdict(Struct, frozen=True):
 
 
 Waits = list[tuple[str | None, str]]
-"""Names of consumers, each with a queue in which it waits for a job; None: those without a name."""
+"""Pairs of a consumer's name and a queue in which it waits for a job. The name is None for unnamed consumers."""
 
 
 class Target(Struct, array_like=True, frozen=True):
-    """The push target of a queue; see `cqueue.core.settings.QueueSettings`."""
+    """The URL to which a queue pushes its jobs, with the push settings from `cqueue.core.settings.QueueSettings`."""
 
     queue: str
     url: str
@@ -232,16 +236,16 @@ class Target(Struct, array_like=True, frozen=True):
 
 
 class Pushed(Struct, array_like=True, frozen=True):
-    """The push targets this node serves: all of them on the leader, none elsewhere. revision: grows from 1."""
+    """The push targets that this node serves; only the leader serves any. `revision` numbers the changes from 1."""
 
     revision: int
     targets: list[Target]
 
 
 class Next(Struct, array_like=True, frozen=True):
-    """Two encoded operations: `settling` settles jobs, `dequeue` hands out the next ones and may wait.
+    """Two encoded operations in one request: `settling` reports on finished jobs, and `dequeue` leases the next jobs.
 
-    is_strict: the dequeue does not wait if the first job could not be settled.
+    The dequeue may wait for a job. With `is_strict`, it does not wait if the report on the first job was refused.
     """
 
     settling: bytes
@@ -250,7 +254,7 @@ class Next(Struct, array_like=True, frozen=True):
 
 
 class First(Struct, array_like=True, frozen=True):
-    """The encoded result of the first operation of a `Next`; and outcome, log index and body of the second one."""
+    """The reply to a `Next` whose dequeue has no result: the first operation's `result`, and the dequeue's reply."""
 
     result: bytes
     outcome: int
@@ -273,9 +277,9 @@ def reply(request_id: int, outcome: int, index: int, body: bytes = b"") -> bytes
 
 
 class FrameReader:
-    """Splits a byte stream into frames. header: `REQUEST` or `REPLY`.
+    """Splits a byte stream into frames. `header` is `REQUEST` or `REPLY`, whichever the stream carries.
 
-    _begun: the received part of a frame that is not complete. _needed: how long it has to be to go on.
+    `_begun` holds the received part of an incomplete frame. Parsing resumes when that part has `_needed` bytes.
     """
 
     __slots__ = ("_begun", "_header", "_needed")

@@ -26,7 +26,7 @@ LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 AUDIT: Final = "cqueue.audit"
 CONSOLE: Final = "%(asctime)s.%(msecs)03dZ %(levelname)-7s %(message)s"
 RESERVED: Final = ("timestamp", "level", "event", "exception")
-"""Keys of the line itself; no field may have one of these names."""
+"""The keys that every JSON log line may have; the fields of an event must not use these names."""
 FOREIGN: Final = "logged"
 """The event of lines written by libraries, with the fields `logger` and `message`."""
 
@@ -36,7 +36,7 @@ _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 
 REFUSALS_S: Final = 10.0
 REFUSED_HOSTS_MAX: Final = 20
-"""Lines in one interval; refusals of further hosts are only counted."""
+"""The most hosts whose refused connections are logged in one interval; further refusals are only counted."""
 
 
 class Log:
@@ -54,7 +54,7 @@ class Log:
         self.log(logging.INFO, event, **fields)
 
     def announce(self, event: str, /, **fields: Any) -> None:
-        """As `info`, but also on stderr if the program has not set up logging, as Python does with warnings."""
+        """Log at level INFO, or write the line to stderr if the program has not set up logging."""
         if self._logger.hasHandlers():
             self.info(event, **fields)
         elif sys.stderr is not None:
@@ -73,9 +73,9 @@ class Log:
         self.log(logging.ERROR, event, exc_info=True, **fields)
 
     def log(self, level: int, event: str, /, *, exc_info: BaseException | bool = False, **fields: Any) -> None:
-        """Write a line of any level. exc_info: the exception whose traceback to add; True: the current one.
+        """Log an event at `level`. `exc_info` adds the traceback of an exception, or of the current one if True.
 
-        Never raises: a filter of the program may fail, and is reported as `logging` reports its handlers.
+        Never raises. If a logging filter of the program fails, its traceback is printed, as for a failing handler.
         """
         if self._logger.isEnabledFor(level):
             extra = {"event": event, "fields": fields}
@@ -92,7 +92,7 @@ def of(name: str) -> Log:
 
 
 def configure(level: str, form: str) -> None:
-    """Send log lines of at least `level` to stderr. form: `console`, `json`, or `auto`: `console` in a terminal."""
+    """Send log lines of at least `level` to stderr. `form` is `console`, `json`, or `auto` (JSON unless a terminal)."""
     handler = logging.StreamHandler()
     is_json = form == "json" or (form == "auto" and not sys.stderr.isatty())
     handler.setFormatter(_Json() if is_json else _Console())
@@ -104,7 +104,7 @@ def configure(level: str, form: str) -> None:
 
 
 def configured() -> tuple[str, str] | None:
-    """Arguments for `configure` in another process, so that it logs like this one; None: logging is not configured."""
+    """Return the arguments for `configure` that reproduce this process's logging, or None if it was not called."""
     root = logging.getLogger()
     for handler in root.handlers:
         if isinstance(handler.formatter, _Console):
@@ -154,7 +154,7 @@ class Refusals:
     """Logs refused connections, with at most one line per host and interval, however many there are.
 
     Otherwise anyone who can reach the port could fill the disk with log lines. Suppressed lines are counted, and the
-    count is logged when the interval ends. what: what is refused, such as "link"; part of the event names.
+    count is logged when the interval ends. `what`, such as "link", begins the names of the events.
     """
 
     def __init__(self, what: str, now_s: Callable[[], float]) -> None:

@@ -28,21 +28,21 @@ OPERATIONS: Final = (1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000
 LABELS_MAX_DEFAULT: Final = 1_000
 """How many queues, and how many pairs of queue and type, have their own labels."""
 OTHER: Final = "other"
-"""The shared label of all others."""
+"""The label that all queues and types share once the limit on distinct labels is reached."""
 
 FENCED_VERBS: Final = ("conclude", "end-lease", "extend", "fail", "progress", "release")
 """Operations that only the holder of a job's lease may perform."""
 SLOT_OUTCOMES: Final = ("duplicate", "enqueued", "missed", "overlap", "refused")
-"""See `cqueue.core.schedules.Outcome`."""
+"""What can happen when a scheduled time comes due; see `cqueue.core.schedules.Outcome`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One row of the table.
+    """The definition of one Prometheus metric.
 
-    of: "queue": part of the replicated state, so every node reports the same value; "node": specific to one node.
-    bounds: upper bounds of a histogram's buckets, ascending; the last bucket is unbounded. known: label values that are
-    reported from the start, as 0.
+    of: "queue" if the value comes from the replicated state and is the same on every node, otherwise "node".
+    bounds: the upper bounds of a histogram's buckets, ascending; the last bucket is unbounded.
+    known: the label values that are reported as 0 before anything is counted.
     """
 
     kind: Literal["counter", "gauge", "histogram"]
@@ -150,7 +150,7 @@ METRICS: Final[dict[str, Metric]] = {
 
 
 class Histogram(Struct):
-    """A histogram. counts: per bucket, not cumulative, with one more than `bounds`; sum: of all values."""
+    """A histogram of values and their `sum`. `counts` is not cumulative, and has an extra bucket above `bounds`."""
 
     bounds: tuple[float, ...]
     counts: list[int]
@@ -168,7 +168,7 @@ class Histogram(Struct):
         self.sum += value * times
 
     def observe_all(self, values: list[int], per_unit: int) -> None:
-        """Count many values at once, in units of 1/`per_unit`. May sort `values`."""
+        """Count many values, each divided by `per_unit` (1,000 turns ms into seconds). May sort `values` in place."""
         self.sum += sum(values) / per_unit
         if len(values) < len(self.bounds):  # a search for each is faster
             for value in values:
@@ -191,7 +191,7 @@ class Histogram(Struct):
 
 
 class Tally(Struct):
-    """The counts of one process. levels: current quantities, such as the number of waiting consumers."""
+    """The metrics that one process has recorded. `levels` holds gauges, such as the number of waiting consumers."""
 
     counts: dict[Series, int] = {}
     histograms: dict[Series, Histogram] = {}
@@ -202,7 +202,7 @@ class Tally(Struct):
         self.counts[series] = self.counts.get(series, 0) + times
 
     def observe(self, series: Series, value: float) -> None:
-        """Count an event with a value."""
+        """Record a value in the histogram of a series."""
         self.histogram(series).observe(value)
 
     def histogram(self, series: Series) -> Histogram:
@@ -213,11 +213,11 @@ class Tally(Struct):
         return histogram
 
     def shift(self, series: Series, by: int) -> None:
-        """Change a current quantity by `by`."""
+        """Add `by`, which may be negative, to the gauge of a series."""
         self.levels[series] = self.levels.get(series, 0) + by
 
     def add(self, other: Tally) -> None:
-        """Add the counts of another tally, but not its levels."""
+        """Add the counters and histograms of another tally, but not its gauges (`levels`)."""
         for series, times in other.counts.items():
             self.count(series, times)
         for series, histogram in other.histograms.items():

@@ -72,7 +72,7 @@ class TracedPolicy(RetryPolicy):
     """A `RetryPolicy` that creates a span for each request."""
 
     def attempts(self, call: Request[T]) -> Attempts[T]:
-        """See `RetryPolicy.attempts`."""
+        """Run a request like `RetryPolicy`, in a span if it enqueues, dequeues, concludes, fails or releases jobs."""
         place, _, verb = call.target.rpartition("/")
         if verb not in OPERATIONS or not place.startswith("/jobs"):
             return (yield from super().attempts(call))
@@ -159,7 +159,7 @@ class App(app.App):
     _client_types = (Client, AsyncClient)
 
     def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
-        """See `cqueue.App`."""
+        """Create a worker as `cqueue.App` does, with a middleware that runs each job in a span."""
         if process not in self._middleware:
             self._middleware.insert(0, process)
         return super().worker(**settings)
@@ -205,7 +205,7 @@ def _named(verb: str, kind: str) -> dict[str, Any]:
 
 
 def _about(queues: list[str]) -> dict[str, Any]:
-    """The attribute for the queue, if all jobs have the same one."""
+    """Return the span attribute that names the queue, or no attribute if the jobs are in different queues."""
     return {"messaging.destination.name": queues[0]} if len(set(queues)) == 1 else {}
 
 

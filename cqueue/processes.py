@@ -28,23 +28,23 @@ GARBAGE_OBJECTS_MIN: Final = 10_000
 
 GENERATION_LAST: Final = 2
 FULL_AFTER: Final = 2
-"""Collections of the middle generation between two full ones."""
+"""How many garbage collections of the middle generation run between two full collections."""
 FULL_S_MAX: Final = 0.01
-"""CPU time of a full collection above which surviving objects are frozen. The process answers no requests meanwhile."""
+"""If a full garbage collection, which blocks requests, takes more CPU time than this, its survivors are frozen."""
 
 MEMORY_KEPT_BYTES: Final = 16 * 1024 * 1024
 """Freed memory that a process keeps for its next allocations."""
 ALLOCATION_KEPT_BYTES: Final = 4 * 1024 * 1024
-"""Larger blocks are returned to the system at once."""
+"""Freed memory blocks above this size are returned to the system at once."""
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 """Source: mallopt(3)."""
 
 FOUND_BYTES_MAX: Final = 4096
-"""A pipe buffers this much, so the child never has to wait for its parent to read."""
+"""The largest result of a forked `Child`. A pipe buffers this much, so the child never waits for its parent."""
 NICE: Final = 5
-"""Gives the child about a third of the loop's share, when both compete for one core."""
+"""The niceness of a forked `Child`: it gets about a third as much CPU as the event loop when both share a core."""
 
 
 def keep_freed_memory() -> None:
@@ -67,7 +67,7 @@ def return_freed_memory() -> None:
 
 
 def spare_the_collector() -> None:
-    """Freeze loaded objects and raise the collector's threshold.
+    """Make garbage collection rarer and cheaper: freeze the existing objects, and raise the threshold.
 
     By default a collection starts every 700 objects, which is several times in each batch of a thousand jobs.
     """
@@ -92,7 +92,7 @@ def freeze_long_lived_objects() -> None:
             gc.freeze()
 
     # By default a full collection sees half a million new jobs, which takes 60 ms. Python also postpones it until the
-    # new objects are a quarter of those that the last one visited, so that one must visit few.
+    # new objects are a quarter of those that the last full collection visited, so freeze before collecting.
     gc.freeze()
     gc.collect()
     young, middle, _ = gc.get_threshold()
@@ -114,8 +114,8 @@ def fork(
 
     An exception in `body` is logged to stderr and sets the exit code. Only for single-threaded processes.
 
-    ignore_interrupt: ignore Ctrl-C in the child, because it reaches the whole group and the parent handles it. leave:
-    ends the child.
+    ignore_interrupt: ignore Ctrl-C in the child, because it reaches the whole group and the parent handles it.
+    leave: the function that ends the child, given the exit code.
     """
     parent = os.getpid()
     pid = os.fork()
@@ -152,7 +152,7 @@ class Failed(Exception):
 
 
 class Work(Protocol):
-    """A running computation."""
+    """A computation that runs in the background, usually in a forked child, and is polled for its result."""
 
     def found(self) -> bytes | None:
         """The result; None while the computation is running. Raises `Failed` if it failed."""
@@ -170,8 +170,8 @@ class Child:
 
     Only the fork itself stalls the event loop. The child dies with its parent and keeps none of its descriptors: a
     connection, a port or the journal's lock must not stay open in it. It returns its result through a pipe, of at most
-    `FOUND_BYTES_MAX` bytes. An exception in it is reported as the reason of the failure. keep: a descriptor that it
-    needs, besides the standard ones.
+    `FOUND_BYTES_MAX` bytes. An exception in `body` is reported as the reason of the failure. The descriptor `keep`
+    stays open in the child, as do the standard streams.
 
     Raises:
         Failed: the process could not be forked, for example for lack of memory.
@@ -196,7 +196,7 @@ class Child:
         self._reader = reader
 
     def found(self) -> bytes | None:
-        """See `Work`."""
+        """Return the child's result, or None while the child is running. Raises `Failed` if the child failed."""
         pid, status = os.waitpid(self._pid, os.WNOHANG)
         if pid == 0:
             return None
@@ -206,7 +206,7 @@ class Child:
         return found
 
     def end(self) -> None:
-        """See `Work`."""
+        """Kill the child, and discard its result."""
         os.kill(self._pid, signal.SIGKILL)
         os.waitpid(self._pid, 0)
         self._read()

@@ -1,17 +1,17 @@
-"""Moves jobs from a table of a database, an outbox, to the queue: in their order, and each exactly once.
+"""The relay: moves rows of an outbox table to the queue as jobs, exactly once, recording progress in marker jobs.
 
-The queue itself decides which rows have arrived, in the request that adds them. Beside the jobs it adds a marker, a job
-that is never handed out:
+Rows are moved in order. The queue itself decides which rows have arrived, in the request that adds their jobs. That
+request also adds a marker, which is a job that is never handed out. The marker
 
-    depends on the marker before it      refused as a whole if that one was deleted: `parent_not_found`
-    has a unique key made of its id      refused as a whole if it has a successor: `unique_key_taken`
-    lists the rows that came with it     so that a relay that got no answer can find out later
+    depends on the previous marker         so the request is refused if that marker was deleted: `parent_not_found`
+    has a unique key with the previous id  so the request is refused if that marker has a successor: `unique_key_taken`
+    lists the rows of its request          so a relay that got no response can find out later which rows arrived
 
-So each marker gets one successor at most, whichever relay sends it and however late its request arrives. The database
-stores the last marker in the transaction that deletes the rows. Markers are deleted in groups, when the next group has
-begun, and the oldest first: a late request could follow a marker whose successor is gone.
+So each marker gets at most one successor, whichever relay sends it and however late its request arrives. The database
+stores the id of the last marker in the transaction that deletes the rows. Markers are deleted in groups, once the next
+group has begun. The oldest go first, because otherwise a late request could follow a marker whose successor is gone.
 
-While a queue is full, its rows wait, and those of other queues go on. docs/transactions.md is the guide.
+While a queue is full, its rows wait, and the rows of other queues are still moved. docs/transactions.md is the guide.
 """
 
 from __future__ import annotations
@@ -40,24 +40,24 @@ log = logs.of(__name__)
 
 ROWS_MAX: Final = 1_000
 BYTES_MAX: Final = 1_000_000
-"""In a request, unless a single row is larger."""
+"""The most bytes of rows in one request. A single larger row is sent alone."""
 QUEUE_DEFAULT: Final = "cqueue-relay"
 LEVEL_MIN: Final = 4
-"""Nodes below this feature level would add the jobs all the same: docs/versions.md#feature-levels."""
+"""Nodes below this feature level would add the jobs even if the marker conflicts: docs/versions.md#feature-levels."""
 FULL_S: Final = 1.0
-"""Until the rows of a full queue are tried again."""
+"""How long the rows of a full queue wait before they are sent again."""
 WARNED_S: Final = 60.0
-"""Between lines in the log about full queues."""
+"""The shortest time between two warnings about full queues."""
 PASSED_MAX: Final = 10_000
-"""How many rows of full queues are passed over to find others."""
+"""The most rows that one read scans while it skips the rows of full queues."""
 DELAY_S_MAX: Final = 31_622_400
 UNUSED_S_MAX: Final = 86_400
-"""The first marker is gone after this time if no row follows it."""
+"""The first marker of a chain expires after this time, in case no rows are ever sent after it."""
 _TYPE: Final = "marker"
 _AFTER: Final = "after"
-"""Tag with the id of the marker before."""
+"""The name of the marker's tag that holds the id of the previous marker."""
 _GROUP: Final = "group"
-"""Tag with the id of the last marker before the group."""
+"""The name of the tag for markers that are deleted together. It holds the id of the last marker before the group."""
 _GROUP_MAX: Final = 100
 _MISSING: Final = frozenset(("not_found", "gone"))
 _FULL: Final = "queue_full"
@@ -75,7 +75,7 @@ _fields_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _place_in: Final = msgspec.json.Decoder(_Place).decode
 
 _Row = tuple[int, str | bytes]
-"""Its id and its job: bytes if the database does not know their encoding."""
+"""An outbox row: its id, and its job as JSON. The JSON is bytes if the database does not know the encoding."""
 
 
 class _Marker(NamedTuple):
@@ -84,7 +84,7 @@ class _Marker(NamedTuple):
 
 
 class Mover:
-    """Moves rows. queue: where the markers are."""
+    """Moves rows from the outbox table to the cluster. `queue` is the queue that holds the marker jobs."""
 
     def __init__(self, database: Database, client: Client, queue: str = QUEUE_DEFAULT) -> None:
         self._database, self._client, self._queue = database, client, queue
@@ -93,11 +93,11 @@ class Mover:
         """Queues whose rows wait until `_full_until_s`."""
         self._full_until_s = self._warned_until_s = 0.0
         self._passed = -1
-        """Up to this row, all are of full queues."""
+        """All rows up to this id belong to full queues, so the next read skips them."""
         self._last: _Marker | None = None
-        """The marker that the queue and the database had last, when the group before it was deleted."""
+        """The cached last marker, which the queue and the database both have. The group before its own is deleted."""
         self._group_left = 0
-        """How many markers its group may still get."""
+        """How many more markers may join the current group of markers, which is deleted as a whole."""
 
     @property
     def is_held_up(self) -> bool:
@@ -105,13 +105,13 @@ class Mover:
         return bool(self._full)
 
     def move(self) -> bool:
-        """Move the next rows. Returns whether there may be more now.
+        """Move the next batch of rows. Returns True if more rows may be ready, so that the caller should not wait.
 
-        False also while another relay has its turn, or the queues of all rows are full.
+        Returns False if there are no rows, if another relay holds the lock, or if the queues of all rows are full.
 
         Raises:
             CqueueError: no node took the rows.
-            Exception: one of the database.
+            Exception: the database driver raised an error.
         """
         database = self._database
         with database.turn():
@@ -123,7 +123,7 @@ class Mover:
                 return False
             last = self._find(position[0])
             if last is None:
-                self._begin(position[0])  # committed before anything follows it
+                self._begin(position[0])  # commit the first marker before any rows follow it
                 return True
             marker = self._send(last, rows)
         if marker is not None:
@@ -144,7 +144,7 @@ class Mover:
         parameters = (self._passed, PASSED_MAX if self._full else self._rows_max)
         with self._database.read(f"SELECT id, {self._database.text} {_ROWS}", parameters) as cursor:
             while True:
-                # As many as make a request, judged by those read so far. Rows may be of very different sizes.
+                # Fetch about enough rows to fill a request, judged by the rows so far, whose sizes may vary widely.
                 page = cursor.fetchmany(max(min(10 * read, BYTES_MAX * read // max(read_bytes, 1)), 1))
                 for row in page:
                     read, read_bytes = read + 1, read_bytes + len(row[1])
@@ -157,13 +157,13 @@ class Mover:
                         return rows
                     rows.append(row)
                 if not page:
-                    if self._full:  # do not spend the time with reading the same rows
+                    if self._full:  # after a slow scan, wait longer before scanning the same rows again
                         now_s = time.monotonic()
                         self._full_until_s = max(self._full_until_s, now_s + 10 * (now_s - begun_s))
                     return rows
 
     def _send(self, last: _Marker, rows: Sequence[_Row]) -> _Marker | None:
-        """Send rows, and delete those that arrived. Returns the marker that came with them."""
+        """Enqueue rows with a new marker, and delete those that arrived. Returns their marker, or None on failure."""
         jobs: list[msgspec.Raw] = []
         for row, text in rows:
             try:
@@ -197,7 +197,7 @@ class Mover:
         return marker
 
     def _leave_room(self, error: Unavailable, rows: Sequence[_Row]) -> None:
-        """If a queue is full, send fewer rows, or let those of the queue wait."""
+        """Handle a full queue: halve the batch or, for a single row, pause its queue. Other errors are raised again."""
         if error.code != _FULL:
             raise error
         self._rows_max = max(1, len(rows) // 2)
@@ -211,7 +211,10 @@ class Mover:
             log.warning("sending_failed", code=error.code, error=error.detail)
 
     def _search_fault(self, last: _Marker, rows: Sequence[int], error: Refused) -> None:
-        """After a refusal, send fewer rows, or set the only one aside, unless the marker is gone."""
+        """After a refusal, mark the faulty row with the error, or halve the batch to find that row.
+
+        Does nothing if the marker `last` is gone, which explains the refusal.
+        """
         if self._find(last.id) is None:
             return
         _, at, _ = f"{error.pointer or ''}//".split("/", 2)  # the marker is at 0
@@ -231,7 +234,7 @@ class Mover:
     # -- markers -----------------------------------------------------------------------------------
 
     def _find(self, marker: int) -> _Marker | None:
-        """The marker that the database has, if the queue has it, too. Deletes the group before its own."""
+        """Look up a marker in the queue by id, or return None if it is gone. Also deletes the previous marker group."""
         if self._last is None or self._last.id != marker:
             self._last, self._group_left = None, 0
             found = self._read(marker) if marker else None
@@ -251,7 +254,7 @@ class Mover:
             if error.code in _MISSING:
                 return None
             raise
-        # A queue in memory that was started again gives an id to another job.
+        # After a restart, an in-memory node may have given the marker's id to another job.
         return _marker_in(found) if found.queue == self._queue and found.type == _TYPE else None
 
     def _follower(self, marker: _Marker) -> Job | None:
@@ -264,7 +267,7 @@ class Mover:
         return None
 
     def _begin(self, lost: int) -> None:
-        """Add a first marker. lost: what the database has, which the queue does not know, or not any more."""
+        """Start a new chain of markers. `lost` is the database's marker id, which the queue lacks, or 0 at first."""
         if (level := self._client.cluster().level) < LEVEL_MIN:
             raise Unavailable(f"a relay needs feature level {LEVEL_MIN}, and the nodes have {level}: upgrade them all")
         first = self._client.enqueue(
@@ -291,14 +294,14 @@ class Mover:
         }
 
     def _store(self, marker: int, last: int) -> bool:
-        """Replace the last marker in the database; False if it has another one."""
+        """Replace the marker id `last` in the database with `marker`. Returns False if the stored id is not `last`."""
         parameters = (marker, last)
         changed = self._database.execute("UPDATE cqueue_outbox_position SET marker = %s WHERE marker = %s", parameters)
         return bool(changed.rowcount)
 
 
 def cursor_after(job_id: int) -> str | None:
-    """The cursor of the list of jobs after this one, as in `cqueue.web.schemas.parameters`; None: its start."""
+    """Return the cursor that lists the jobs after `job_id`, or None for 0. Mirrors `cqueue.web.schemas.parameters`."""
     return urlsafe_b64encode(str(job_id).encode()).decode().rstrip("=") if job_id else None
 
 
@@ -307,7 +310,7 @@ def _marker_in(job: Job) -> _Marker:
 
 
 def _queue_of(text: str | bytes) -> str:
-    """The queue of a row; "": it has no valid one, which the nodes refuse."""
+    """Return the queue that a row's JSON names, or "" if the row is invalid and will be refused."""
     try:
         return _place_in(text).queue
     except msgspec.DecodeError:
@@ -315,7 +318,7 @@ def _queue_of(text: str | bytes) -> str:
 
 
 def _job_in(text: str | bytes) -> msgspec.Raw:
-    """The job of a row. Raises `ValueError` if it has none."""
+    """Validate a row's text, and return it as the JSON of a job. Raises `ValueError` if the text is not a job."""
     if isinstance(text, bytes):
         try:
             text = text.decode()
@@ -334,14 +337,14 @@ def _job_in(text: str | bytes) -> msgspec.Raw:
 
 SCHEMES: Final = ("postgresql://", "postgres://", "sqlite://")
 CHANNEL: Final = "cqueue_outbox"
-"""PostgreSQL notifies of new rows there."""
+"""The channel on which PostgreSQL notifies the relay of new rows."""
 POLL_S: Final = 0.5
-"""Between looks at a database that cannot notify, or whose notification was lost."""
+"""How often to check for new rows, in case the database cannot notify or a notification was lost."""
 CONNECT_S: Final = 10
 SILENT_S: Final = 10
-"""Until a server whose machine has vanished is given up. By default, the kernel sends again for 15 minutes."""
+"""After this time without a TCP response, the database counts as gone. The kernel's default is 15 minutes."""
 HELD_S: Final = 60
-"""A relay that hangs this long loses its turn to another one."""
+"""If a relay hangs this long in a transaction, PostgreSQL ends it, so that another relay can take the lock."""
 
 _POSITION: Final = """CREATE TABLE cqueue_outbox_position (marker BIGINT NOT NULL);
 INSERT INTO cqueue_outbox_position VALUES (0);
@@ -349,31 +352,34 @@ INSERT INTO cqueue_outbox_position VALUES (0);
 
 
 class Database(Protocol):
-    """What a relay needs of a database. `cqueue.django.outbox` has one over a connection of Django."""
+    """The database interface of a relay. A turn is one round of reading rows, enqueueing them and deleting them.
+
+    `cqueue.django.outbox` implements the interface over a Django connection.
+    """
 
     text: str
-    """The column `job` as text."""
+    """The SQL expression that reads the column `job` as text."""
     lock: str
-    """Ends the SELECT that begins a turn, and finds nothing while another relay has its turn."""
+    """The locking clause for the first SELECT of a turn, which then finds no row while another relay holds the lock."""
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
         """Run a statement, with `%s` for each parameter; returns a cursor."""
 
     def read(self, sql: str, parameters: Sequence[Any]) -> AbstractContextManager[Any]:
-        """As `execute`, but the server sends only the rows that are fetched. Within a turn."""
+        """Run a query within a turn, with a cursor for which the server sends only the rows that are fetched."""
 
     def turn(self) -> AbstractContextManager[Any]:
-        """The transaction around a whole turn, if it holds up no program that writes rows."""
+        """Return the transaction around a whole turn, or a no-op if it would block programs that insert rows."""
 
     def write(self) -> AbstractContextManager[Any]:
-        """The transaction, perhaps that of the turn, that records what has arrived."""
+        """Return the transaction that records which rows have arrived, or a no-op if the turn is a transaction."""
 
     def wait(self) -> None:
         """Wait for new rows, up to `POLL_S`."""
 
 
 class SQLite:
-    """A file. Its lock would keep programs from writing, so it is not held while jobs are sent."""
+    """An outbox in an SQLite file. No lock is held while jobs are sent, because it would block all other writers."""
 
     text = "CAST(job AS TEXT)"
     lock = ""
@@ -395,40 +401,40 @@ class SQLite:
 
     @staticmethod
     def errors() -> type[Exception]:
-        """The base class of its errors."""
+        """Return the base class of the database driver's exceptions."""
         return sqlite3.Error
 
     @staticmethod
     def is_missing(error: Exception) -> bool:
-        """Whether there is no such file or table."""
+        """Whether `error` says that the database file or a table does not exist."""
         return "no such table" in str(error) or "unable to open" in str(error)
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """See `Database`."""
+        """Run a statement, with `%s` for each parameter, and return its cursor."""
         return self._connection.execute(sql.replace("%s", "?"), parameters)
 
     def read(self, sql: str, parameters: Sequence[Any]) -> AbstractContextManager[Any]:
-        """See `Database`."""
+        """Run a query, and return its cursor as a context manager."""
         return closing(self.execute(sql, parameters))
 
     def turn(self) -> AbstractContextManager[Any]:
-        """See `Database`."""
+        """Return a no-op: a round of moving rows has no transaction, which would block other writers."""
         return nullcontext()
 
     @contextmanager
     def write(self) -> Iterator[None]:
-        """See `Database`."""
+        """Run the block in a write transaction."""
         self.execute("BEGIN IMMEDIATE")
         with self._connection:
             yield
 
     def wait(self) -> None:
-        """See `Database`."""
+        """Sleep for `POLL_S`, because SQLite cannot notify of new rows."""
         time.sleep(POLL_S)
 
 
 class PostgreSQL:
-    """A server, which notifies of new rows."""
+    """An outbox in a PostgreSQL database, which notifies the relay of new rows."""
 
     text = "CAST(job AS TEXT)"
     lock = " FOR UPDATE SKIP LOCKED"
@@ -464,7 +470,7 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
 
     @staticmethod
     def errors() -> type[Exception]:
-        """The base class of its errors."""
+        """Return the base class of the database driver's exceptions."""
         require("psycopg", "a relay for PostgreSQL", "relay")
         from psycopg import Error  # noqa: PLC0415 - as above
 
@@ -472,12 +478,12 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
 
     @staticmethod
     def is_missing(error: Exception) -> bool:
-        """Whether there is no such table (SQLSTATE 42P01) or database (3D000)."""
+        """Whether `error` says that a table (SQLSTATE 42P01) or the database does not exist."""
         return getattr(error, "sqlstate", None) == "42P01" or "does not exist" in str(error)
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """See `Database`."""
-        # Errors are stored as far as the encoding of the database has their characters.
+        """Run a statement, with `%s` for each parameter, and return its cursor."""
+        # Escape the characters of an error text that the database's encoding lacks.
         codec = self._connection.info.encoding.replace("ascii", "utf-8")
         storable = [
             value.encode(codec, "backslashreplace").decode(codec) if isinstance(value, str) else value
@@ -487,34 +493,34 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
 
     @contextmanager
     def read(self, sql: str, parameters: Sequence[Any]) -> Iterator[Any]:
-        """See `Database`."""
+        """Run a query with a server-side cursor, which sends only the rows that are fetched."""
         with self._connection.cursor("cqueue_outbox") as cursor:
             yield cursor.execute(sql, parameters)
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """See `Database`."""
+        """Run one round of moving rows in a transaction, which the server ends if the relay hangs."""
         with self._connection.transaction():
             self.execute(turn_limit())
             yield
 
     def write(self) -> AbstractContextManager[Any]:
-        """See `Database`."""
+        """Return a no-op, because writes already run in the transaction that `turn` has opened."""
         return nullcontext()
 
     def wait(self) -> None:
-        """See `Database`."""
+        """Wait up to `POLL_S` for a notification of new rows."""
         for _ in self._connection.notifies(timeout=POLL_S, stop_after=1):
             pass
 
 
 def turn_limit() -> str:
-    """Ends the transaction of a PostgreSQL relay that hangs."""
+    """Return the SQL that makes PostgreSQL end this transaction if the relay hangs in it for `HELD_S` seconds."""
     return f"SET LOCAL idle_in_transaction_session_timeout = '{HELD_S}s'"
 
 
 def kind_of(url: str) -> type[SQLite | PostgreSQL]:
-    """The database of a URL. Raises `Unusable` if there is none."""
+    """Return the database class for a URL. Raises `Unusable` if the URL's scheme is not supported."""
     if not url.startswith(SCHEMES):
         raise Unusable(f"the URL of the database has to begin with {', '.join(SCHEMES)}", exit_code=2)
     return SQLite if url.startswith("sqlite:") else PostgreSQL

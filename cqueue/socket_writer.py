@@ -1,4 +1,4 @@
-"""Writes to a non-blocking socket whose other end may read slowly. What is unsent is kept as it is, not copied."""
+"""Buffers output for a non-blocking socket whose peer may read slowly, without copying the unsent rest of a write."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from typing import Any
 
 
 class SocketWriter:
-    """The output of one connection.
+    """The output buffer of one connection.
 
-    unsent_bytes: the size of what the socket has not accepted. _parts: not tried yet, and written together. _rest: what
-    remains of earlier parts.
+    unsent_bytes: how many bytes the socket has not accepted yet.
+    _parts: new output, which the next write joins and sends together.
+    _rest: the remainder of an earlier write, which is sent first.
     """
 
     __slots__ = ("_parts", "_rest", "unsent_bytes")
@@ -32,7 +33,7 @@ class SocketWriter:
         return unsent
 
     def write(self, connection: Any) -> bool:
-        """Write what the socket accepts now; whether that was all. Raises `OSError` if the connection is broken."""
+        """Write what the socket accepts now, and return whether that was all. A broken socket raises `OSError`."""
         while self.unsent_bytes:
             if not self._rest:
                 self._rest = b"".join(self._parts)

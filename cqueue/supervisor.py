@@ -39,9 +39,9 @@ log = logs.of(__name__)
 
 EXIT_CHILD_DIED: Final = 1
 WEB_STOP_S_MAX: Final = 8.2
-"""The grace period of web (8 s) plus a margin."""
+"""How long the web processes may take to stop before they are killed: their grace period (8 s) plus a margin."""
 STOP_S_MAX: Final = 9.9
-"""For the whole node. The replica has the time that web leaves, to hand over the leadership and sync its files."""
+"""How long the whole node may take to stop. The replica uses the time left after web to hand over and sync."""
 
 _SIGNALS: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGCHLD, signal.SIGHUP}
 _STOP_SIGNALS: Final = {"replica": signal.SIGUSR1, "web": signal.SIGTERM}
@@ -50,13 +50,14 @@ _BACKLOG: Final = 2048
 _POLL_S: Final = 0.1
 _RENEW_S_MIN: Final = 1.0
 _RENEW_S_MAX: Final = 60.0
-"""Between attempts to reload files that cannot be used yet; each pause is twice as long as the previous one."""
+"""The longest pause between attempts to reload unusable TLS or token files. The pause doubles after each attempt."""
 
 
 def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | None = None) -> int:
     """Run a node until a signal stops it; returns the exit code.
 
-    announce: called once, with the URL, when the node accepts requests. clock: the replica's; None: the machine's.
+    announce: called once, with the URL, when the node accepts requests.
+    clock: the clock for the replica. With None, the replica uses the machine's clock.
 
     Raises:
         Unusable: the node cannot start; the message says why.
@@ -90,7 +91,7 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
 
 @contextmanager
 def _files_may_change() -> Iterator[None]:
-    """Turn `EXIT_CONFIG` into `EXIT_NOT_YET`, so that a service manager restarts the node.
+    """Turn the exit code `EXIT_CONFIG` of errors into `EXIT_NOT_YET`, so that a service manager restarts the node.
 
     For code that runs after the settings were validated: the problem is then in the content of a file, such as a
     certificate that is not valid yet or is being replaced.
@@ -136,7 +137,7 @@ def _watch(children: dict[int, str], replica: int, web: int, renew: Callable[[],
 
 
 def _renew(settings: Settings, access: Access, web: int) -> bool:
-    """Make web reload its files, but only if all of them are usable; returns whether they are.
+    """Make the web processes reload their TLS and token files, if all are usable. Returns False if one is not.
 
     The replica needs no signal: it reads its own files for every new connection.
     """
@@ -175,7 +176,7 @@ def _check_keys(access: Access) -> int:
 
 
 def _run_in_child(body: Callable[[], int]) -> int:
-    """Run this in a child and return its exit code; the modules it imports do not stay in this process."""
+    """Run `body` in a child and return its exit code, so that the modules it imports stay out of this process."""
     return os.waitstatus_to_exitcode(os.waitpid(fork(body), 0)[1])
 
 
@@ -187,7 +188,7 @@ def _fail(children: dict[int, str], name: str, code: int) -> int:
 
 
 def _stop(children: dict[int, str], pid: int, patience_s: float) -> bool:
-    """Ask a child to stop, and kill it after `patience_s` seconds; whether it ended cleanly."""
+    """Ask a child to stop, and kill it after `patience_s` seconds. Returns whether the child ended cleanly."""
     if pid not in children:
         return False
     os.kill(pid, _STOP_SIGNALS[children[pid]])
@@ -209,7 +210,7 @@ def _stop(children: dict[int, str], pid: int, patience_s: float) -> bool:
 
 
 def _reap() -> list[tuple[int, int]]:
-    """Reap every child that ended, including orphans adopted in a container: (pid, exit code; 128 + signal)."""
+    """Reap all ended children, even adopted orphans. Returns (pid, exit code) pairs; signal N gives 128 + N."""
     ended: list[tuple[int, int]] = []
     while True:
         try:

@@ -65,13 +65,13 @@ __all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
 _HOST: Final = "127.0.0.1"
 _CONNECT_S: Final = 0.005
 _READABLE: Final = 1
-"""Of a poller of PySyncObj."""
+"""The event mask with which PySyncObj's poller watches for readable sockets."""
 
 
 class LocalQueue(Client):
     """A client of the test node, which also controls the node's clock.
 
-    address: `host:port`, for further clients of any kind.
+    `address` is the node's `host:port`, to which you can connect other clients of any kind.
     """
 
     def __init__(self, address: str, replica: _Replica) -> None:
@@ -93,9 +93,9 @@ class LocalQueue(Client):
         self._replica.advance(seconds)
 
     def run_due(self, target: App | Worker) -> None:
-        """Run all jobs of an app or a worker that are due, and those that they add, in this process.
+        """Run all due jobs of an app or a worker in this process, including the jobs that those jobs enqueue.
 
-        A job with a delay, a retry after its backoff and the next slot of a schedule are due after `advance`.
+        Delayed jobs, retries and scheduled jobs become due when you `advance` the clock to their time.
         """
         worker = target.worker() if isinstance(target, App) else target
         worker.configure(Connection((self.address,)), processes=1, max_jobs=None, max_memory_mib=None)
@@ -123,9 +123,10 @@ def queue() -> Iterator[LocalQueue]:
 
 
 def context(payload: Any = None, *, steps: Mapping[str, Any] | None = None, **fields: Any) -> RecordingContext:
-    """A context with which a test calls a handler or a task directly, without a queue.
+    """Create a job context with which a test can call a handler or a task directly, without a queue.
 
-    payload, fields: those of the job, such as `attempt=3`. steps: the results and answers that the job has already.
+    `payload` and `fields`, such as `attempt=3`, set the fields of the job. `steps` maps names to the step results and
+    answers that the job has already stored.
     """
     stored = tuple(Step(name, _as_json(value), datetime.now(UTC)) for name, value in (steps or {}).items())
     return RecordingContext(made_up_job(**{"id": 1, "payload": _as_json(payload), "steps": stored, **fields}))
@@ -136,10 +137,13 @@ def _as_json(value: Any) -> Any:
 
 
 class RecordingContext(TaskContext):
-    """Records what a handler reports. Within `with`, it is also what `cqueue.context()` returns to a task.
+    """A job context for tests, which records what a handler reports. Inside `with`, `cqueue.context()` returns it.
 
-    lines: those of the job's log. reports: the progress, as percent and note. steps: the results that were stored, as
-    JSON. A wait whose answer the job does not have raises `Suspended`, as in a worker.
+    As in a worker, waiting for an answer that the job does not have raises `Suspended`.
+
+    lines: the lines that the handler added to the job's log.
+    reports: the progress reports, as pairs of percent and note.
+    steps: the stored step results by name, as JSON values.
     """
 
     def __init__(self, job: Job) -> None:
@@ -161,7 +165,7 @@ class RecordingContext(TaskContext):
         return super()._converted(name, value, kind) if self._tokens else value
 
     def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
-        """See `Link`."""
+        """Record the pending log lines and progress reports at once, instead of sending them to a node."""
         for report in self.take_reports():
             if "log" in report:
                 self.lines += report["log"]
@@ -169,17 +173,17 @@ class RecordingContext(TaskContext):
                 self.reports.append((report.get("percent"), report.get("note")))
 
     def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:
-        """See `Link`."""
+        """Record the result of a step in `steps`, instead of sending it to a node."""
         if step.result is not None:
             self.steps[step.name] = msgspec.json.decode(step.result)
         return done(result=True)
 
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> NoReturn:
-        """See `Link`."""
+        """Raise an error, because child jobs need a worker and a queue."""
         NoWorker().gather_children(slot, job, wanted)
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
-        """See `Link`."""
+        """Return a completed future with an empty list, because a test job has no parents."""
         return done([])
 
 
@@ -189,11 +193,11 @@ class MovableClock(SystemClock):
     ahead_s = 0.0
 
     def monotonic_s(self) -> float:
-        """See `Clock`."""
+        """Return the machine's monotonic time plus the offset."""
         return super().monotonic_s() + self.ahead_s
 
     def wall_ms(self) -> int:
-        """See `Clock`."""
+        """Return the machine's wall-clock time plus the offset, in ms since the Unix epoch."""
         return super().wall_ms() + int(self.ahead_s * 1000)
 
     def now(self) -> datetime:
@@ -230,7 +234,7 @@ class _Replica:
             end.close()
 
     def advance(self, seconds: float) -> None:
-        """See `LocalQueue`."""
+        """Move the clock forward, and wait until the replica has processed everything that is due by then."""
         if seconds < 0:
             raise ValueError("seconds: the clock cannot run backwards")
         with self._time:
@@ -279,8 +283,8 @@ class _Handler(WSGIHandler):
 class _Web:
     """Serves the HTTP routes in a thread, on a free port, for the duration of a `with` statement.
 
-    gevent runs in that thread only. Nothing is monkey-patched, so the rest of the process is unaffected. address:
-    `host:port`, set on entry.
+    gevent runs in that thread only. Nothing is monkey-patched, so the rest of the process is unaffected. Entering
+    the `with` statement sets `address` to the server's `host:port`.
     """
 
     def __init__(self, settings: Settings, path: Path) -> None:

@@ -35,7 +35,7 @@ _JSON_CAUSES: Final = (
     ((b"'",), "JSON takes double quotes, not single ones"),
     ((_FENCE,), _FENCED),
 )
-"""(text at the position where the parser stopped, the cause)."""
+"""Common mistakes in JSON: the texts that may stand where the parser stopped, and the explanation for them."""
 _MALFORMED: Final = re.compile(r"JSON is malformed: (?P<what>.*) \(byte (?P<at>\d+)\)")
 _LONE_SURROGATE: Final = re.compile(
     rb"\\u[dD][89aAbB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89aAbB][0-9a-fA-F]{2})\\u[dD][c-fC-F]"
@@ -81,7 +81,7 @@ def parse_json(data: bytes, decode: Callable[[bytes], T] = msgspec.json.decode) 
 
 
 def parse_toml(data: bytes) -> dict[str, Any]:
-    """Decode a TOML document. Raises `UnreadableText` if it is none, or not UTF-8."""
+    """Decode a TOML document. Raises `UnreadableText` if `data` is not valid TOML in UTF-8."""
     text = to_text(data)
     try:
         return tomllib.loads(text)
@@ -95,7 +95,7 @@ def parse_toml(data: bytes) -> dict[str, Any]:
 
 
 def why_not_json(data: bytes, error: msgspec.DecodeError) -> str:
-    """Explain why a decoder of msgspec rejected `data` with `error`, in the form of an `UnreadableText`."""
+    """Explain why msgspec rejected `data` with `error`, as the end of a sentence: "is not JSON: ..."."""
     other_encoding = _why_not_utf8(data)
     if other_encoding is not None:
         return other_encoding
@@ -116,7 +116,7 @@ def why_not_json(data: bytes, error: msgspec.DecodeError) -> str:
 
 
 def _why_not_utf8(data: bytes) -> str | None:
-    """The message if `data` is UTF-16 or UTF-32, detected by its mark or by zero bytes at the start (RFC 4627, 3)."""
+    """Return an error message if a byte order mark or zero bytes show UTF-16 or UTF-32 (RFC 4627, 3), else None."""
     encoding = next((name for mark, name in _ENCODINGS.items() if data.startswith(mark)), None)
     if encoding is None:
         zeros = data[:4].count(0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def escaped(text: str, kept: str = "") -> str:
-    r"""Replace characters that are not printable with escapes such as `\x1b`. kept: characters to leave unchanged."""
+    r"""Replace characters that are not printable with escapes such as `\x1b`, except the characters in `kept`."""
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() or each in kept else repr(each)[1:-1] for each in text)

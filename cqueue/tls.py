@@ -1,4 +1,4 @@
-"""The PEM files for TLS on both ports, and messages for failed handshakes.
+"""The PEM files for TLS on a node's HTTP and Raft ports, and messages for failed handshakes.
 
 `cqueue.certificates` checks the content of the files. Errors name the setting and the file.
 """
@@ -22,8 +22,8 @@ _HTTP: Final = ("--tls-cert", "--tls-key", "--tls-client-ca")
 class TlsFiles(Struct, frozen=True):
     """Paths of PEM files: a certificate with its intermediates, its key, and a CA.
 
-    ca: the CA that must have signed the peer's certificate; "": the peer needs none. flags: the settings with the
-    paths.
+    ca: the CA that must have signed the peer's certificate. If it is "", the peer needs no certificate.
+    flags: the names of the three command-line flags that set the paths, for error messages.
     """
 
     cert: str
@@ -61,11 +61,11 @@ class TlsFiles(Struct, frozen=True):
             raise self.wrong(CERT, f"cannot be used with its key and CA: {error}") from error
 
     def wrong(self, which: int, what: str) -> Unusable:
-        """An error about one file. which: CERT, KEY or CA."""
+        """Return an error that names one file and its flag, and says `what` is wrong. `which` is CERT, KEY or CA."""
         return Unusable(f"{self.flags[which]}: {self._path(which)}: {what}", exit_code=EXIT_CONFIG)
 
     def read(self, which: int) -> bytes:
-        """Read one file. which: CERT, KEY or CA. Raises `Unusable` if that fails."""
+        """Read the file that `which` selects: CERT, KEY or CA. Raises `Unusable` if that fails."""
         try:
             return Path(self._path(which)).read_bytes()
         except OSError as error:

@@ -1,5 +1,5 @@
 """The Python client: `Client` blocks, `AsyncClient` awaits. docs/client.md is the guide.
 
-`operations` lists all calls. Only `sync_client` and `async_client` do I/O. The client imports no part of the server,
-and its HTTP libraries with the first request.
+`operations` lists all calls. Only `sync_client`, `async_client` and their HTTP modules do I/O. The client imports no
+part of the server, and imports its HTTP libraries only at the first request.
 """

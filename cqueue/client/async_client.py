@@ -1,4 +1,4 @@
-"""All that awaits: `AsyncClient`, its batches, and `AsyncStream`. A client may be used in several event loops."""
+"""The asyncio client: `AsyncClient`, its enqueue batching, and `AsyncStream`. Event loops may share a client."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome]]) -> T:
-    """Run the steps of a `RetryPolicy` with `send`, until there is a result."""
+    """Perform each send and pause that a `RetryPolicy` yields, and return the result of the request."""
     reply: SendOutcome | None = None
     while True:
         try:
@@ -45,7 +45,7 @@ async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome
 
 
 class Batcher:
-    """Runs the enqueues of a client by the rules of `cqueue.client.batching`. send: sends one request."""
+    """Combines concurrent enqueues into batches; see `cqueue.client.batching`. `send` sends one HTTP request."""
 
     def __init__(self, policy: RetryPolicy, send: Callable[[Send], Coroutine[Any, Any, SendOutcome]]) -> None:
         self._policy, self._send = policy, send
@@ -56,7 +56,7 @@ class Batcher:
         self._by_loop = {}
 
     async def run(self, request: Request[T]) -> T:
-        """See `AsyncClient.run`."""
+        """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
         steps, call = self._policy.attempts(request), None
         batches = self._by_loop.get(asyncio.get_running_loop()) or self._new_batches()
         is_alone = batches.begin()
@@ -69,7 +69,7 @@ class Batcher:
             batches.end(call)
 
     def _new_batches(self) -> Batches:
-        """Those of the running event loop."""
+        """Create the batches of the running event loop, and forget those of closed loops."""
         for ended in [loop for loop in list(self._by_loop) if loop.is_closed()]:
             self._by_loop.pop(ended, None)
         batches = self._by_loop[asyncio.get_running_loop()] = Batches(self._policy)
@@ -84,12 +84,12 @@ class _Call(batching.Call):
         self._woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def wake(self) -> None:
-        """See `batching.Call`."""
+        """Wake this enqueue call if it waits for its batch."""
         if not self._woken.done():
             self._woken.set_result(None)
 
     async def send(self, request: Send) -> SendOutcome:
-        """Send the batch of this call, or wait until another call has done so."""
+        """Join a batch of enqueues, send it or wait until another call has, and return this call's outcome."""
         if not self._has_joined:
             self._has_joined = True
             if self._batches.join(self, request):
@@ -114,10 +114,10 @@ class _Call(batching.Call):
 
 
 class AsyncStream(StreamOperations):
-    """Iterate over the stream to receive jobs; settle them with its methods. Use it in an `async with` statement.
+    """A WebSocket on which a node pushes jobs. Open it with `async with`, and iterate over it to receive the jobs.
 
-    A background task keeps the connection open and receives messages, another one extends the leases of jobs that wait
-    here; the callers' tasks wait on a condition.
+    Report on the jobs with methods such as `conclude_many`. One background task keeps the connection open and receives
+    messages, and a second task extends the leases of buffered jobs. The callers' tasks wait on a condition.
     """
 
     def __init__(self, protocol: StreamProtocol, http: Http) -> None:
@@ -128,7 +128,7 @@ class AsyncStream(StreamOperations):
         self._lease_keeper: asyncio.Task[None] | None = None
 
     async def run(self, call: Request[T]) -> T:
-        """Run the request of one of the operations; see `AsyncClient.run`."""
+        """Send a request over the WebSocket, with retries, and return its result. Raises like `AsyncClient.run`."""
         return await drive(self._protocol.policy.attempts(call), self._send)
 
     async def __aenter__(self) -> Self:
@@ -154,7 +154,7 @@ class AsyncStream(StreamOperations):
         return job
 
     async def close(self) -> None:
-        """Close the connection. Jobs not taken yet return to the queue; the others stay leased for `grace_seconds`."""
+        """Close the stream. Buffered jobs return to the queue; jobs that you took stay leased for `grace_seconds`."""
         self._protocol.is_closed = True
         await self._notify()
         if self._keeper is None or self._lease_keeper is None:
@@ -211,7 +211,7 @@ class AsyncStream(StreamOperations):
                 await asyncio.sleep(pause_s)
 
     async def _keep_leases(self) -> None:
-        """Extend the leases of jobs that wait here for long."""
+        """Keep extending the leases of buffered jobs, which the caller has not taken yet."""
         waiting = self._protocol.jobs
         while True:
             await asyncio.sleep(waiting.look_s)
@@ -225,13 +225,13 @@ class AsyncStream(StreamOperations):
             await self._release_dropped()
 
     async def _release_dropped(self) -> None:
-        """Release jobs that were not taken. If no node answers now, their leases end."""
+        """Release the jobs that were dropped from the buffer. If no node answers, their leases simply expire."""
         waiting = self._protocol.jobs
         dropped = waiting.dropped
         try:
             await self._release(waiting.take_dropped())
         except asyncio.CancelledError:
-            waiting.dropped += dropped  # `close` cancels this, and releases them then
+            waiting.dropped += dropped  # `close` has cancelled this task, and will release these jobs itself
             raise
 
     async def _release(self, request: Request[Any] | None) -> None:
@@ -250,7 +250,7 @@ class AsyncStream(StreamOperations):
                 while True:
                     protocol.receive(await connection.recv())
                     await self._notify()
-        except Exception as error:  # noqa: BLE001 - `connection_ended` sorts them
+        except Exception as error:  # noqa: BLE001 - `connection_ended` classifies the error
             protocol.connection_ended(error)
 
 
@@ -326,15 +326,15 @@ class AsyncClient(Base):
             await asyncio.sleep(reader.pause_s())
 
     def stream(self, *, credit: int = CREDIT_DEFAULT, **wanted: Unpack[StreamOptions]) -> AsyncStream:
-        """Open a WebSocket on which the node pushes jobs, and which also enqueues and settles them.
+        """Open a WebSocket on which the node pushes jobs, and on which you can enqueue, conclude or fail jobs.
 
-        credit: how many jobs the stream may hold at once; 0: no jobs are pushed.
+        `credit` is how many unsettled jobs the stream may hold at once. With 0, the node pushes no jobs.
         """
         return AsyncStream(StreamProtocol(self._policy, credit, wanted), self._http)
 
 
 async def pages(read: Callable[[str | None], Awaitable[AnyPage]]) -> AsyncGenerator[AnyPage, None]:
-    """All pages of a list. read: reads the page at this cursor."""
+    """Yield all pages of a list. `read` fetches the page at a cursor, or the first page for None."""
     page = await read(None)
     yield page
     while page.next is not None:

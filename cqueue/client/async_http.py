@@ -24,12 +24,12 @@ _OK: Final = 200
 
 
 class Connection(asyncio.BufferedProtocol):
-    """One transport of a pool.
+    """One HTTP connection to a node, as an asyncio protocol.
 
-    idle_s: since when it has been in the pool, on the monotonic clock.
-    _until_s: when the present `read` times out, on the clock of the event loop.
-    _timer: checks that limit at `_timer_s`. It stays between requests, and is set again when it fires too early,
-    because a new timer for each request costs much CPU time.
+    idle_s: when the connection was returned to the pool, on the monotonic clock.
+    _until_s: when the current `read` times out, on the clock of the event loop.
+    _timer: checks that timeout at the time `_timer_s`. The timer is kept between requests, and is set again when it
+        fires too early, because a new timer for each request costs much CPU time.
     """
 
     transport: asyncio.Transport
@@ -60,7 +60,7 @@ class Connection(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, size: int) -> None:
-        """Read what has arrived. A reader of events that falls behind must not make this process buffer them all."""
+        """Parse received data. Pause reading while no task waits, so that a slow event reader fills no buffer."""
         self.responses.feed(bytes(self._buffer[:size]))
         if not self._wake() and not self.responses.is_over:
             self._is_paused = True
@@ -75,17 +75,17 @@ class Connection(asyncio.BufferedProtocol):
         self._wake()
 
     def eof_received(self) -> None:
-        """See `asyncio.Protocol`. The transport would first wait until it has written all of the request."""
+        """Abort the connection when the node closes it. A normal close would first write the rest of the request."""
         self.transport.abort()
 
     def is_usable(self) -> bool:
-        """Whether an idle connection can carry a request. The event loop may not have noticed yet that it has ended."""
+        """Whether this idle connection can carry a request. Polls the socket, as the loop may not have seen a close."""
         if not self.responses.is_reusable or self.transport.is_closing():
             return False
         return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not is_readable(self._descriptor)
 
     def read(self, answer_s: float) -> Awaitable[None]:
-        """Wait for the next part of the response. answer_s: for how long the node may neither read nor write."""
+        """Wait for more of the response. The request fails if the node neither reads nor writes for `answer_s`."""
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
@@ -124,8 +124,9 @@ class Connection(asyncio.BufferedProtocol):
 class _Pool:
     """The connections of one event loop.
 
-    open: all connections. idle: by node, the one that was used last at the end. buffer: receives the data of each
-    connection, which copies the data at once.
+    open: all connections, busy or idle.
+    idle: the idle connections of each node, with the most recently used one last.
+    buffer: the receive buffer, which all connections can share because each copies its data out at once.
     """
 
     def __init__(self) -> None:
@@ -135,7 +136,7 @@ class _Pool:
         self.closer = _closing(self.open)
 
     def take(self, node: str) -> Connection | None:
-        """An idle connection to this node, if there is one."""
+        """Remove and return a usable idle connection to the node, or None if there is none."""
         idle = self.idle.get(node)
         while idle:
             connection = idle.pop()
@@ -146,24 +147,24 @@ class _Pool:
 
 
 async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
-    """Close connections together with this generator; an event loop closes its generators (`shutdown_asyncgens`)."""
+    """Close the connections when this generator is closed, which its event loop does in `shutdown_asyncgens`."""
     loop = asyncio.get_running_loop()
     try:
         yield
     finally:
         for connection in list(connections):
-            with suppress(RuntimeError):  # the loop was closed without that, so the garbage collector has to do it
+            with suppress(RuntimeError):  # the loop is closed already, so the garbage collector closes the socket
                 connection.transport.abort()
         while connections and not loop.is_closed():  # noqa: ASYNC110 - a socket is closed within two iterations
             await asyncio.sleep(0)
 
 
 _inherited: Final[list[object]] = []
-"""The pools of the process that this one was forked from. To close them would call the event loop of the parent."""
+"""Keeps the pools inherited in a fork from being garbage-collected: closing them would use the parent's event loop."""
 
 
 class Http:
-    """Connections to all nodes. tls: certificates to use and to trust."""
+    """Sends HTTP requests to the nodes, over pooled connections. `tls` names the certificates to use and to trust."""
 
     def __init__(self, tls: Tls) -> None:
         self.tls, self._context = tls.context, tls.context_once()
@@ -171,7 +172,7 @@ class Http:
         call_after_fork(Http._forget, self)
 
     def _forget(self) -> None:
-        """Drop all connections, without closing them."""
+        """After a fork, drop the parent's connections without closing them."""
         _inherited.append(self._pools)
         self._pools = {}
 
@@ -236,11 +237,11 @@ class Http:
                 await pool.closer.aclose()
 
     async def _new_pool(self) -> _Pool:
-        """Make the pool of the running event loop, and end those of loops that have ended."""
+        """Create the connection pool of the running event loop, and close the pools of closed loops."""
         pool = self._pools[asyncio.get_running_loop()] = _Pool()
         await anext(pool.closer)
         for loop in list(self._pools):
-            # Other threads do the same, so only one of them gets a pool.
+            # Other threads may clean up at the same time; `pop` gives each pool to only one thread.
             if loop.is_closed() and (ended := self._pools.pop(loop, None)) is not None:
                 await ended.closer.aclose()
         return pool
@@ -281,7 +282,7 @@ class Http:
 
 
 async def _resolve(address: wire.Address) -> list[str]:
-    """The IP addresses of a node. Only a name needs a thread for that."""
+    """Return the IP addresses of a node. A literal address skips the DNS lookup, which would need a thread."""
     with suppress(ValueError):
         return [str(ip_address(address.host))]
     found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)

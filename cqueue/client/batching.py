@@ -1,15 +1,16 @@
-"""Joins the enqueues that threads or tasks make at the same time into batches. Does no I/O.
+"""Combines concurrent enqueue calls into batches; one call of a batch sends the request for all. Does no I/O.
 
-Up to `CALLS_MAX` calls at a time are sent as they are. Further ones form a batch, which is one request with the jobs of
-all. The call that opened it sends it, and its `RetryPolicy` decides about retries; the others wait:
+Up to `CALLS_MAX` concurrent calls are sent on their own. Further calls form a batch, which is one request with all
+their jobs. The call that opened the batch sends it, and that call's `RetryPolicy` decides on retries. The other calls
+wait:
 
-    reply to the batch       next step
-    2xx                      each call gets its part of the answer
-    refused                  the batch is halved until the job at fault is alone, and its call gets its own error; each
-                             half is for other queues, as those of several clusters cannot share a request
+    outcome of the request   next step
+    2xx                      each call gets its part of the response
+    refused                  the batch is halved until the job at fault is alone, and its call gets its own error; jobs
+                             are first sorted by queue, because queues of different clusters cannot share a request
     anything else            the policy of the sending call repeats the same request, or gives up
 
-When the sending call gives up or is interrupted, the next one continues with the same request and idempotency key.
+When the sending call gives up or is interrupted, the next call continues with the same request and idempotency key.
 """
 
 from __future__ import annotations
@@ -31,19 +32,19 @@ if TYPE_CHECKING:
     import asyncio
 
 CALLS_MAX: Final = 4
-"""Calls that are sent on their own at a time."""
+"""Up to this many concurrent enqueues are sent as separate requests; further enqueues are batched."""
 JOBS_MAX: Final = 1_000
-"""Jobs in a batch. Larger batches are hardly faster, and delay the requests of other clients."""
+"""The most jobs in a batch. Larger batches are hardly faster, and delay the requests of other clients."""
 BYTES_MAX: Final = 1_000_000
-"""Size of a batch. By default, nodes and many proxies accept 1 MiB."""
+"""The largest body of a batch. By default, nodes and many proxies accept 1 MiB."""
 JOB_BYTES_MAX: Final = 65_536
-"""Larger jobs are sent on their own: a batch would save them little, and they would delay the others."""
+"""Larger jobs are sent on their own: a batch would save them little, and they would delay smaller jobs."""
 
 _OK: Final = range(200, 300)
 _FULL: Final = frozenset(("queue_full", "keys_full"))
 """Errors that a smaller batch may avoid."""
 _SHARED: Final = retry.MISDIRECTED | {"unauthenticated", "invalid_token"}
-"""Refusals that do not depend on the jobs."""
+"""Error codes that no single job causes, so that splitting the batch would not help."""
 
 _read_one: Final = jobs.enqueue().read
 _read_many: Final = jobs.enqueue_many(()).read
@@ -58,7 +59,7 @@ _decode: Final = msgspec.json.Decoder(_Job).decode
 
 
 def is_enqueue(call: Request[Any]) -> bool:
-    """Whether a request enqueues one job, without a key of the caller."""
+    """Whether a request enqueues a single job, and the caller has given it no idempotency key."""
     return call.read is _read_one and call.key is None and call.again is RetryMode.WITH_KEY
 
 
@@ -76,10 +77,11 @@ def fits(call: Request[Any]) -> bool:
 
 
 class Call:
-    """An enqueue in a batch.
+    """One caller's enqueue, as a member of a batch.
 
-    batch: the one that this call sends, or an empty one. reply: the next reply for its policy. waits: whether it waits
-    for one of both.
+    batch: the batch that this call has to send, or an empty batch.
+    reply: the `SendOutcome` that the call's retry policy gets next.
+    waits: whether the call is waiting for an outcome, or for a batch to send.
     """
 
     def __init__(self) -> None:
@@ -89,20 +91,22 @@ class Call:
         self.body = b""
 
     def wake(self) -> None:
-        """End the wait. May be called repeatedly, and before the wait begins."""
+        """Wake this call if it waits for its batch. May be called repeatedly, and before the wait begins."""
         raise NotImplementedError
 
     def take_reply(self) -> SendOutcome | None:
-        """The next reply for the policy; None: this call has a batch to send."""
+        """Remove and return the call's `SendOutcome`. None means that the call has to send its batch first."""
         reply, self.reply = self.reply, None
         return reply
 
 
 class Batch:
-    """Calls whose jobs are sent in one request.
+    """Enqueue calls whose jobs are sent in one request.
 
-    size: of the request, in bytes. reply: what the next call receives if it has to take over now. sent: the same for a
-    request that is under way. in_doubt: the request may have taken effect.
+    size: the size of the request body, in bytes.
+    reply: the `SendOutcome` that a waiting call gets if it has to take over from the sending call now.
+    sent: the asyncio task of a request in flight, which a call that takes over continues to await.
+    in_doubt: whether an earlier attempt of the request may have taken effect.
     """
 
     def __init__(self, calls: list[Call], node: str, size: int = 0) -> None:
@@ -118,9 +122,9 @@ class Batch:
         return [call for call in self.calls if call.waits or call is sender]
 
     def request(self, sender: Call, own: Send) -> Send:
-        """The request for all jobs, the same at each attempt. It has the key of the call that sent it first.
+        """Build the request with all jobs. Each retry has the same body, and the first sender's idempotency key.
 
-        own: the request of `sender` for its job and the next node.
+        `own` is the request that `sender` would send for its job alone, addressed to the node to try next.
         """
         if not self._body:
             self.calls = self.remaining(sender)
@@ -135,7 +139,7 @@ _NONE: Final = Batch([], "")
 
 
 class Batches:
-    """The batches of a client, or of one of its event loops. Threads may share it."""
+    """Assigns the enqueue calls of a client, or of one event loop, to batches. Thread-safe."""
 
     def __init__(self, policy: RetryPolicy) -> None:
         self._policy = policy
@@ -148,13 +152,13 @@ class Batches:
         self._open: Batch | None = None
 
     def begin(self) -> bool:
-        """Count a call, until `end`. Returns whether it is to be sent on its own."""
+        """Count a call as running until `end`. Returns True if the call should be sent alone instead of batched."""
         with self._lock:
             self._calls += 1
             return self._open is None and self._calls <= CALLS_MAX
 
     def join(self, call: Call, request: Send) -> bool:
-        """Add a call to the open batch. Returns whether it opened a new one, which it has to close and send."""
+        """Add a call to the open batch. Returns True if the call started a new batch, which it must close and send."""
         call.body = request.body or b"{}"
         size = len(call.body) + 1
         with self._lock:
@@ -178,7 +182,7 @@ class Batches:
                 self._open = None
 
     def receive(self, call: Call, reply: SendOutcome, node: str) -> None:
-        """Process the reply to the batch of this call. Without a reply afterwards, the call has another one to send."""
+        """Distribute the outcome of the batch that `call` sent, or halve a refused batch so that `call` sends again."""
         batch = call.batch
         if len(batch.calls) > 1:
             answers = _answers_of(reply, len(batch.calls))
@@ -191,7 +195,7 @@ class Batches:
         batch.reply = call.reply = reply
 
     def end(self, call: Call | None = None) -> None:
-        """Must be called when a call ends for any reason. call: if it was in a batch; the next call takes over."""
+        """Stop counting a call, however it ended. Pass `call` if it was batched, so that a waiting call takes over."""
         with self._lock:
             self._calls -= 1
             if call is not None:
@@ -211,7 +215,7 @@ class Batches:
                 if call.waits:
                     call.waits = False
                     call.wake()
-            # Last: if this thread is interrupted before, another call takes over.
+            # This comes last, so that another call takes over the batch if this thread is interrupted earlier.
             sender.batch = _NONE
 
     def _may_halve(self, batch: Batch, reply: SendOutcome, node: str) -> bool:
@@ -247,7 +251,7 @@ class Batches:
 
 
 def _answers_of(reply: SendOutcome, count: int) -> list[Response]:
-    """The answer to each call, from that to the batch; empty if the batch failed."""
+    """Split the response to a batch into one `Response` for each call. Returns an empty list if the batch failed."""
     if not isinstance(reply, Response) or reply.status not in _OK:
         return []
     try:

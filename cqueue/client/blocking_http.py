@@ -29,7 +29,7 @@ _ARRIVED_S: Final = 0.05
 
 
 class Connection:
-    """One socket. idle_s: since when it has been in the pool, on the monotonic clock."""
+    """One HTTP connection to a node. `idle_s` is when it was returned to the pool, on the monotonic clock."""
 
     __slots__ = ("__weakref__", "_answer_s", "idle_s", "responses", "socket")
 
@@ -40,7 +40,7 @@ class Connection:
         finalize(self, connected.close).atexit = False
 
     def write(self, data: bytes, answer_s: float) -> None:
-        """Send a request. answer_s: how long the node may stay silent from now on."""
+        """Send a request. From now on, it fails if the node stays silent for `answer_s` seconds."""
         self.responses.begin()
         try:
             if answer_s != self._answer_s:
@@ -71,7 +71,7 @@ class Connection:
 
 
 class Http:
-    """Connections to all nodes. tls: certificates to use and to trust."""
+    """Sends HTTP requests to the nodes, over pooled connections. `tls` names the certificates to use and to trust."""
 
     def __init__(self, tls: Tls) -> None:
         self.tls, self._context = tls.context, tls.context_once()
@@ -79,7 +79,7 @@ class Http:
         call_after_fork(Http._forget, self)
 
     def _forget(self) -> None:
-        """Drop all connections. Closing the copy of a socket sends nothing, so the parent can go on with it."""
+        """After a fork, drop the parent's connections. Closing a copied socket does not disturb the parent."""
         self._idle = {}
 
     def send(self, request: Send) -> SendOutcome:
@@ -92,7 +92,7 @@ class Http:
                 return connection
             connection.read_all()
         except BaseException as error:
-            # Such as a time limit of this thread.
+            # The call was interrupted, for example by a time limit of this thread.
             if isinstance(connection, Connection):
                 connection.socket.close()
             if not isinstance(error, ValueError) and (release := release_of(request)):

@@ -17,7 +17,7 @@ def cluster() -> Request[Cluster]:
 
 
 def add_member(node: str, *, wait: Seconds = 120.0) -> Request[Members]:
-    """Add the node at `host:port` to the cluster. wait: how many seconds it may take to catch up."""
+    """Add the node at `host:port` to the cluster. The node has `wait` seconds to catch up with the log."""
     wait_s = seconds_of(wait)
     return Request("POST", "/cluster/members", reader(Members), encode({"id": node, "wait": wait_s}), wait_s=wait_s)
 
@@ -28,11 +28,11 @@ def remove_member(node: str) -> Request[Members]:
 
 
 def transfer_leadership(to: str | None = None) -> Request[Members]:
-    """Move leadership to a member; default: the other member whose log is most up to date."""
+    """Make the member `to` the leader. By default, the follower with the most up-to-date log is chosen."""
     return Request("POST", "/cluster/transfer", reader(Members), encode(without_none({"to": to})), RetryMode.NEVER)
 
 
 def verify(*, wait: Seconds = 30.0) -> Request[Verdict]:
-    """Compare the state of all members. wait: how many seconds they have to respond."""
+    """Check that all members have the same state. The members have `wait` seconds to respond."""
     wait_s = seconds_of(wait)
     return Request("POST", "/cluster/verify", reader(Verdict), encode({"wait": wait_s}), wait_s=wait_s)

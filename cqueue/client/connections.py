@@ -1,4 +1,4 @@
-"""What the connections of both clients need: certificates, and a reset after a fork.
+"""Connection helpers that the blocking and the asyncio client share: TLS certificates, and a reset after a fork.
 
 A forked process drops the connections of its parent and opens its own. Otherwise both would read from one socket, and
 could receive each other's responses.
@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 
 
 class Tls(NamedTuple):
-    """Paths of PEM files.
+    """The paths of the client's PEM files for TLS.
 
-    ca_file: CA certificates to trust; None: the system's. cert_file: the client certificate; None: none. key_file: its
-    private key; None: the key is in `cert_file`.
+    ca_file: the CA certificates to trust. With None, the system's certificates are trusted.
+    cert_file: the client certificate. With None, the client presents no certificate.
+    key_file: the certificate's private key. With None, the key is read from `cert_file`.
     """
 
     ca_file: str | None = None
@@ -30,7 +31,7 @@ class Tls(NamedTuple):
     key_file: str | None = None
 
     def context(self) -> SSLContext | None:
-        """The TLS context for connections; None: use the library's default.
+        """Create a TLS context from the files. Returns None if no file is set, so that the default context applies.
 
         Raises:
             OSError: a file cannot be used.
@@ -56,7 +57,7 @@ class Tls(NamedTuple):
 
 
 def why_failed(error: Exception) -> str:
-    """What an error of a socket means, without the numbers that Python adds."""
+    """Describe a socket error in words, without the error number that Python adds."""
     if isinstance(error, ConnectionError) and (text := sockets.text_of(error)):
         return text
     return getattr(error, "strerror", None) or str(error) or "timed out"

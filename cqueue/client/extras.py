@@ -9,10 +9,10 @@ from importlib.util import find_spec
 
 
 class NotInstalled(ModuleNotFoundError):
-    """A library is missing that only a part of the client needs."""
+    """An optional library is missing, which only some features of the client need."""
 
 
 def require(library: str, user: str, extra: str) -> None:
-    """Check that `library` can be imported, without importing it. user: what needs it. extra: installs it."""
+    """Raise `NotInstalled` if `library` is missing. The message names the feature `user` and the pip `extra`."""
     if find_spec(library) is None:
         raise NotInstalled(f"{user} needs {library}: pip install 'cqueue-client[{extra}]'", name=library)

@@ -1,8 +1,9 @@
 """The fields of a job: what an enqueue can set (`JobOptions`), and what answers show (`Job`).
 
-This is the declaration for both sides: nodes make the structs of requests and answers from it, and `cqueue enqueue` its
-options. `RunOptions` are those that a schedule's job has, too. A text that the queue only carries from the producer to
-the consumer needs a line there with its length and an example, one in `Job`, and two in `cqueue.core.jobs`.
+Client and server share these declarations: nodes derive their request and response structs from them, and
+`cqueue enqueue` derives its options. The job of a schedule also has the `RunOptions`. To add a text field that the
+queue only carries from producer to consumer, declare it in `RunOptions` with its length and an example, in `Job`, and
+in `Options` and `Details` of `cqueue.core.jobs`.
 
 Times are aware datetimes in UTC; payloads and results are Python values. Fields that do not apply are None or empty.
 Unknown fields are ignored, because a newer node may send more.
@@ -22,14 +23,14 @@ from cqueue.client.request import Seconds, WholeSeconds
 Status = Literal["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]
 
 FINISHED: Final[frozenset[str]] = frozenset(("CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"))
-"""Final statuses; only a redrive leaves one of them."""
+"""The final statuses. A job leaves them only if it is redriven, that is, started again on request."""
 
 
 # -- requests --------------------------------------------------------------------------------------
 
 
 class Attribute(Struct, frozen=True):
-    """A value that the producer attached to a job; see `AttributeOptions`. That of `Binary` is Base64."""
+    """A typed value that the producer attached to a job. For the data type `Binary`, `value` is Base64."""
 
     data_type: str
     value: str
@@ -39,9 +40,9 @@ class BackoffOptions(TypedDict, total=False):
     """How long a job waits after a failed attempt."""
 
     kind: Literal["fixed", "linear", "exponential"]
-    """After the n-th failed attempt: `seconds`, n times `seconds`, or `seconds` doubled n-1 times."""
+    """The wait after the n-th failure: `seconds` (fixed), n times that (linear), or doubled n-1 times (exponential)."""
     seconds: Seconds
-    """See `kind`; default 1."""
+    """The wait after the first failed attempt, from which `kind` derives later waits; default 1."""
     cap_seconds: Seconds
     """The longest wait; default an hour."""
     jitter: Annotated[int, Meta(ge=0, le=100)]
@@ -54,18 +55,18 @@ class AttributeOptions(TypedDict):
     data_type: str
     """`String`, `Number` or `Binary`, also with a label, such as `Number.price`."""
     value: str | bytes
-    """The value; of `Binary`, bytes or their Base64."""
+    """The value. For the data type `Binary`, give bytes or their Base64."""
 
 
 TYPE_DEFAULT: Final = "NOT_TIME_CRITICAL"
-"""The type of jobs without one."""
+"""The type of a job that was enqueued without a type."""
 
 
 class Position(TypedDict):
     """Refers to an earlier job of the same request, by its position from 0."""
 
     position: int
-    """Counted from 0."""
+    """The index of the earlier job in the request, counted from 0."""
 
 
 class RunOptions(TypedDict, total=False):
@@ -82,19 +83,19 @@ class RunOptions(TypedDict, total=False):
     unique_key: str
     """Add nothing while another job of the queue holds this key."""
     unique_scope: Literal["queued", "unfinished"]
-    """How long the job holds its unique key: until it finishes, or until it is handed out; default: unfinished."""
+    """Hold the unique key until the job is handed out (queued) or finished (unfinished); default: unfinished."""
     unique_seconds: Seconds
-    """Hold the unique key for this time instead, whatever happens to the job."""
+    """Hold the unique key for this time after the enqueue, whatever happens to the job; replaces `unique_scope`."""
     tags: Mapping[str, str]
     """Tags to select the job by, up to 16."""
     fairness_key: str
     """Key for fair scheduling: jobs with different keys take turns."""
     shared_limit: str
-    """Limit that the job shares with jobs of other queues."""
+    """Name of a concurrency or rate limit that the job shares with jobs of other queues."""
     limit_weight: Annotated[int, Meta(ge=1, le=1_000)]
     """Units of the shared limit that the job uses; default: 1."""
     limit_key: str
-    """Key for the limits that a queue sets per key."""
+    """Key that groups jobs for the queue's per-key limits on concurrency and rate."""
     order_key: str
     """Key for strict order: jobs with the same key run one at a time."""
     attributes: Mapping[str, AttributeOptions | Attribute]
@@ -122,9 +123,9 @@ class JobOptions(_CommonOptions, total=False):
     on_parent_failure: Literal["cancel", "run", "block"]
     """What to do if one of `depends_on` fails: cancel this job, run it, or keep it blocked; default: cancel."""
     unique_replace: bool
-    """If a waiting job holds the unique key, give it this payload and delay."""
+    """If a waiting job holds the unique key, replace that job's payload and delay with the new ones."""
     unique_max_wait_seconds: Seconds
-    """With `unique_replace`, longest time that such a job is delayed, from its creation."""
+    """With `unique_replace`, longest time that replacements may delay the waiting job, counted from its creation."""
 
 
 class NewJob(JobOptions, total=False):
@@ -135,7 +136,7 @@ class NewJob(JobOptions, total=False):
 
 
 class Template(_CommonOptions, total=False):
-    """The job that a schedule enqueues for each slot."""
+    """The job that a schedule enqueues at each of its scheduled times."""
 
     payload: Any
     """Any JSON value, or an object that msgspec can encode."""
@@ -150,9 +151,9 @@ class Progress(Struct, frozen=True):
     at: datetime
     """When it was reported."""
     percent: int | None = None
-    """0 to 100."""
+    """How much of the work is done, from 0 to 100."""
     note: str | None = None
-    """A description."""
+    """The progress in words."""
 
 
 class FailedAttempt(Struct, frozen=True):
@@ -165,13 +166,13 @@ class FailedAttempt(Struct, frozen=True):
     at: datetime
     """When it ended."""
     error: str | None = None
-    """What the consumer reported."""
+    """The error text that the consumer reported."""
     consumer: str | None = None
     """The name of the consumer."""
 
 
 class Step(Struct, frozen=True):
-    """A named value that a job keeps, so that its next consumer goes on from there."""
+    """A named checkpoint stored with a job, from which the job's next consumer continues."""
 
     name: str
     """Its name."""
@@ -180,13 +181,13 @@ class Step(Struct, frozen=True):
     at: datetime
     """When it was stored."""
     attempt: int = 0
-    """The attempt that stored it; 0: it is an answer, or the time to wait for it was over."""
+    """The attempt that stored the step. It is 0 if the step is an answer from outside, or the timeout of a wait."""
     timed_out: bool = False
-    """Whether the time to wait for an answer was over. The value is then null."""
+    """Whether the job's wait for an answer timed out. The value is then null."""
     with_errors: bool = False
     """Whether the consumer that stored this result also stores the errors of steps."""
     has_children: bool = False
-    """Whether the value has the ids of children, as pairs of a first and a last id."""
+    """Whether the step spawned child jobs. The value then lists their ids as ranges of a first and a last id."""
 
     @property
     def value_json(self) -> bytes:
@@ -195,7 +196,7 @@ class Step(Struct, frozen=True):
 
 
 class StepError(Struct, frozen=True):
-    """The error of a step, after which the consumer went on."""
+    """An error that one step of a job raised, and after which the consumer continued the job."""
 
     name: str
     """The name of the step."""
@@ -210,7 +211,7 @@ class StepError(Struct, frozen=True):
 
 
 class Wait(Struct, frozen=True):
-    """A sleep, or a wait for an answer, that has begun and not ended."""
+    """A job's current sleep, or its current wait for an answer from outside."""
 
     names: tuple[str, ...]
     """The first answer under one of these names ends the wait."""
@@ -222,7 +223,7 @@ class Job(Struct, frozen=True):
     """A job as it was when the node responded."""
 
     id: int
-    """Counts jobs from 1, in the order in which they were accepted."""
+    """The job's number. Jobs are numbered from 1, in the order in which they were accepted."""
     type: str
     """The kind of work, by which consumers choose jobs."""
     status: Status
@@ -236,11 +237,11 @@ class Job(Struct, frozen=True):
     created_at: datetime
     """When it was accepted."""
     attempt: int
-    """How often it was handed out, since its last redrive and without releases."""
+    """How often the job was handed out since its enqueue or last redrive. Released attempts do not count."""
     max_attempts: int
     """How often it may be handed out, apart from `uncounted_attempts`."""
     lease_token: int | None = None
-    """Proves that you hold the job, and fences off earlier holders: it only grows."""
+    """The fencing token, which proves that you hold the job. Each new lease has a higher token."""
     lease_expires_at: datetime | None = None
     """Until when the consumer holds it."""
     consumer: str | None = None
@@ -252,27 +253,27 @@ class Job(Struct, frozen=True):
     run_at: datetime | None = None
     """When it can be handed out, at the earliest."""
     slot_at: datetime | None = None
-    """The slot of the schedule that enqueued it."""
+    """For a job that a schedule enqueued, the scheduled time that the job is for."""
     expires_at: datetime | None = None
     """When it expires, unless a consumer holds it then."""
     cancel_requested: bool = False
-    """Whether its consumer should stop."""
+    """Whether the job was cancelled while leased, so that its consumer should stop."""
     unique_key: str | None = None
-    """No other job of its queue holds this key."""
+    """The key that prevents duplicates: while this job holds it, no other job of the queue can."""
     tags: dict[str, str] = {}
     """Names and values to select jobs by."""
     progress: Progress | None = None
-    """What the consumer reported last in this attempt."""
+    """The latest progress that the consumer reported in this attempt."""
     errors: tuple[FailedAttempt, ...] = ()
     """The unsuccessful attempts, oldest first."""
     steps: tuple[Step, ...] = ()
-    """The values that it keeps for its next consumer, in the order in which they were stored."""
+    """The checkpoints that the job keeps for its next consumer, in the order in which they were stored."""
     waiting_for: str | None = None
-    """The step for which it waits, until `run_at` at the latest."""
+    """The name of the step that the job waits for. The wait ends at `run_at` at the latest."""
     fairness_key: str | None = None
     """Jobs with different keys take turns."""
     limit_key: str | None = None
-    """Groups jobs for the limits by key of their queue."""
+    """The key that groups jobs for the queue's per-key limits on concurrency and rate."""
     shared_limit: str | None = None
     """The limit that it shares with jobs of other queues."""
     limit_weight: int | None = None
@@ -280,27 +281,27 @@ class Job(Struct, frozen=True):
     depends_on: tuple[int, ...] = ()
     """Ids of the jobs that have to be concluded first."""
     on_parent_failure: Literal["cancel", "run", "block"] | None = None
-    """What happens if one of these fails."""
+    """What happens to this job if a job in `depends_on` fails."""
     order_key: str | None = None
     """Jobs with the same key run one at a time, in order."""
     attributes: dict[str, Attribute] = {}
     """Values beside the payload, by name."""
     dead_letter_source: str | None = None
-    """The queue that moved it to its dead-letter queue."""
+    """For a job in a dead-letter queue, the queue that the job came from."""
     last_error: str | None = None
-    """The line that names the newest error, in lists without payloads."""
+    """The main line of the newest error. Set only in lists that were requested without payloads."""
     cancelled_dependents: int = 0
-    """After a cancel: how many other jobs are cancelled because they depend on it."""
+    """In the response to a cancel: how many other jobs were cancelled because they depend on this job."""
     step_errors: tuple[StepError, ...] = ()
-    """The errors of steps after which its consumer went on."""
+    """The errors that steps raised, and after which the consumer continued the job."""
     waits: tuple[Wait, ...] = ()
-    """All of its waits that have begun and not ended."""
+    """The job's sleeps and waits for answers that have begun and not ended."""
     uncounted_attempts: int = 0
     """How many attempts no longer count for `max_attempts`, because a step has stored a result since."""
     parent_id: int | None = None
-    """The job whose child it is."""
+    """For a child job, the id of the job that spawned it."""
     enqueued: tuple[int, ...] = ()
-    """After a report with `enqueue`: the ids of those jobs."""
+    """In the response to a conclude, release or progress with `enqueue`: the ids of the added jobs."""
 
     @property
     def payload_json(self) -> bytes:

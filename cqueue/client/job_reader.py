@@ -1,9 +1,9 @@
-"""Decodes responses with jobs or schedules, and has the errors about jobs. Those about requests are in `cqueue.errors`.
+"""Decodes responses that contain jobs or schedules, and defines the exceptions about a job's result or values.
 
 A value that Python cannot represent affects only its own job. Nodes accept any JSON value, including `1e400` and
 integers of thousands of digits. A response is first decoded as a whole, which nearly always works. If that fails,
 payloads and results are decoded one by one, and a job whose value cannot be decoded raises `DecodeError` when that
-value is read.
+value is read. The exceptions about failed requests are in `cqueue.errors`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class JobFailed(CqueueError):
 
 
 class JobNotFinished(CqueueError, TimeoutError):
-    """The job has no result yet; waiting longer may help. job: its state at the time."""
+    """The job has no result yet; waiting longer may help. The attribute `job` is the job as it was last read."""
 
     default_code = "job_not_finished"
 
@@ -54,7 +54,7 @@ class JobNotFinished(CqueueError, TimeoutError):
 
 
 class DecodeError(CqueueError, ValueError):
-    """A payload, result or step is valid JSON that Python cannot represent, such as `1e400`. raw: that JSON."""
+    """A payload, result or step is valid JSON that Python cannot represent, such as `1e400`. `raw` has the JSON."""
 
     default_code = "undecodable"
 
@@ -82,7 +82,7 @@ class _RawStep(Step, frozen=True):
 
 
 class _RawStepError(StepError, frozen=True):
-    """The error of a step that is still JSON."""
+    """A step's error whose `error` field is still undecoded JSON."""
 
     error: Raw
 
@@ -128,7 +128,7 @@ class _UndecodedJob(Job, frozen=True):
 
 
 def _cover(kind: type[Step | Job], name: str, what: str) -> None:
-    """Make a field of `kind` raise `DecodeError` when its value cannot be decoded. what: describes it."""
+    """Make the field `name` of `kind` decode on access, or raise `DecodeError`. `what` names it in the message."""
     field = kind.__base__.__dict__[name]
 
     def value_of(owner: Step | Job) -> Any:
@@ -150,7 +150,7 @@ _cover(_UndecodedJob, "result", "the result of job {0.id}")
 
 
 def reader_of(kind: type[T], raw_kind: type[R], settle: Callable[[R], T]) -> Callable[[bytes], T]:
-    """A decoder for `kind`. raw_kind: the same type with undecoded values; settle: converts it to `kind`."""
+    """Return a decoder for `kind`. If that fails, it decodes to `raw_kind`, and converts the result with `settle`."""
     decode, decode_raw = msgspec.json.Decoder(kind).decode, msgspec.json.Decoder(raw_kind).decode
 
     def read(body: bytes) -> T:
@@ -179,7 +179,7 @@ def _step_of(raw: _RawStep) -> Step:
 
 
 def jobs_of(raw: Iterable[RawJob]) -> tuple[Job, ...]:
-    """The jobs, with values decoded where possible."""
+    """Convert raw jobs to `Job`s, decoding each payload, result and step that Python can represent."""
     return tuple(map(_job_of, raw))
 
 

@@ -1,11 +1,11 @@
-"""Functions that build the requests to enqueue, dequeue, settle and change jobs; they become methods of the clients.
+"""Builds the requests that enqueue, lease, report on and change jobs. The functions become methods of the clients.
 
 Functions ending in `_many` take any number of jobs in one request and return an outcome for each. Those ending in
 `_where` select jobs by a filter, and repeat the request until none are left. Those ending in `_and_next` also lease the
-next job; they raise the same errors as without it, and then lease none.
+next job. They raise the same errors as the functions without that ending, and lease no job after an error.
 
 A job may be given as the `Job` from a dequeue, whose lease token is sent along, or as a bare id, which does not prove
-that the caller holds the lease.
+that the caller holds the lease. The argument `key` is always the caller's own idempotency key for the request.
 """
 
 from __future__ import annotations
@@ -39,7 +39,11 @@ T = TypeVar("T")
 
 
 class EnqueuedIds(Struct):
-    """The answer to several jobs. duplicates, replaced: positions, from 0; see `Enqueued`."""
+    """The response to an enqueue of several jobs.
+
+    `duplicates` lists the positions, from 0, of jobs that were not added because an existing job held their unique key.
+    `replaced` lists the positions at which the existing job got the new payload and delay.
+    """
 
     ids: list[int]
     duplicates: list[int] = []
@@ -51,7 +55,7 @@ class _Results(Struct):
 
 
 class _Part(Swept, frozen=True):
-    """The result of an unfinished request. after: how far an update has got."""
+    """The result so far of a change by filter that needs more requests. An update continues from `after`."""
 
     after: int | None = None
 
@@ -64,7 +68,7 @@ _NOTHING: Final = Swept(0, done=False)
 
 
 def enqueue(payload: Any = None, *, key: str | None = None, **options: Unpack[JobOptions]) -> Request[Enqueued]:
-    """Enqueue one job. payload: any JSON value, or an object that msgspec can encode."""
+    """Enqueue one job. `payload` is any JSON value, or an object that msgspec can encode."""
     body = encode_fields({"payload": payload, **options})
     return Request("PUT", "/jobs/enqueue", _read_enqueued, body, RetryMode.WITH_KEY, key)
 
@@ -83,10 +87,10 @@ def _enqueued(body: bytes) -> list[Enqueued]:
 def dequeue(
     *, consumer: str | None = None, key: str | None = None, **options: Unpack[DequeueOptions]
 ) -> Request[Job | None]:
-    """Lease the next job; None if there is none.
+    """Lease the next job and return it, or return None if no job is available.
 
-    If the response is lost, the retry returns the job to the queue at no cost of an attempt, and then leases the next
-    one. With a `key`, it receives the same job, and so does any later call with this key.
+    If the response is lost, the retry first returns the lost job to the queue, without counting an attempt, and then
+    leases the next job. With an idempotency `key`, the retry and any later call with this key receive the same job.
     """
     body, wait_s = encode_fields({"wait": 0, **options}), seconds_of(options.get("wait", 0.0))
     return Request("POST", "/jobs/dequeue", _job_if_any, body, key=key, consumer=consumer, wait_s=wait_s, leases=True)
@@ -101,7 +105,7 @@ def dequeue_many(
 
 
 def count_left(**options: Unpack[DequeueOptions]) -> Request[Left]:
-    """Count the unfinished jobs in the queues of a dequeue, also those that a limit holds back."""
+    """Count the unfinished jobs in the queues that `options` select, including jobs that a limit holds back."""
     return Request("POST", "/jobs/left", reader(Left), encode_fields(options), again=RetryMode.ALWAYS)
 
 
@@ -121,9 +125,9 @@ def conclude(
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
-    """Mark a job as done. result: any JSON value, stored with the job.
+    """Mark a job as done, and store `result`, which may be any JSON value, with the job.
 
-    enqueue: up to 1,000 jobs that are added if, and only if, this call concludes the job.
+    `enqueue` lists up to 1,000 new jobs, which are added if, and only if, this call concludes the job.
     """
     fields = ({} if result is UNSET else {"result": result}) | _brought(enqueue)
     return _settle(job, "conclude", fields, lease_token, key)
@@ -143,10 +147,11 @@ def fail(
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
-    """Report that this attempt failed.
+    """Report that this attempt failed. The status of the returned job shows whether the job will be retried.
 
-    The status of the returned job shows whether it is retried. error: stored with the attempt. retryable: False makes
-    the job DEAD at once. retry_in_seconds: when to retry, instead of after the backoff.
+    error: the error text, which is stored with the attempt.
+    retryable: with False, the job becomes DEAD at once.
+    retry_in_seconds: the delay before the retry, instead of the job's backoff.
     """
     fields = without_none({"error": error, "retryable": retryable, "retry_in_seconds": retry_in_seconds})
     return _settle(job, "fail", fields, lease_token, key)
@@ -177,13 +182,16 @@ def release(
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
-    """Return a job to the queue; the attempt does not count. delay_seconds: when it can be handed out again.
+    """Return a leased job to the queue, without counting the attempt.
 
-    wait_for: a step: the job is handed out again as soon as it has it. Without `delay_seconds`, it waits for 366 days.
-    begun: False: no work on the job has begun, so it has used up neither a rate limit nor the expiry of its queue.
-
-    enqueue: up to 1,000 jobs that are added with the release. children: they are children under this step, and the job
-    is handed out again when all have ended. offset: how many children `progress` has added before these.
+    delay_seconds: how long the job waits before it can be handed out again.
+    wait_for: the name of a step (a value stored with the job, for example by `answer`). The job waits until it has that
+        step, but at most for `delay_seconds`, or else for 366 days.
+    begun: pass False if no work on the job has begun. The job then counts as never handed out, both for rate
+        limits and for the expiry that its queue sets.
+    enqueue: up to 1,000 new jobs to add with the release.
+    children: a step name. The new jobs become children under this step, and the job waits until they have all ended.
+    offset: how many children of that step earlier `progress` calls have added.
     """
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
     return _settle(job, "release", fields | _brought(enqueue, children, offset), lease_token, key)
@@ -205,7 +213,7 @@ def release_many(
 def extend(
     job: WhichJob, *, lease_seconds: WholeSeconds | None = None, lease_token: int | None = None, key: str | None = None
 ) -> Request[Job]:
-    """Extend the lease of a job, counted from now. Stop working if the result has `cancel_requested`."""
+    """Extend the lease of a job, counted from now. Stop working if the returned job has `cancel_requested`."""
     return _settle(job, "extend", without_none({"lease_seconds": lease_seconds}), lease_token, key)
 
 
@@ -243,10 +251,12 @@ def progress(
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
-    """Report the progress of a job. Stop working if the result has `cancel_requested`.
+    """Report the progress of a job. Stop working if the returned job has `cancel_requested`.
 
-    log: up to 100 lines to add to the job's log. steps: JSON values by name, which the job keeps for its next consumer.
-    enqueue, children, offset: instead of the other arguments, add children as `release` does, but keep the job.
+    log: up to 100 lines to add to the job's log.
+    steps: checkpoints to store, as JSON values by name. The job keeps them for its next consumer.
+    enqueue, children, offset: add child jobs as `release` does, but keep the lease. Do not combine these arguments with
+        `percent`, `note`, `log` or `steps`.
     """
     fields = _reported(percent, note, log, steps) | _brought(enqueue, children, offset)
     return _settle(job, "progress", fields, lease_token, key)
@@ -277,7 +287,7 @@ def _brought(jobs: Iterable[NewJob], children: str | None = None, offset: int | 
 
 
 _IDEMPOTENT: Final = frozenset(("conclude", "extend", "progress"))
-"""Operations that may be repeated with the lease token, except to add to a log."""
+"""Operations that are safe to repeat if they carry the lease token and add no lines to the job's log."""
 
 
 def _settle(job: WhichJob, verb: str, fields: dict[str, Any], lease_token: int | None, key: str | None) -> Request[Job]:
@@ -315,30 +325,31 @@ def _results(body: bytes) -> list[Outcome]:
 
 
 def answer(job: WhichJob, name: str, value: Any, *, key: str | None = None) -> Request[Job]:
-    """Store a step of a job, which is handed out again if it waits for it. value: any JSON value.
+    """Send a JSON `value` to a job, such as an approval. If the job waits for `name`, it is handed out again.
 
-    The job need not wait for it yet. Repeating an answer changes nothing. Another answer under the same name is
-    refused, unless the job waits for that name again.
+    The job stores the value as the step `name`, so it need not be waiting yet. Repeating an answer changes nothing. A
+    different answer under the same name is refused, unless the job waits for that name again.
     """
     body = encode_fields({"name": name, "value": value})
     return Request("POST", path("jobs", id_of(job), "answer"), read_job, body, RetryMode.WITH_KEY, key)
 
 
 def answer_many(jobs: Iterable[WhichJob], name: str, value: Any, *, key: str | None = None) -> Request[list[Outcome]]:
-    """Store the same step of several jobs."""
+    """Send the same JSON `value` to several jobs. Jobs that wait for `name` are handed out again."""
     return by_ids(jobs, "answer", key, name=name, value=value)
 
 
 def answer_where(name: str, value: Any, **which: Unpack[Filter]) -> Request[Swept]:
-    """Answer all matching jobs. With `queue` and `unique_key`, that is the job which holds the key.
+    """Send a JSON `value` to all matching jobs. Jobs that wait for `name` are handed out again.
 
-    Check `matched` of the result: it is 0 if no job has taken the answer.
+    To answer the job that holds a unique key, filter by `queue` and `unique_key`. Check `matched` of the result: it is
+    0 if no job has taken the answer.
     """
     return sweep(path("jobs", "answer"), {"filter": which, "name": name, "value": value})
 
 
 def cancel(job: WhichJob, *, key: str | None = None) -> Request[Job]:
-    """Cancel a waiting job; ask the consumer of a leased one to stop."""
+    """Cancel a job. If the job is leased, its consumer is asked to stop."""
     return Request("POST", path("jobs", id_of(job), "cancel"), read_job, key=key)
 
 
@@ -353,9 +364,10 @@ def cancel_where(**which: Unpack[Filter]) -> Request[Swept]:
 
 
 def redrive(job: WhichJob, *, from_step: str | None = None, key: str | None = None) -> Request[Job]:
-    """Start a job again, with all its attempts, that is DEAD, CANCELLED, EXPIRED, a dead letter or blocked for good.
+    """Start a failed job again, with all its attempts.
 
-    from_step: the job forgets this step, and the later ones that are no answers.
+    The job must be DEAD, CANCELLED, EXPIRED, in a dead-letter queue, or blocked by a failed parent. With `from_step`,
+    the job forgets that stored step and all later steps, so that they run again; later answers are kept.
     """
     body = None if from_step is None else encode_fields({"from_step": from_step})
     return Request("POST", path("jobs", id_of(job), "redrive"), read_job, body, RetryMode.WITH_KEY, key)
@@ -364,31 +376,32 @@ def redrive(job: WhichJob, *, from_step: str | None = None, key: str | None = No
 def redrive_many(
     jobs: Iterable[WhichJob], *, from_step: str | None = None, key: str | None = None
 ) -> Request[list[Outcome]]:
-    """Start several such jobs again, with all their attempts. from_step: as for `redrive`."""
+    """Start several failed jobs again, with all their attempts. With `from_step`, their steps rerun from that one."""
     return by_ids(jobs, "redrive", key, **without_none({"from_step": from_step}))
 
 
 def redrive_where(*, from_step: str | None = None, **which: Unpack[Filter]) -> Request[Swept]:
-    """Start all matching jobs again, with all their attempts; without a status, those that are dead or dead letters.
+    """Start all matching jobs again, with all their attempts.
 
-    from_step: as for `redrive`.
+    Without a status in the filter, only DEAD jobs and jobs in a dead-letter queue match. With `from_step`, the steps of
+    the jobs rerun from that one, as in `redrive`.
     """
     return sweep(path("jobs", "redrive"), {"filter": which, **without_none({"from_step": from_step})})
 
 
 def purge(job: WhichJob, *, force: bool = False, key: str | None = None) -> Request[None]:
-    """Delete a job. force: even if it is leased; its consumer is then refused with the code `gone`."""
+    """Delete a job. With `force`, even a leased job is deleted, and its consumer then gets the error `gone`."""
     body = encode_fields(_forced(force=force))
     return Request("POST", path("jobs", id_of(job), "purge"), nothing, body, RetryMode.WITH_KEY, key)
 
 
 def purge_many(jobs: Iterable[WhichJob], *, force: bool = False, key: str | None = None) -> Request[list[Outcome]]:
-    """Delete several jobs. force: also those that are leased."""
+    """Delete several jobs. Leased jobs are deleted only with `force`."""
     return by_ids(jobs, "purge", key, **_forced(force=force))
 
 
 def purge_where(*, force: bool = False, **which: Unpack[Filter]) -> Request[Swept]:
-    """Delete all matching jobs. force: also those that are leased."""
+    """Delete all matching jobs. Leased jobs are deleted only with `force`."""
     return sweep(path("jobs", "purge"), {"filter": which, **_forced(force=force)})
 
 
@@ -404,7 +417,7 @@ def by_ids(jobs: Iterable[WhichJob], verb: str, key: str | None, **fields: Any) 
 
 
 def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Request[Swept]:
-    """A request that a node may process in parts; it is repeated until done. before: the sum of earlier parts."""
+    """Build a request that changes jobs by filter, and repeats until done. `before` sums up the earlier responses."""
 
     def read(answer: bytes) -> Swept:
         part = _read_part(answer)
@@ -423,7 +436,7 @@ def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Requ
 
 
 def wait(job: WhichJob, seconds: Seconds = 60.0) -> Request[Job]:
-    """Wait up to `seconds` for a job to finish or to become a dead letter, and return it as it is then."""
+    """Wait up to `seconds` for a job to finish or move to a dead-letter queue. Returns the job, finished or not."""
 
     def then(found: Job, left_s: float) -> Request[Job] | None:
         return None if _is_over(found) or left_s <= 0 else _wait(found.id, left_s, read_job, then)
@@ -432,7 +445,7 @@ def wait(job: WhichJob, seconds: Seconds = 60.0) -> Request[Job]:
 
 
 def result(job: WhichJob, timeout_s: Seconds | None = 60.0) -> Request[Any]:
-    """Wait for a job's result and return it. timeout_s: how long, in seconds; None: no limit.
+    """Wait up to `timeout_s` seconds for a job's result, and return the result. With None, wait without a limit.
 
     Raises:
         JobFailed: the job ended without a result: DEAD, CANCELLED, EXPIRED or in a dead-letter queue.
@@ -466,7 +479,7 @@ def _is_over(job: Job) -> bool:
 def _wait(
     job_id: int, seconds: float, read: Callable[[bytes], T], then: Callable[[T, float], Request[T] | None]
 ) -> Request[T]:
-    """Long-poll a job. then: builds the next request from the result and the seconds left."""
+    """Build one long poll of a job. `then` builds the next poll, if any, from the result and the seconds left."""
     wait_s = max(min(seconds, _WAIT_S_MAX), 0.0)
     target = f"{path('jobs', job_id)}?wait={wait_s:.3f}&until=finished"
     return Request("GET", target, read, wait_s=wait_s, then=lambda found, took_s: then(found, seconds - took_s))
@@ -488,7 +501,7 @@ _read: Final = reader_of(_Next, _RawNext, lambda raw: _Next(next(iter(jobs_of([r
 
 
 def read_next(body: bytes) -> Job | None:
-    """Decode the next job in a response, and ignore the settled one."""
+    """Decode the newly leased job in the response to an `_and_next` request; None if no job was available."""
     return _read(body).next
 
 
@@ -501,9 +514,10 @@ def conclude_and_next(
     key: str | None = None,
     **options: Unpack[DequeueOptions],
 ) -> Request[Job | None]:
-    """Mark a job as done, and lease the next one in the same request; None if there is none.
+    """Mark a job as done, and lease the next job in the same request. Returns the next job, or None.
 
-    result: as for `conclude`. options: as for `dequeue`; the request waits up to `wait` seconds for the next job.
+    `result` is stored as in `conclude`. `options` select the next job as in `dequeue`, and the request waits up to
+    `wait` seconds for it.
     """
     return _leasing(conclude(job, result=result, lease_token=lease_token, key=key), options, consumer)
 
@@ -519,9 +533,9 @@ def fail_and_next(
     key: str | None = None,
     **options: Unpack[DequeueOptions],
 ) -> Request[Job | None]:
-    """Report that this attempt failed, and lease the next job in the same request; None if there is none.
+    """Report that this attempt failed, and lease the next job in the same request. Returns the next job, or None.
 
-    error, retryable, retry_in_seconds: as for `fail`. options: as for `dequeue`.
+    `error`, `retryable` and `retry_in_seconds` work as in `fail`. `options` select the next job as in `dequeue`.
     """
     failed = fail(
         job, error=error, retryable=retryable, retry_in_seconds=retry_in_seconds, lease_token=lease_token, key=key
@@ -539,10 +553,10 @@ def release_and_next(
     key: str | None = None,
     **options: Unpack[DequeueOptions],
 ) -> Request[Job | None]:
-    """Return a job to the queue, and lease the next one in the same request; None if there is none.
+    """Return a job to the queue, and lease the next job in the same request. Returns the next job, or None.
 
-    delay_seconds, wait_for: as for `release`. options: as for `dequeue`. Unless they exclude the returned job, or it
-    has a delay, it may be the next one again.
+    `delay_seconds` and `wait_for` work as in `release`. `options` select the next job as in `dequeue`. The released job
+    may be leased again at once, unless it has a delay or the options exclude it.
     """
     released = release(job, delay_seconds=delay_seconds, wait_for=wait_for, lease_token=lease_token, key=key)
     return _leasing(released, options, consumer)
@@ -554,7 +568,7 @@ def _leasing(call: Request[Job], options: DequeueOptions, consumer: str | None) 
 
 
 def with_next(call: Request[Any], options: Mapping[str, Any], read: Callable[[bytes], T]) -> Request[T]:
-    """Add the field `next` to a request that settles jobs. read: converts the body of the response."""
+    """Extend a conclude, fail or release request so that it also leases the next jobs. `read` decodes the response."""
     fields = (call.body or b"{}")[:-1]
     comma = b"," if len(fields) > 1 else b""
     body = b'%b%b"next":%b}' % (fields, comma, encode_fields(options))
@@ -562,7 +576,7 @@ def with_next(call: Request[Any], options: Mapping[str, Any], read: Callable[[by
 
 
 class Changes(TypedDict, total=False):
-    """New values for a waiting job; those not given stay unchanged. None: its queue decides."""
+    """New values for a waiting job. Omitted fields stay unchanged, and None restores the default of the job's queue."""
 
     priority: int
     """New priority, 0 (first) to 1000."""
@@ -573,9 +587,9 @@ class Changes(TypedDict, total=False):
     payload: Any
     """New payload."""
     tags: Mapping[str, str]
-    """New tags, instead of all present ones."""
+    """New tags, which replace all tags of the job."""
     expires_in_seconds: Seconds | None
-    """New expiry, from now; 0 for none."""
+    """New expiry, from now; with 0, the job never expires."""
     lease_seconds: WholeSeconds | None
     """New length of the lease, if the consumer sets none."""
     max_attempts: int | None
@@ -585,7 +599,7 @@ class Changes(TypedDict, total=False):
     queue: str
     """Queue to move the job to."""
     from_step: str
-    """Step to start again from: the job forgets it, and the later ones that are no answers."""
+    """Step to start again from: the job forgets this step and all later steps, except answers."""
 
 
 def update(job: WhichJob, *, key: str | None = None, **changes: Unpack[Changes]) -> Request[Job]:

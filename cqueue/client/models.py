@@ -1,7 +1,7 @@
-"""Answers of nodes as Python objects. docs/protocol.md has the fields.
+"""The responses of nodes as Python objects. docs/protocol.md has the fields.
 
-Nodes make the structs of their answers from these, and describe them with these docstrings. The rules of `job_fields`
-apply to all of them.
+Nodes derive their response structs from these classes, and put these docstrings into the OpenAPI document. The
+conventions in the docstring of `job_fields`, on times and missing fields, apply to all of these classes.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ Job = job_fields.Job
 
 
 class Enqueued(Struct, frozen=True):
-    """An enqueued job.
+    """The result of enqueueing one job.
 
-    duplicate: nothing was added, as this job held the `unique_key`; replaced: it got the new payload and delay.
+    duplicate: no job was added, because the existing job `id` held the `unique_key`.
+    replaced: that existing job got the new payload and delay.
     """
 
     id: int
@@ -32,8 +33,9 @@ class Enqueued(Struct, frozen=True):
 class Outcome(Struct, frozen=True):
     """The outcome for one job of a batch: its new status, or the code of the error.
 
-    cancel_requested: its consumer should stop. cancelled_dependents: how many other jobs are cancelled because they
-    depend on it. enqueued: the ids of the jobs that a report has brought.
+    cancel_requested: the job was cancelled, so its consumer should stop.
+    cancelled_dependents: how many other jobs were cancelled because they depend on this job.
+    enqueued: the ids of the new jobs that the request added through `enqueue`.
     """
 
     id: int
@@ -45,10 +47,12 @@ class Outcome(Struct, frozen=True):
 
 
 class Swept(Struct, frozen=True):
-    """The result of an operation on all jobs that match a filter. done: none are left.
+    """The result of an operation on all jobs that match a filter.
 
-    matched: how many jobs were changed. refused: how many match but were not changed, by the error code.
-    cancelled_dependents: as in `Outcome`.
+    matched: how many jobs were changed.
+    done: whether all matching jobs have been processed.
+    refused: how many matching jobs could not be changed, by error code.
+    cancelled_dependents: how many other jobs were cancelled because they depend on a cancelled job.
     """
 
     matched: int
@@ -58,10 +62,11 @@ class Swept(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """One page of jobs. next: the cursor of the next page; None: this is the last one.
+    """One page of jobs. `next` is the cursor of the next page, or None on the last page.
 
-    gone: in a list of parents, the ids of all that are no longer kept; in a list of children, those that would be on
-    this page. unfinished: in a list of children, how many of them all are still to end.
+    gone: the ids of deleted jobs. A list of parents names all deleted parents; a list of children names the deleted
+        children that would be on this page.
+    unfinished: in a list of children, how many children on all pages have not ended yet.
     """
 
     jobs: tuple[Job, ...]
@@ -71,10 +76,10 @@ class Page(Struct, frozen=True):
 
 
 class Left(Struct, frozen=True):
-    """The unfinished jobs in the queues of a dequeue.
+    """The numbers of unfinished jobs in the queues that a dequeue would take jobs from.
 
-    ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
-    queues. The other numbers are those of all jobs in the queues.
+    `ready` counts the QUEUED jobs that match the dequeue's types and tags, even if a limit holds them back. `paused`
+    counts such jobs in paused queues. The other fields count jobs whatever their types and tags.
     """
 
     ready: int
@@ -85,10 +90,12 @@ class Left(Struct, frozen=True):
 
 
 class Change(Struct, frozen=True):
-    """One change of a job.
+    """One entry in the history of a job.
 
-    event: what happened, such as `hand_out`. index: the log entry that made the change. attempt, lease_token,
-    consumer: of the hand-out that it belongs to. error: what the consumer reported.
+    event: what happened, such as `hand_out`.
+    index: the index of the log entry that made the change.
+    attempt, lease_token, consumer: identify the attempt that the change belongs to.
+    error: the error text that the consumer reported.
     """
 
     event: str
@@ -102,7 +109,7 @@ class Change(Struct, frozen=True):
 
 
 class History(Struct, frozen=True):
-    """The changes of a job, oldest first. forgotten: how many older ones are no longer kept."""
+    """The changes of a job, oldest first. `forgotten` counts older changes that are no longer kept."""
 
     id: int
     changes: tuple[Change, ...]
@@ -118,16 +125,16 @@ class LogLine(Struct, frozen=True):
 
 
 class JobLog(Struct, frozen=True):
-    """The newest lines of a job's log, oldest first. forgotten: how many older ones are no longer kept."""
+    """The newest lines of a job's log, oldest first. `forgotten` counts older lines that are no longer kept."""
 
     lines: tuple[LogLine, ...]
     forgotten: int
 
 
 class Tally(Struct, frozen=True):
-    """How the children of a job stand. Those that are no longer kept count only for `total`.
+    """The numbers of a job's children, by outcome. Deleted children count only toward `total`.
 
-    first_failed: the ids of the first ten that have failed.
+    `first_failed` has the ids of the first ten failed children.
     """
 
     total: int
@@ -145,9 +152,12 @@ class Tally(Struct, frozen=True):
 class Explanation(Struct, frozen=True):
     """Explains why a job is not running.
 
-    reasons: such as `queue_paused`. until: when the reason ends by itself. ahead: how many jobs are handed out
-    before it. waits_for: the jobs that block it. unset_limit: the shared limit that it names, but that does not
-    exist: it limits nothing. children: how its children stand, if it has any.
+    reasons: codes such as `queue_paused`.
+    until: when the reason ends by itself.
+    ahead: how many jobs will be handed out before this job.
+    waits_for: the ids of the jobs that block this job.
+    unset_limit: a shared limit that the job names, but that does not exist and so limits nothing.
+    children: the numbers of the job's children by outcome, if it has children.
     """
 
     id: int
@@ -161,9 +171,11 @@ class Explanation(Struct, frozen=True):
 
 
 class Node(Struct, frozen=True):
-    """One job of a graph. depends_on: the jobs that it depends on, also those that are no longer kept.
+    """One job in a graph of related jobs.
 
-    parent_id: the job whose child it is. children: how its own children stand, if it has any.
+    depends_on: the ids of the jobs that this job depends on, including deleted jobs.
+    parent_id: for a child job, the id of the job that spawned it.
+    children: the numbers of this job's own children by outcome, if it has children.
     """
 
     id: int
@@ -176,9 +188,9 @@ class Node(Struct, frozen=True):
 
 
 class Graph(Struct, frozen=True):
-    """Jobs that are connected as dependents or children, by ascending id.
+    """The jobs that are connected to the job `id` as dependencies or children, by ascending id.
 
-    id: of the job that was asked for. complete: there are no further jobs.
+    `complete` is false if there are more connected jobs than `jobs` lists.
     """
 
     id: int
@@ -189,8 +201,9 @@ class Graph(Struct, frozen=True):
 class Stats(Struct, frozen=True):
     """Numbers of jobs, by status, and by queue and status.
 
-    totals: counters of events, summed over the existing queues. oldest_created_at: when the oldest QUEUED job was
-    created. oldest_ready_at: since when a job has been QUEUED; a delay or backoff before that does not count.
+    totals: event counters, summed over the existing queues.
+    oldest_created_at: when the oldest QUEUED job was created.
+    oldest_ready_at: since when the longest-waiting job has been QUEUED; an earlier delay or backoff does not count.
     """
 
     jobs: dict[Status, int]
@@ -202,7 +215,7 @@ class Stats(Struct, frozen=True):
 
 
 class Push(Struct, frozen=True):
-    """The state of a queue's push target: whether it takes jobs, or what stops it. until: when jobs are sent again."""
+    """Whether the URL that a queue pushes its jobs to accepts them. `until` is when paused pushes resume."""
 
     state: Literal["taking", "failing", "backing_off", "refused"]
     until: datetime | None = None
@@ -211,11 +224,15 @@ class Push(Struct, frozen=True):
 
 
 class Queue(Struct, frozen=True):
-    """A queue.
+    """A queue with its settings and statistics.
 
-    jobs: their number by status. depth: waiting jobs: QUEUED, SCHEDULED and BLOCKED. totals: counters of events,
-    since the queue exists; rates: the same per second, over the last minute or two. oldest_created_at: when its oldest
-    QUEUED job was created; oldest_age_seconds: how long one has been QUEUED. push: the state of its push target.
+    jobs: the number of jobs by status.
+    depth: the number of waiting jobs, which are QUEUED, SCHEDULED or BLOCKED.
+    totals: event counters since the queue was created.
+    rates: those events per second, over the last minute or two.
+    oldest_created_at: when the oldest QUEUED job was created.
+    oldest_age_seconds: how long the longest-waiting job has been QUEUED.
+    push: the state of the URL that the queue pushes its jobs to.
     """
 
     name: str
@@ -231,17 +248,18 @@ class Queue(Struct, frozen=True):
 
 
 class QueuePage(Struct, frozen=True):
-    """One page of queues by name. next: the cursor of the next page; None: this is the last one."""
+    """One page of queues by name. `next` is the cursor of the next page, or None on the last page."""
 
     queues: tuple[Queue, ...]
     next: str | None
 
 
 class Limit(Struct, frozen=True):
-    """A limit that jobs of several queues share, in units.
+    """A concurrency and rate limit that jobs of several queues share. Each job uses `limit_weight` units of it.
 
-    in_use: units of the jobs in progress. waiting_until: when its rate allows the next unit; None: now. unset: only
-    in lists: jobs name this limit, but it does not exist, and so limits nothing.
+    in_use: the units that jobs in progress use.
+    waiting_until: when the rate allows the next unit, or None if it does so now.
+    unset: jobs name this limit, but it does not exist and so limits nothing. Only lists show such limits.
     """
 
     name: str
@@ -254,23 +272,23 @@ class Limit(Struct, frozen=True):
 
 
 class LimitPage(Struct, frozen=True):
-    """One page of shared limits by name. next: the cursor of the next page; None: this is the last one."""
+    """One page of shared limits by name. `next` is the cursor of the next page, or None on the last page."""
 
     limits: tuple[Limit, ...]
     next: str | None
 
 
 class LastJob(Struct, frozen=True):
-    """The latest job of a schedule. slot_at: the slot that it is for, unless it was started by hand."""
+    """The latest job of a schedule. `slot_at` is its scheduled time, which a job started by hand lacks."""
 
     id: int
     slot_at: datetime | None = None
 
 
 class SkippedSlot(Struct, frozen=True):
-    """A slot for which no job was enqueued, because it was missed, or an earlier job was unfinished.
+    """A scheduled time that got no job, because the time was missed or an earlier job was unfinished.
 
-    duplicate: that job had the unique key; otherwise it was the last one of the schedule.
+    If `duplicate` is true, the earlier job held the unique key. Otherwise it was the schedule's previous job.
     """
 
     slot_at: datetime
@@ -279,7 +297,10 @@ class SkippedSlot(Struct, frozen=True):
 
 
 class Schedule(Struct, frozen=True):
-    """A schedule. next: the upcoming slots: ten, or one in a list; none while it is paused."""
+    """A schedule, which enqueues a job at recurring times.
+
+    `next` has the next ten times, or only one in a list of schedules. It is empty while the schedule is paused.
+    """
 
     name: str
     paused: bool
@@ -296,7 +317,7 @@ class Schedule(Struct, frozen=True):
 
 
 class SchedulePage(Struct, frozen=True):
-    """One page of schedules by name. next: the cursor of the next page; None: this is the last one."""
+    """One page of schedules by name. `next` is the cursor of the next page, or None on the last page."""
 
     schedules: tuple[Schedule, ...]
     next: str | None
@@ -306,7 +327,7 @@ AnyPage = TypeVar("AnyPage", Page, QueuePage, SchedulePage)
 
 
 class Event(Struct, frozen=True):
-    """One change of one job; see `Change`. place: the position of the event, for `after`."""
+    """One change of a job in the event stream. To resume the stream after this event, pass `place` as `after`."""
 
     event: str
     id: int
@@ -329,7 +350,11 @@ class Times(Struct, frozen=True):
 
 
 class Figures(Struct, frozen=True, kw_only=True):
-    """What happened to jobs. depth: waiting jobs at the end. wait_seconds, run_seconds: None if no job ended."""
+    """Job counts and durations for a period.
+
+    `depth` is the number of jobs waiting at the end of the period. `wait_seconds` is how long jobs were ready before
+    they were handed out, and `run_seconds` how long they then ran. Both are None if no job ended.
+    """
 
     enqueued: int
     concluded: int
@@ -341,20 +366,24 @@ class Figures(Struct, frozen=True, kw_only=True):
 
 
 class Bucket(Figures, frozen=True, kw_only=True):
-    """The figures of the minute or half hour that begins at `at`."""
+    """The job counts and durations of the minute or half hour that begins at `at`."""
 
     at: datetime
 
 
 class Series(Figures, frozen=True, kw_only=True):
-    """The figures of one queue or type; both None: of all that are too rare to be kept apart."""
+    """The job counts and durations of one queue or job type. If both are None, it sums up all rarely used ones."""
 
     queue: str | None = None
     type: str | None = None
 
 
 class QueueHistory(Struct, frozen=True):
-    """The last hour or day, oldest bucket first; the last one is not over. series: the worst first."""
+    """Job counts and durations over the last hour or day.
+
+    `buckets` has one entry for each interval, oldest first; the last interval is still running. `series` has the sums
+    of each queue or type, the worst first.
+    """
 
     range: Literal["hour", "day"]
     step_seconds: int
@@ -363,17 +392,18 @@ class QueueHistory(Struct, frozen=True):
 
 
 class Shared(Struct, frozen=True, kw_only=True):
-    """What sets jobs apart from those that were concluded: {tag or consumer: how many of them have it}."""
+    """The tags and consumers that are typical of failed jobs but not of concluded jobs, each with its job count."""
 
     tags: dict[str, int] = {}
     consumers: dict[str, int] = {}
 
 
 class FailedNow(Shared, frozen=True, kw_only=True):
-    """The jobs whose last attempt failed with an error.
+    """The jobs whose latest attempt failed with one particular error.
 
-    dead: those that are DEAD; dead_letters: those in a dead-letter queue. minutes: how many failed last in each minute
-    of the last hour. is_all: whether there are no older ones.
+    dead, dead_letters: how many of these jobs are DEAD, and how many are in a dead-letter queue.
+    minutes: for each minute of the last hour, how many of these jobs had their latest failure in that minute.
+    is_all: false if the node ran out of time before it had examined the older jobs.
     """
 
     jobs: int
@@ -384,10 +414,11 @@ class FailedNow(Shared, frozen=True, kw_only=True):
 
 
 class Failing(Shared, frozen=True, kw_only=True):
-    """A queue in which attempts fail now.
+    """A queue in which attempts are currently failing.
 
-    ratio: the part of the attempts that failed. jobs: those that failed since then; dead: without attempts left.
-    failure, error: the most frequent group of their errors, and the line that names its newest one.
+    ratio: the fraction of attempts that failed.
+    jobs, dead: how many jobs have failed since the time `since`, and how many of them have no attempts left.
+    failure, error: the id of the most frequent group of errors, and the main line of that group's newest error.
     """
 
     queue: str
@@ -402,10 +433,12 @@ class Failing(Shared, frozen=True, kw_only=True):
 
 
 class Attention(Struct, frozen=True, kw_only=True):
-    """Another queue that needs attention. dead: its jobs that died in the last hour; since: when the first did.
+    """A queue that needs an operator's attention, for the given `reasons`.
 
-    ready, expired: its QUEUED and EXPIRED jobs, if a reason is about them. expired_at: when a job last expired.
-    parent_failed: its BLOCKED jobs that wait for a job which has failed.
+    dead, since: how many of its jobs died in the last hour, and when the first of them died.
+    ready, expired: the numbers of its QUEUED and EXPIRED jobs, if a reason concerns these jobs.
+    expired_at: when a job last expired.
+    parent_failed: how many of its jobs are BLOCKED by a job that has failed.
     """
 
     queue: str
@@ -422,7 +455,7 @@ class Attention(Struct, frozen=True, kw_only=True):
 
 
 class NearLimit(Struct, frozen=True):
-    """A limit of the cluster or node of which at least 80 % are used. When all is used, requests are refused."""
+    """A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused."""
 
     limit: str
     used: int
@@ -431,18 +464,21 @@ class NearLimit(Struct, frozen=True):
 
 
 class CoveredCluster(Struct, frozen=True):
-    """A cluster that a status is about. problem: why its queues are missing from the status."""
+    """A cluster that a status report covers. If its queues are missing from the report, `problem` says why."""
 
     name: str
     problem: str | None = None
 
 
 class StatusReport(Struct, frozen=True):
-    """Queues that fail, the worst first, and others that need attention.
+    """The queues that are failing, the worst first, and other queues that need attention.
 
-    total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
-    with which a limit has refused a request in the last ten seconds. clusters: with several, those that the report is
-    about. dead_letters: the waiting ones in the first of them. is_partial: there may be more dead jobs than counted.
+    total: the number of all queues.
+    limits: the capacity limits that are reached or nearly reached, the fullest first.
+    refused: the error code, if a limit has refused a request in the last ten seconds.
+    clusters: the clusters that the report covers, if there are several.
+    dead_letters: how many jobs wait in dead-letter queues; with several clusters, only in the first cluster.
+    is_partial: the node did not examine all jobs, so there may be more dead jobs than reported.
     """
 
     failing: tuple[Failing, ...]
@@ -456,10 +492,12 @@ class StatusReport(Struct, frozen=True):
 
 
 class Failure(Struct, frozen=True):
-    """Failed attempts of one type whose errors differ only in ids, numbers and other values.
+    """A group of failed attempts of one job type, whose errors differ only in ids, numbers and other values.
 
-    error: the line that names the newest one. dead: how many left their job dead. jobs: ids of the newest ones. now: if
-    requested.
+    error: the main line of the newest error.
+    dead: how many of the attempts left their job dead.
+    jobs: the ids of the jobs that failed most recently.
+    now: the jobs whose latest attempt has this error, if the request asked for them.
     """
 
     id: str
@@ -475,16 +513,17 @@ class Failure(Struct, frozen=True):
 
 
 class FailurePage(Struct, frozen=True):
-    """One page of failures. next: the cursor of the next page; None: this is the last one."""
+    """One page of failures. `next` is the cursor of the next page, or None on the last page."""
 
     failures: tuple[Failure, ...]
     next: str | None
 
 
 class Consumer(Struct, frozen=True):
-    """A consumer; name None: all that give no name. since: when it got the first of the jobs that it holds.
+    """The activity of one consumer. The entry whose `name` is None stands for all consumers without a name.
 
-    waits_in: queues in which it waits for a job now.
+    since: when the consumer got the oldest of the jobs that it holds.
+    waits_in: the queues in which the consumer is waiting for a job.
     """
 
     name: str | None
@@ -498,13 +537,13 @@ class Consumer(Struct, frozen=True):
 
 
 class ConsumerList(Struct, frozen=True):
-    """The consumers: those that have held a job for the longest time first, then those that wait for one."""
+    """The consumers, beginning with the one that has held a job longest. Consumers that wait for a job follow."""
 
     consumers: tuple[Consumer, ...]
 
 
 class Member(Struct, frozen=True):
-    """A member of the cluster as the responding node sees it: `self` is that node."""
+    """A member of the cluster as the responding node sees it. The responding node itself has the state `self`."""
 
     id: str
     state: Literal["self", "connected", "disconnected"]
@@ -513,7 +552,7 @@ class Member(Struct, frozen=True):
 class ClusterChange(Struct, frozen=True):
     """A membership or leadership change in progress on the leader.
 
-    verb: what is changed. node: the member that it concerns. phase: how far it is.
+    `verb` is "add", "remove" or "transfer", `node` is the member concerned, and `phase` is how far the change has got.
     """
 
     verb: str
@@ -524,14 +563,14 @@ class ClusterChange(Struct, frozen=True):
 class Cluster(Struct, frozen=True):
     """The cluster as the responding node sees it.
 
-    mode: how the node stores jobs. commit_index: the last log entry that a majority has; applied_index: the last
-    one that this node has applied. level: the feature level of the log; level_max: the highest one that this node
-    reads. consumers_waiting: at this node. accepts_jobs: whether enough nodes have free disk space for new jobs;
-    disk_low: whether this node lacks it. clock_offset_seconds: how far its clock is ahead of those of the other
-    nodes; None: unknown.
-
-    last_index, last_term: of its log. One with a higher last term goes further; if the terms are equal, one with a
-    higher last index.
+    mode: how the node stores jobs.
+    commit_index, applied_index: the last log entry that a majority has, and the last entry that this node has applied.
+    level, level_max: the feature level (format version) of the log, and the highest level that this node can read.
+    consumers_waiting: how many consumers wait for a job at this node.
+    accepts_jobs, disk_low: whether enough nodes have disk space for new jobs, and whether this node lacks the space.
+    clock_offset_seconds: how far this node's clock is ahead of the other nodes' clocks, or None if that is unknown.
+    last_index, last_term: identify the last entry in this node's log. Of two logs, the one with the higher last term is
+        more up to date; with equal terms, the one with the higher last index.
     """
 
     node: str
@@ -554,14 +593,17 @@ class Cluster(Struct, frozen=True):
 
 
 class Members(Struct, frozen=True):
-    """The members after a change, and the leader; None: there is none."""
+    """The members and the leader after a change of the cluster. `leader` is None if there is no leader."""
 
     members: tuple[str, ...]
     leader: str | None
 
 
 class MemberDigest(Struct, frozen=True):
-    """The state digest of one member: 64 hexadecimal digits, or empty. state: whether it answered."""
+    """One member's part in a comparison of states. `digest` is the hash of its state: 64 hex digits, or empty.
+
+    `state` is "equal", "differs", "busy" (the member could not compute a hash) or "silent" (it did not respond).
+    """
 
     id: str
     state: str
@@ -569,7 +611,7 @@ class MemberDigest(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """Whether all members hold the same state at a log index; `incomplete`: not all members answered."""
+    """Whether all members hold the same state at a log index. `result` is "incomplete" if some sent no digest."""
 
     index: int
     result: Literal["equal", "differ", "incomplete"]

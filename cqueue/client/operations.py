@@ -28,9 +28,9 @@ Awaited = TypeVar("Awaited", bound=AbstractAsyncContextManager[Any])
 
 
 class Operation(Protocol[P, T_co]):
-    """The type of an operation: a method that returns its result, or a coroutine if its class is used by `async with`.
+    """The static type of a client method: it returns its result on a blocking client, and a coroutine otherwise.
 
-    At run time it is a function.
+    A client counts as asynchronous if it supports `async with`. At run time, an operation is a plain function.
     """
 
     @overload
@@ -59,9 +59,9 @@ def operation(make: Callable[P, Request[T]]) -> Operation[P, T]:
 
 
 def _method_signature(make: Callable[..., Any]) -> Signature:
-    """The signature for `help`, notebooks and mocks: `self`, each option by name, and the type of the result.
+    """Build the signature that `help`, notebooks and mocks see: `self`, each option by name, and the result type.
 
-    Options have the default `...`: if omitted, the node decides.
+    Options show the default `...`, because the node chooses the value of an omitted option.
     """
     made = signature(make)
     *parameters, last = [Parameter("self", Parameter.POSITIONAL_ONLY), *made.parameters.values()]
@@ -77,7 +77,7 @@ def _method_signature(make: Callable[..., Any]) -> Signature:
 
 
 class StreamOperations:
-    """The operations that a stream has, too."""
+    """The operations that both clients and WebSocket streams offer."""
 
     if TYPE_CHECKING:  # editors explain the options of a function, but not those of an `Operation`
 
@@ -98,7 +98,7 @@ class StreamOperations:
             **options: Unpack[JobOptions],
         ) -> Coroutine[Any, Any, Enqueued]: ...
         def enqueue(self, payload: Any = None, **options: Any) -> Any:
-            """Enqueue one job. payload: any JSON value, or an object that msgspec can encode."""
+            """Enqueue one job. `payload` is any JSON value, or an object that msgspec can encode."""
 
     else:
         enqueue = operation(jobs.enqueue)
@@ -184,10 +184,10 @@ class Operations(StreamOperations):
 
 
 class Base(Operations):
-    """Operations, constructor and state of both clients.
+    """The base class of `Client` and `AsyncClient`, with their operations, constructor and state.
 
-    _connections: sends requests to all nodes. _batcher_type: sends the enqueues of several callers in one request. Each
-    client has its own.
+    Each subclass sets `_connections` to the class that sends its HTTP requests, and `_batcher_type` to the class that
+    combines the enqueues of several callers into one request.
     """
 
     _connections: type[Any]
@@ -234,5 +234,5 @@ class Base(Operations):
 
     @property
     def index(self) -> int:
-        """The highest log index in any response so far; pass it as `min_index` for stale reads that include it."""
+        """The highest log index in any response so far. Pass it as `min_index`, and a stale read sees your writes."""
         return self._policy.index

@@ -1,4 +1,4 @@
-"""Options to dequeue, select and settle jobs. Those to enqueue them are in `job_fields`."""
+"""Options to dequeue, select and report on jobs. The options to enqueue jobs are in `job_fields`."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from cqueue.client.models import Enqueued
 from cqueue.client.request import Seconds, WholeSeconds
 
 WhichJob = Job | Enqueued | int
-"""A dequeued `Job`, whose lease token is sent along, or an `Enqueued`, or a bare id."""
+"""Identifies a job: a dequeued `Job`, whose lease token is sent along, an `Enqueued`, or a bare id."""
 
 
 def id_of(job: WhichJob) -> int:
     """The id of a job.
 
     Raises:
-        TypeError: it is a text, as the ids of Django's tasks are.
+        TypeError: `job` is a string, such as the id of a Django task.
     """
     if isinstance(job, int):
         return job
@@ -31,31 +31,31 @@ class _ConsumerOptions(TypedDict, total=False):
     queue: str
     """Take jobs from this queue; default: `default`."""
     queues: Sequence[str] | Mapping[str, int]
-    """Or from these: in order of preference, or with weights."""
+    """Take jobs from several queues: a list in order of preference, or a mapping from queue to weight."""
     type: str
     """Only jobs of this type."""
     types: Sequence[str]
-    """Only jobs of one of these."""
+    """Only jobs of one of these types."""
     tags: Mapping[str, str]
     """Only jobs with all of these tags."""
     lease_seconds: WholeSeconds
-    """How long the jobs are leased; default: as each job says."""
+    """How long the jobs are leased; default: the lease length of each job."""
 
 
 class DequeueOptions(_ConsumerOptions, total=False):
-    """Which jobs to dequeue, and for how long."""
+    """Which jobs to dequeue, how long to lease them, and how long to wait for them."""
 
     wait: Seconds
     """How many seconds to wait for a job, up to 60; default 0, whatever the queue's `wait_seconds`."""
 
 
 class StreamOptions(_ConsumerOptions, total=False):
-    """Which jobs are pushed, and for how long."""
+    """Which jobs a node pushes on a stream, and how long they are leased."""
 
     grace_seconds: WholeSeconds
     """How long the jobs stay leased after a lost connection."""
     consumer: str
-    """The name under which they are leased."""
+    """The consumer name under which the jobs are leased."""
 
 
 class Criteria(TypedDict, total=False):
@@ -76,15 +76,15 @@ class Criteria(TypedDict, total=False):
     tag_value: str
     """Only jobs with this value in any tag."""
     failure: str
-    """Only jobs of this group of failures."""
+    """Only jobs whose newest error is in the group with this id, as listed by `failures`."""
     dead_letter_source: str
-    """Only dead letters of this queue."""
+    """Only jobs that this queue has moved to its dead-letter queue."""
     waiting_for: str
     """Only unfinished jobs that sleep or wait under this name."""
     unique_key: str
     """Only jobs with this unique key."""
     died_from: datetime | str
-    """Only DEAD jobs and waiting dead letters that died then or later. `queue` is then the one in which they died."""
+    """Only DEAD or dead-lettered waiting jobs that died at or after this time. `queue` then means where they died."""
     asleep: bool
     """True: only jobs that sleep, or wait for an answer."""
     parent_failed: bool
@@ -97,15 +97,15 @@ class Filter(Criteria, total=False):
     status: Status
     """Only jobs with this status."""
     statuses: Sequence[Status]
-    """Only jobs with one of these."""
+    """Only jobs with one of these statuses."""
     type: str
     """Only jobs of this type."""
     types: Sequence[str]
-    """Only jobs of one of these."""
+    """Only jobs of one of these types."""
 
 
 class StepOptions(TypedDict):
-    """A value that a job keeps."""
+    """A named checkpoint to store with a job, for the job's next consumer."""
 
     name: str
     """Its name."""
@@ -114,14 +114,14 @@ class StepOptions(TypedDict):
 
 
 class Settled(TypedDict, total=False):
-    """One job of a batch, with the fields of the operation that apply to this job only."""
+    """One job in a call such as `conclude_many` or `fail_many`, with arguments that apply to this job only."""
 
     id: int
-    """The job."""
+    """The id of the job."""
     lease_token: int
-    """Its `lease_token`."""
+    """The token from the dequeue, which proves that the caller holds the job."""
     result: Any
-    """For `conclude`: any JSON value."""
+    """For `conclude`: the job's result, as any JSON value."""
     error: str
     """For `fail`: what went wrong."""
     retryable: bool
@@ -137,12 +137,12 @@ class Settled(TypedDict, total=False):
     log: Sequence[str]
     """For `progress`: lines for the log of the job."""
     steps: Sequence[StepOptions]
-    """For `progress`: values that the job keeps."""
+    """For `progress`: checkpoints that the job keeps for its next consumer."""
     wait_for: str
-    """For `release`: the step for which it waits."""
+    """For `release`: the name of a step or answer that the job waits for before it is handed out again."""
     delay_seconds: Seconds
-    """For `release`: when it can be handed out again, at the latest."""
+    """For `release`: the delay before the job can run again; with `wait_for`, the longest wait."""
     begun: bool
     """For `release`: False says that no work on the job has begun."""
     in_seconds: Seconds
-    """For `end_lease`: when it ends, from now."""
+    """For `end_lease`: in how many seconds the lease ends."""

@@ -1,4 +1,4 @@
-"""Functions that build the requests to read jobs, and what happened lately; they become methods of the clients.
+"""Builds the requests that read jobs and statistics. The functions become methods of the clients.
 
 Reads are linearizable unless `consistency="stale"` is given. `min_index` is the log index of an earlier response
 (`Client.index`): the result is at least as new.
@@ -34,7 +34,7 @@ class Freshness(TypedDict, total=False):
     """How fresh the result of a read must be."""
 
     consistency: Literal["linearizable", "stale"]
-    """`linearizable` (default): reflects every acknowledged write. `stale`: at once, from the state of one node."""
+    """`linearizable` (default) sees every acknowledged write; `stale` reads one node's state, which may lag."""
     min_index: int
     """Wait until the node has applied the log up to this index, such as `Client.index`."""
 
@@ -47,15 +47,15 @@ class JobFilter(Criteria, total=False):
     type: str | Sequence[str]
     """Only jobs of this type, or of one of several."""
     died: bool
-    """True: only those that a redrive without a status starts again: DEAD jobs and waiting dead letters."""
+    """With True, list only DEAD jobs and jobs that wait in a dead-letter queue, which `redrive_where` would start."""
     order: Literal["oldest", "newest"]
     """Which jobs come first; default `oldest`."""
     limit: int
     """Jobs on a page, up to 1,000; default 100."""
     payload: bool
-    """False: without payloads, results and attributes, and with `last_error` instead of `errors`."""
+    """With False, omit payloads, results and attributes, and return `last_error` instead of `errors`."""
     consistency: Literal["linearizable", "stale"]
-    """`linearizable` (default): reflects every acknowledged write. `stale`: at once, from the state of one node."""
+    """`linearizable` (default) sees every acknowledged write; `stale` reads one node's state, which may lag."""
 
 
 class _Count(Struct):
@@ -64,7 +64,7 @@ class _Count(Struct):
 
 
 class _Unfinished(int):
-    """A number of jobs, of which there may be more. cursor: where to continue."""
+    """A partial count of jobs. The next request continues counting at `cursor`."""
 
     def __new__(cls, matched: int, cursor: str) -> Self:
         made = super().__new__(cls, matched)
@@ -95,7 +95,7 @@ def explain(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[Explanatio
 
 
 def parents(job: WhichJob, *, cursor: str | None = None, **freshness: Unpack[Freshness]) -> Request[Page]:
-    """List the parents of a job, with their results; `gone` names deleted ones. cursor: `next` of the previous page."""
+    """List one page of the jobs that a job depends on, with their results. Pass the previous `next` as `cursor`."""
     return Request("GET", query(path("jobs", id_of(job), "parents"), {**freshness, "cursor": cursor}), read_page)
 
 
@@ -107,7 +107,7 @@ def children(
     limit: int | None = None,
     **freshness: Unpack[Freshness],
 ) -> Request[Page]:
-    """List one page of the children of a job, with their results. name: only those under this step."""
+    """List one page of a job's children, with their results. With `name`, list only the children of that step."""
     parameters = {**freshness, "name": name, "cursor": cursor, "limit": limit}
     return Request("GET", query(path("jobs", id_of(job), "children"), parameters), read_page)
 
@@ -118,17 +118,17 @@ def graph(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[Graph]:
 
 
 def list_jobs(*, cursor: str | None = None, **which: Unpack[JobFilter]) -> Request[Page]:
-    """List one page of jobs in the order in which they were enqueued. cursor: `next` of the previous page."""
+    """List one page of jobs in the order in which they were enqueued. Pass the previous page's `next` as `cursor`."""
     return Request("GET", query("/jobs", _parameters(which, cursor)), read_page)
 
 
 def count_jobs(**which: Unpack[JobFilter]) -> Request[int]:
-    """Count all matching jobs. Each request searches for a second, so a search in many payloads takes several."""
+    """Count all matching jobs. A node searches for a second per request, so a long search takes several requests."""
     return _count(which, None, 0)
 
 
 def _count(which: JobFilter, cursor: str | None, before: int) -> Request[int]:
-    """before: number of jobs that earlier requests have counted."""
+    """Build the request that continues a count at `cursor`. Earlier requests have counted `before` jobs."""
 
     def read(body: bytes) -> int:
         part = reader(_Count)(body)
@@ -155,7 +155,11 @@ def stats(**freshness: Unpack[Freshness]) -> Request[Stats]:
 
 
 class HistoryFilter(Freshness, total=False):
-    """What to count. range: the last hour by minute, or day by half hour. by: also the sums of each queue or type."""
+    """Which job statistics `queue_history` returns.
+
+    `range` is the last hour in steps of a minute, or the last day in steps of half an hour. With `by`, the result also
+    has the sums of each queue or type.
+    """
 
     range: Literal["hour", "day"]
     queue: str
@@ -164,10 +168,10 @@ class HistoryFilter(Freshness, total=False):
 
 
 class FailureFilter(TypedDict, total=False):
-    """Which failures to list.
+    """Which groups of failed attempts to list.
 
-    order: the most recent or the most frequent ones first. now: also read the jobs that have these errors now. limit:
-    page size.
+    `order` puts the most recent or the most frequent groups first. With `now`, each group also describes the jobs whose
+    latest attempt has its error. `limit` is the page size.
     """
 
     queue: str
@@ -189,7 +193,7 @@ def queue_history(**which: Unpack[HistoryFilter]) -> Request[QueueHistory]:
 
 
 def failures(*, cursor: str | None = None, **which: Unpack[FailureFilter]) -> Request[FailurePage]:
-    """List one page of failed attempts, grouped by type and error. cursor: `next` of the previous page."""
+    """List one page of failed attempts, grouped by type and error. Pass the previous page's `next` as `cursor`."""
     return Request("GET", query("/failures", {**which, "cursor": cursor}), reader(FailurePage))
 
 

@@ -1,4 +1,7 @@
-"""Functions that build the requests about queues, shared limits and schedules; they become methods of the clients."""
+"""Builds the requests about queues, shared limits, and schedules, whose run times are called slots.
+
+The functions become methods of the clients.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,11 @@ class Paging(TypedDict, total=False):
     """Which page of a list to read."""
 
     limit: int | None
-    """How many of them are on a page; default 100."""
+    """The number of items on a page; default 100."""
     cursor: str | None
-    """`next` of the previous page."""
+    """Where to continue: the field `next` of the previous page."""
     consistency: Literal["linearizable", "stale"] | None
-    """`linearizable` (default): reflects every acknowledged write. `stale`: at once, from the state of one node."""
+    """`linearizable` (default) sees every acknowledged write; `stale` reads one node's state, which may lag."""
 
 
 def get_queue(name: str, **freshness: Unpack[Freshness]) -> Request[Queue]:
@@ -56,9 +59,9 @@ def resume_queue(name: str, *, key: str | None = None) -> Request[Queue]:
 
 
 def purge_queue(name: str, *, statuses: Sequence[Status] | None = None, force: bool = False) -> Request[Swept]:
-    """Delete the jobs of a queue that have one of `statuses`; default: the waiting jobs.
+    """Delete the jobs of a queue that have one of `statuses`, by default the waiting jobs.
 
-    force: also leased jobs.
+    Leased jobs are deleted only with `force`.
     """
     return sweep(path("queues", name, "purge"), without_none({"statuses": statuses, "force": force or None}))
 
@@ -69,14 +72,14 @@ def redrive_queue(name: str) -> Request[Swept]:
 
 
 class Units(TypedDict, total=False):
-    """The settings of a shared limit, in units; those not given are 0: no limit."""
+    """The settings of a limit that queues share. Each job uses `limit_weight` units. Omitted settings are 0."""
 
     max_in_progress: int
-    """Units of jobs in progress at a time. 0: no limit."""
+    """Most units that jobs in progress may use at a time; 0 means no limit."""
     rate_per_second: float
-    """Units of jobs handed out per second. 0: no limit."""
+    """Most units of jobs to hand out per second; 0 means no limit."""
     rate_burst: int
-    """Units handed out at once after a pause. 0: as many as in one second."""
+    """Most units to hand out at once after an idle time; 0 means one second's worth."""
 
 
 def set_limit(name: str, *, key: str | None = None, **settings: Unpack[Units]) -> Request[Limit]:
@@ -100,7 +103,7 @@ def delete_limit(name: str, *, key: str | None = None) -> Request[None]:
 
 
 class Timetable(TypedDict, total=False):
-    """When to enqueue which job."""
+    """The definition of a schedule: which job to enqueue, and at which times (slots)."""
 
     cron: str
     """Slots in crontab format: minute, hour, day of the month, month, day of the week."""
@@ -109,7 +112,7 @@ class Timetable(TypedDict, total=False):
     every_seconds: Seconds
     """Interval between slots, instead of `cron`."""
     job: Required[Template]
-    """The job to enqueue for each slot; `{}` is one with all defaults."""
+    """The job to enqueue for each slot; `{}` is a job with all defaults."""
     missed: Literal["skip", "once", "all"]
     """What to do about missed slots: skip them, enqueue one job for all, or one for each; default: once."""
     missed_max: int

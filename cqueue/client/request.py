@@ -28,13 +28,17 @@ class RetryMode(Enum):
 
 
 class Request(NamedTuple, Generic[T]):
-    """An API call.
+    """One API call as data: what to send, how to retry, and how to read the response.
 
-    target: path and query. read: converts the body of a successful response to the result. again: whether it may be
-    retried. key: the caller's own `Idempotency-Key`. wait_s: extra time it may take, in seconds. then: builds a
-    follow-up request, or None, from the result and the seconds it took. final_code: an error with this code is raised
-    at once, although a retry may succeed later. timeout_s: for how long to retry; None: as the client says. leases: it
-    hands out jobs.
+    target: the path and the query.
+    read: converts the body of a successful response to the result.
+    again: whether the request may be retried when its outcome is unknown.
+    key: the caller's own `Idempotency-Key`.
+    wait_s: how long the node may hold the request (a long poll), which extends the timeouts.
+    then: gets the result and the seconds that it took, and returns a follow-up request, or None to stop.
+    final_code: an error with this code is raised at once, although a retry may succeed later.
+    timeout_s: how long to keep retrying. With None, the client's timeout applies.
+    leases: whether the request leases jobs.
     """
 
     method: str
@@ -67,7 +71,7 @@ _readers: Final[Callable[[Any], Callable[[bytes], Any]]] = cache(lambda kind: ms
 
 
 def nothing(_body: bytes) -> None:
-    """Decode a response without a body."""
+    """Ignore the body of a response, for requests that have no result."""
 
 
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -105,7 +109,7 @@ def path(*steps: str | int) -> str:
 
 
 def query(base: str, parameters: Mapping[str, Any]) -> str:
-    """Append the parameters that are not None; a list repeats the parameter."""
+    """Append `parameters` to the path `base` as a query string. None is omitted; a list repeats its parameter."""
     pairs = list(_pairs(parameters))
     return f"{base}?{urlencode(pairs)}" if pairs else base
 

@@ -1,12 +1,12 @@
-"""Retry and failover policy: which node, how often, until when. Does no I/O.
+"""The client's retry and failover policy: which node to try, how often, and until when. Does no I/O.
 
-`RetryPolicy.attempts` is a generator. It yields a `Send` or a `Pause`, receives the outcome, and returns the result of
-the request. `Client` drives it with blocking calls, `AsyncClient` with awaits.
+`RetryPolicy.attempts` is a generator. It yields a `Send` or a `Pause`, receives the `SendOutcome` of each `Send`, and
+returns the result of the request. `Client` drives it with blocking calls, `AsyncClient` with awaits.
 
     outcome of a Send        next step
     2xx                      return the result
     NotSent                  nothing was done: try the next node at once
-    Unavailable              nothing was done: try the next node; after all nodes, pause for the time they gave
+    Unavailable              nothing was done: try the next node; after all nodes, pause for their Retry-After
     OutcomeUnknown, Lost     try the next node with the same key; see `RetryMode`
     Refused                  raise it
 
@@ -37,21 +37,21 @@ from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 
 UNREACHABLE: Final = "unreachable"
-"""The code when no connection could be opened."""
+"""The error code when no connection could be opened."""
 NO_ANSWER: Final = "no_answer"
-"""The code when a connection was lost or timed out."""
+"""The error code when a connection was lost or timed out."""
 NOT_UPGRADED: Final = "not_upgraded"
-"""The code when a node of the cluster runs a version that does not support the request."""
+"""The error code when a node of the cluster runs a version that does not support the request."""
 
 FOREIGN: Final = "http_"
-"""Prefix of the code, followed by the status, when the response does not come from a node."""
+"""Starts the error code of a response from a server that is no cqueue node. The status follows: `http_502`."""
 MISDIRECTED: Final = frozenset(f"{FOREIGN}{status}" for status in (200, 404))
-"""Responses from another server that the request should not have reached."""
+"""The error codes which show that a request reached some other web server instead of a node."""
 
 _SERVER_FAULT: Final = 500
 _TOO_MANY: Final = 429
 _NOT_PASSED_ON: Final = frozenset((408, 425))
-"""RFC 9110, 15.5.9; RFC 8470, 5.2."""
+"""Statuses with which a proxy says that it did not forward a request. Source: RFC 9110, 15.5.9; RFC 8470, 5.2."""
 
 
 class _Problem(Struct):
@@ -67,10 +67,10 @@ _read = msgspec.json.Decoder(_Problem).decode
 
 
 def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueError:
-    """The exception for an error response. headers: names in lower case.
+    """Return the exception for an error response. The names in `headers` must be in lower case.
 
         Retry-After, 429           Unavailable       nothing was done: retry on another node
-        408, 425 from a proxy      Unavailable       the same: the proxy did not forward the request
+        408, 425 from a proxy      Unavailable       nothing was done: the proxy did not forward the request
         500 and above              OutcomeUnknown    it may have been done
         anything else              Refused           do not retry
 
@@ -102,10 +102,11 @@ RELEASE_S_MAX: Final = 3.0
 
 
 class DequeueKeys:
-    """The keys of calls that follow each other, so that a node releases the jobs of an answer that did not arrive.
+    """Generates the `Dequeue-Key` headers of consecutive dequeues, so that a node releases the jobs of lost responses.
 
-    A key has a name, a number that rises with each request, and the log index of the last answer that arrived. The next
-    request under a name releases the jobs of later answers, at no cost of an attempt.
+    A key consists of a random name, a number that rises with each request, and the log index of the last response that
+    arrived. On the next request with that name, the node releases the jobs of all later responses, without counting an
+    attempt.
     """
 
     def __init__(self) -> None:
@@ -118,17 +119,17 @@ class DequeueKeys:
         return f"{self._name}.{self._number}.{self._seen_index}"
 
     def arrived(self, index: int | str | None) -> None:
-        """Note the log index of an answer that may have jobs."""
+        """Record the log index of a response that has arrived, so that the node does not release the jobs in it."""
         if index is None:
-            # A proxy has removed it. Under another name, the next request releases nothing.
+            # A proxy has removed the header with the index. Under a new name, the next request releases nothing.
             self._name = os.urandom(8).hex()
         self._seen_index = int(index or 0)
 
 
 def release_of(request: Send) -> Send | None:
-    """The request that releases the jobs of a dequeue whose caller does not wait for them any more.
+    """Build the request that releases the jobs of a dequeue whose caller has stopped waiting for the response.
 
-    None: `request` is no dequeue.
+    Returns None if `request` has no `Dequeue-Key` or asks for no jobs.
     """
     key = request.headers.get(HEADER)
     if key is None:
@@ -153,13 +154,13 @@ log = logs.of(__name__)
 NODE_DEFAULT: Final = "http://localhost:3000"
 TIMEOUT_S_DEFAULT: Final = 60.0
 TIMEOUT_S_MAX: Final = 300.0
-"""Half the time a node remembers an idempotency key, so that a retry never outlives its key."""
+"""The longest retry time: half as long as a node remembers an idempotency key, so that no retry outlives its key."""
 ANSWER_S_DEFAULT: Final = 15.0
-"""Longer than a node takes by default to report an unknown outcome (`--request-timeout-s`, 10)."""
+"""How long a node may stay silent. By default, a node reports an unknown outcome sooner (`--request-timeout-s`, 10)."""
 CONNECT_S_MAX: Final = 3.0
 PAUSE_S_MIN: Final = 0.05
 PAUSE_S_MAX: Final = 2.0
-"""Between two passes over all nodes, if no node gave a time."""
+"""The longest pause between two passes over all nodes, unless a node has sent `Retry-After`."""
 WARN_AFTER_S: Final = 1.0
 """How long a call may go without an answer before a warning is logged."""
 
@@ -169,7 +170,7 @@ _SILENCE: Final = frozenset((UNREACHABLE, NO_ANSWER))
 
 
 class Send(NamedTuple):
-    """Send this request and return its `SendOutcome`. answer_s: how long the node may stay silent, in seconds."""
+    """Tells the driver of `Attempts` to send this HTTP request. The node may stay silent for `answer_s` seconds."""
 
     node: str
     method: str
@@ -180,13 +181,13 @@ class Send(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Wait for this time."""
+    """Tells the driver of `Attempts` to sleep before the next request."""
 
     seconds: float
 
 
 class Response(NamedTuple):
-    """The response of a node. headers: names in lower case."""
+    """An HTTP response from a node or a proxy. The names in `headers` are in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -207,15 +208,14 @@ class Lost(NamedTuple):
 
 SendOutcome = Response | NotSent | Lost
 Attempts = Generator[Send | Pause, Any, T]
-"""Yields the next step; expects a `SendOutcome` after a `Send`, and ignores what it receives after a `Pause`."""
+"""The generator that runs a request. It yields `Send` or `Pause`, and must get a `SendOutcome` after each `Send`."""
 
 
 class RetryPolicy:
     """The retry policy of a client, and what the client remembers between its requests.
 
-    The arguments are those of `Client`. clock: monotonic seconds.
-
-    warns: whether to log that no node answers.
+    The arguments are those of `Client`, and `clock` returns monotonic seconds. Set the attribute `warns` to False to
+    suppress the warning that no node answers.
     """
 
     def __init__(
@@ -248,15 +248,15 @@ class RetryPolicy:
         call_after_fork(RetryPolicy._forget_keys, self)
 
     def _forget_keys(self) -> None:
-        """Use new names for dequeues. Those of calls under way at a fork belong to the parent process."""
+        """Discard the keys for dequeues. After a fork, the parent process still uses the old keys."""
         self._dequeue_keys: list[DequeueKeys] = []
 
     def take_over(self, keys: DequeueKeys) -> None:
-        """Use the keys of a stream that has ended for the next dequeue."""
+        """Use a closed stream's keys for the next dequeue, so that the node releases jobs that never arrived."""
         self._dequeue_keys.insert(0, keys)
 
     def attempts(self, call: Request[T]) -> Attempts[T]:
-        """The steps of a request and its follow-up requests. Raises the errors of `Client.run`."""
+        """Yield the sends and pauses of a request and its follow-ups; return the result. Raises like `Client.run`."""
         following: Request[T] | None = call
         while following is not None:
             began_s = self.clock()
@@ -288,7 +288,7 @@ class RetryPolicy:
         return self.clock() + pause_s >= deadline_s
 
     def warn(self, error: CqueueError, since_s: float) -> None:
-        """Log, once until a node answers, that none has for a second. since_s: when an answer was due."""
+        """Warn once per outage if no node has responded for a second. `since_s` is when a response was due."""
         is_late = self.is_over(since_s + WARN_AFTER_S)
         if is_late and not self._has_warned and self.warns and error.code in _SILENCE:
             self._has_warned = True
@@ -302,7 +302,7 @@ class RetryPolicy:
         if not call.leases or call.key is not None:
             return (yield from self._tries_in_session(call, None))
         try:
-            # The one that has waited longest: it may have jobs to release.
+            # Take the keys that have been unused longest, because they may have jobs to release.
             keys = self._dequeue_keys.pop(0)
         except IndexError:
             keys = DequeueKeys()
@@ -313,10 +313,10 @@ class RetryPolicy:
             own.append(keys)
 
     def _tries_in_session(self, call: Request[T], keys: DequeueKeys | None) -> Attempts[T]:
-        """Send a request with the key of a session, if it needs a key and has none of its own.
+        """Run a request, with an idempotency key from a `Session` if it needs a key and the caller gave none.
 
-        A request that was neither done nor refused keeps its session for good. Another call of its batch may go on with
-        the key, which a later request of the session would make outdated.
+        The session is reused only after a success or a refusal. Otherwise another call of the same batch may still
+        retry with the key, and a later request of the session would make that key outdated.
         """
         headers = self._headers_of(call)
         if KEY in headers or not self._keys or call.again is not RetryMode.WITH_KEY:
@@ -364,7 +364,7 @@ class RetryPolicy:
             yield Pause(pause_s)
 
     def _read(self, call: Request[T], reply: SendOutcome, node: str, keys: DequeueKeys | None) -> T | CqueueError:
-        """The result of a successful response, or the error that the reply means."""
+        """Return the decoded result of a successful `Response`, or the exception for any other `SendOutcome`."""
         if isinstance(reply, Response) and reply.status in _OK:
             if keys is not None:
                 keys.arrived(reply.headers.get("x-cqueue-index"))
@@ -382,7 +382,7 @@ class RetryPolicy:
         return self.error_of(reply, node)
 
     def error_of(self, reply: SendOutcome, node: str) -> CqueueError:
-        """The error that an unsuccessful reply means."""
+        """Return the exception that describes an unsuccessful `SendOutcome` from `node`."""
         match reply:
             case NotSent(why):
                 return Unavailable(f"{node} cannot be reached: {why}", code=UNREACHABLE)
@@ -419,7 +419,7 @@ def _urls_of(nodes: Iterable[str]) -> Iterator[str]:
 
 
 def _url_of(node: str, scheme: str) -> str:
-    """The URL of a node. scheme: for an address without one."""
+    """Validate a node's address and return its URL. `scheme` is used if the address has no scheme."""
     parts = urlsplit(node if "://" in node else f"{scheme}://{node}")
     if parts.scheme not in {"http", "https"} or not parts.netloc or parts.path not in {"", "/"} or parts.query:
         raise ValueError(f"{node!r} is not the address of a node, such as {NODE_DEFAULT}")

@@ -1,7 +1,7 @@
-"""The sessions of this process, from which its clients take their idempotency keys. Does no I/O.
+"""Generates idempotency keys from sessions: random names under which requests are numbered. Does no I/O.
 
 A session has one request at a time, and numbers its requests. With each request it tells the node that no earlier
-answer is awaited, so that the node keeps one key for each session instead of one for each request.
+response is awaited, so that the node keeps one key for each session instead of one for each request.
 
 All clients of a process share the idle sessions, because many programs create a client for each request. A node keeps
 the sessions of its callers apart, and does not mind gaps in their numbers.
@@ -21,14 +21,14 @@ IDLE_S_MAX: Final = 5.0
 """A session that was idle for longer is not used again. The process may have been restored from a snapshot since, as on
 serverless platforms, and its copies must not send the same keys."""
 IDLE_SESSIONS_MAX: Final = 1_000
-"""Beyond them, the session that was idle for longest is dropped."""
+"""The most idle sessions to keep. Beyond this number, the session that was idle longest is dropped."""
 
 
 class Session:
-    """A random name, and the number of the last request under it.
+    """A source of idempotency keys for one request at a time: a random name, and the number of the last request.
 
-    _process_id: of the process that may use it; a fork starts new ones. _idle_since_s: on the wall clock, which also
-    goes on while a process is frozen.
+    _process_id: the process that may use the session; a forked child starts new sessions.
+    _idle_since_s: when the session became idle, on the wall clock, which keeps running while a process is frozen.
     """
 
     __slots__ = ("_idle_since_s", "_name", "_number", "_process_id")
@@ -41,7 +41,7 @@ class Session:
 
     @classmethod
     def take(cls) -> Session:
-        """The session that was used last if it is idle, or a new one."""
+        """Take the most recently used idle session, or create a session if no idle one is usable."""
         try:
             session = _idle.pop()
         except IndexError:
@@ -50,7 +50,7 @@ class Session:
         return session if is_usable else cls()
 
     def next_headers(self) -> dict[str, str]:
-        """The headers of the next request, for all of its attempts."""
+        """Return the headers with a new idempotency key, which all attempts of one request must use."""
         self._number += 1
         return {KEY: f'"{self._name}.{self._number}"', AWAITED: str(self._number)}
 
@@ -61,4 +61,4 @@ class Session:
 
 
 _idle: Final[deque[Session]] = deque(maxlen=IDLE_SESSIONS_MAX)
-"""Threads and signal handlers share it without a lock: `append` and `pop` are atomic."""
+"""The idle sessions. Threads and signal handlers share them without a lock: `append` and `pop` are atomic."""

@@ -51,26 +51,24 @@ if TYPE_CHECKING:
 
 
 LOOK_S_MAX: Final = 1.0
-"""Until `take_overdue` is called again, at most."""
+"""The longest time between two checks for buffered jobs whose leases need an extension."""
 
 _LEASE_S_MIN: Final = 1.0
 
 
 class WaitingJobs:
-    """The jobs that a stream has received, and the caller has not taken yet, in the order in which they came.
+    """The buffer of jobs that a stream has received and the caller has not taken yet, in order of arrival.
 
-    Their leases are extended while they wait. What cannot be kept is released, and so are all of them when the
-    connection ends: no handler has begun, so no attempt may count.
+    The leases of buffered jobs are extended. A job whose lease cannot be extended is released, and so are all buffered
+    jobs when the connection ends: no handler has begun, so no attempt may count. `dropped` lists the jobs to release.
 
-        age of a lease        next step
-        a quarter, a half     `take_overdue` gives the job out for an extension; `put_back` returns it
-        more than a half      nothing extended it in time: `drop` it
-
-    dropped: jobs to release.
+        used part of a lease    next step
+        a quarter to a half     `take_overdue` removes the job for an extension; `put_back` returns it
+        more than a half        the lease was not extended in time: `drop` the job
 
     Args:
-        lease: how long all jobs are leased; None: as each job says.
-        clock: monotonic seconds.
+        lease: how long all jobs are leased. With None, each job has its own lease length.
+        clock: returns monotonic seconds.
     """
 
     def __init__(self, lease: WholeSeconds | None, clock: Callable[[], float]) -> None:
@@ -111,7 +109,10 @@ class WaitingJobs:
         return min(max(self._looked_s + self._extend_after_s - self._clock(), 0.0), LOOK_S_MAX)
 
     def take_overdue(self) -> Request[list[Outcome]] | None:
-        """The request to extend the leases of jobs that have waited for long, if there are any; `put_back` follows."""
+        """Remove the jobs whose leases need an extension, and return the request that extends them, or None.
+
+        Pass the result of the request to `put_back`.
+        """
         now_s = self._clock()
         if now_s < self._looked_s + self._extend_after_s:
             return None
@@ -125,14 +126,14 @@ class WaitingJobs:
         return call._replace(timeout_s=self._extend_after_s)
 
     def put_back(self, outcomes: Iterable[Outcome] = ()) -> None:
-        """Return the jobs whose leases were extended. outcomes: none if the request failed."""
+        """Buffer the jobs again whose leases were extended, and drop the rest. After a failed request, pass nothing."""
         extended = {outcome.id for outcome in outcomes if outcome.code is None}
         self._jobs.extendleft(job for job in reversed(self._extending) if job.id in extended)
         self.dropped += [job for job in self._extending if job.id not in extended]
         self._extending = []
 
     def drop(self) -> None:
-        """Let all jobs be released."""
+        """Move all buffered jobs to `dropped`, the list of jobs to release to the queue."""
         self.dropped += (*self._extending, *self._jobs)
         self._extending = []
         self._jobs.clear()
@@ -152,7 +153,7 @@ CREDIT_DEFAULT: Final = 100
 _SUBPROTOCOL: Final = "cqueue.v1"
 _SUBSCRIBE: Final = 0
 _REFUSED: Final = range(4400, 4500)
-"""Close codes after which reconnecting is useless, except for `_SILENT`."""
+"""WebSocket close codes after which reconnecting is useless, except for the code `_SILENT`."""
 _SILENT: Final = 4408
 _OK: Final = range(200, 300)
 
@@ -166,7 +167,7 @@ class _Message(Struct, omit_defaults=True):
 
 
 class _Incoming(Struct):
-    """A response (`re`) or a server message (`event`)."""
+    """A WebSocket message from a node: the response to the message with the id `re`, or an `event` such as new jobs."""
 
     re: int | None = None
     event: str | None = None
@@ -178,7 +179,7 @@ class _Incoming(Struct):
 
 
 class _RawIncoming(_Incoming):
-    """The same message with undecoded jobs."""
+    """A WebSocket message from a node, in which the payloads and results of jobs are still JSON."""
 
     jobs: tuple[RawJob, ...] = ()
 
@@ -198,11 +199,12 @@ def _read(frame: str | bytes) -> list[_Incoming]:
 
 
 class StreamProtocol:
-    """The state of one stream.
+    """The state of one WebSocket stream of jobs, across reconnects.
 
-    jobs: received jobs that the caller has not taken yet. failure: why the stream has ended permanently. is_closed:
-    whether the caller has closed it. answers: the reply to each open message, None until it arrives; replies to other
-    messages are ignored.
+    jobs: the received jobs that the caller has not taken yet.
+    failure: the exception that has ended the stream permanently, if any.
+    is_closed: whether the caller has closed the stream.
+    answers: the `SendOutcome` of each pending message by id, or None until it is known. Other responses are ignored.
     """
 
     def __init__(self, policy: RetryPolicy, credit: int, options: StreamOptions) -> None:
@@ -228,11 +230,11 @@ class StreamProtocol:
 
     @property
     def is_ready(self) -> bool:
-        """Whether `next_job` need not wait."""
+        """Whether `next_job` may be called: a job is buffered, or the stream is closed or has failed."""
         return self.is_closed or bool(self.jobs) or self.failure is not None
 
     def next_job(self) -> Job | None:
-        """The next job that was pushed; None: the stream is closed. Raises `failure` if the stream has ended by it."""
+        """Take the next pushed job. Returns None if the stream is closed, and raises `failure` if it has failed."""
         if self.is_closed:
             return None
         if not self.jobs and self.failure is not None:
@@ -240,13 +242,13 @@ class StreamProtocol:
         return self.jobs.take()
 
     def not_connected(self) -> NotSent:
-        """The reply to a request while there is no connection. Raises `failure` if the stream has ended by it."""
+        """Return the outcome of a request made without a connection. Raises `failure` if the stream has failed."""
         if self.failure is not None:
             raise self.failure
         return NotSent("there is no connection just now")
 
     def connect_options(self, tls: SSLContext | None) -> dict[str, Any]:
-        """The arguments of `connect` of websockets for the next connection."""
+        """Return the arguments for `websockets`' `connect`, to open the next connection."""
         uri = f"ws{self.policy.preferred.removeprefix('http')}/stream"
         return {
             "uri": uri,
@@ -261,7 +263,7 @@ class StreamProtocol:
         }
 
     def subscription(self, handshake: Handshake | None = None) -> str:
-        """The first message on each connection. handshake: its response, which says what messages may contain."""
+        """Return the first message of a connection, and note from `handshake` which message fields the node accepts."""
         fields = "" if handshake is None else handshake.headers.get("X-Cqueue-Message-Fields", "")
         self._takes_awaited = "awaited" in fields
         return encode(_Message("subscribe", _SUBSCRIBE, Raw(self._subscription))).decode()
@@ -292,7 +294,7 @@ class StreamProtocol:
                 self.answers[one.re] = Response(one.status, _headers_of(one), bytes(one.body))
 
     def pop_reply(self, message: int) -> SendOutcome:
-        """Remove and return the reply to a message."""
+        """Remove and return the outcome of the message with this id, which is `Lost` if no response has arrived."""
         return self.answers.pop(message) or Lost("no answer in time")
 
     def connection_ended(self, error: Exception) -> None:
@@ -330,7 +332,7 @@ class StreamProtocol:
         self._drop_open_messages(error.detail)
 
     def unseen(self) -> Request[list[Job]] | None:
-        """After the last connection: the request to release the jobs that were sent and did not arrive."""
+        """After the stream has ended, return a request that releases the pushed jobs that never arrived, or None."""
         if not self._has_credit:
             return None
         self.policy.take_over(self._keys)
@@ -369,10 +371,10 @@ _BOUNDARY: Final = b"\n\n"
 
 
 class EventFilter(TypedDict, total=False):
-    """Which events to send."""
+    """Which job events to receive, and from which position."""
 
     after: str
-    """The `place` of an event; "0.0": all events that are kept; default: only new ones."""
+    """Start after the event with this `place`. "0.0" gives all stored events; by default, only new events come."""
     queue: str
     """Only jobs in this queue."""
     type: str | Sequence[str]
@@ -395,7 +397,7 @@ _read_end = msgspec.json.Decoder(_End).decode
 
 
 class EventReader:
-    """One subscription to events: where to continue, when, and when to give up.
+    """Parses one subscription to job events, and decides where and when to reconnect, and when to give up.
 
     Each event has a position in the log, which is the same on every node. When a connection ends, the next one goes to
     another node and continues after the last position: no gaps, no repeats.
@@ -471,7 +473,7 @@ class EventReader:
             self.place = place
 
     def _is_of_another_history(self, gone: Response) -> bool:
-        """Whether the log of the responding node is shorter than the position."""
+        """Whether the node's log ends before this reader's position, as after a restart in memory or a restore."""
         index = gone.headers.get("x-cqueue-index")
         return self.place is not None and index is not None and int(index) < int(self.place.partition(".")[0])
 

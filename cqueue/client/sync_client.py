@@ -1,4 +1,4 @@
-"""All that blocks: `Client`, its batches, and `Stream`. Threads may share each of them."""
+"""The blocking client: `Client`, its enqueue batching, and `Stream`. Threads may share a client or a stream."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 def drive(steps: Attempts[T], send: Callable[[Send], SendOutcome]) -> T:
-    """Run the steps of a `RetryPolicy` with `send`, until there is a result."""
+    """Perform each send and pause that a `RetryPolicy` yields, and return the result of the request."""
     reply: SendOutcome | None = None
     while True:
         try:
@@ -48,12 +48,12 @@ def drive(steps: Attempts[T], send: Callable[[Send], SendOutcome]) -> T:
 
 
 WAIT_S_MAX: Final = 0.001
-"""How long a batch waits for other calls to end. Their threads often make the next call at once, and join it."""
+"""How long a batch waits for enqueues in flight to end, whose threads often enqueue again and can join the batch."""
 _INTERRUPTED: Final = Lost("the thread that sent the request was interrupted")
 
 
 class Batcher:
-    """Runs the enqueues of a client by the rules of `cqueue.client.batching`. send: sends one request."""
+    """Combines concurrent enqueues into batches; see `cqueue.client.batching`. `send` sends one HTTP request."""
 
     def __init__(self, policy: RetryPolicy, send: Callable[[Send], SendOutcome]) -> None:
         self._policy, self._send = policy, send
@@ -62,7 +62,7 @@ class Batcher:
         call_after_fork(Batches.reset, self._batches)
 
     def run(self, request: Request[T]) -> T:
-        """See `Client.run`."""
+        """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
         steps, call = self._policy.attempts(request), None
         thread = self._thread
         if thread.is_calling:
@@ -83,7 +83,7 @@ class Batcher:
 
 
 class _Thread(local):
-    """The state of each thread. is_calling: whether it is in `Batcher.run`."""
+    """Thread-local state. `is_calling` is true while the thread is inside `Batcher.run`."""
 
     is_calling = False
 
@@ -97,12 +97,12 @@ class _Call(batching.Call):
         self._asleep.acquire()
 
     def wake(self) -> None:
-        """See `batching.Call`."""
+        """Wake this enqueue call if it waits for its batch."""
         if self._asleep.locked():
             self._asleep.release()
 
     def send(self, request: Send) -> SendOutcome:
-        """Send the batch of this call, or wait until another call has done so."""
+        """Join a batch of enqueues, send it or wait until another call has, and return this call's outcome."""
         if not self._has_joined:
             self._has_joined = True
             if self._batches.join(self, request):
@@ -117,8 +117,8 @@ class _Call(batching.Call):
     def _send_batch(self, request: Send) -> None:
         batch = self.batch
         joint = batch.request(self, request)
-        # For the next call, if an exception ends this one. It may be a time limit of this thread alone, so the others
-        # do not get it. With a key, they can send the request again at once.
+        # Prepare for the call that takes over if an exception ends this call. The exception may be a time limit of
+        # this thread alone, so other calls do not get it. With an idempotency key, they can resend the batch at once.
         batch.reply = None if KEY in joint.headers else _INTERRUPTED
         try:
             reply = self._send(joint)
@@ -129,10 +129,11 @@ class _Call(batching.Call):
 
 
 class Stream(StreamOperations):
-    """Iterate over the stream to receive jobs; settle them with its methods. Use it in a `with` statement.
+    """A WebSocket on which a node pushes jobs. Open it with `with`, and iterate over it to receive the jobs.
 
-    A background thread keeps the connection open and receives messages, another one extends the leases of jobs that
-    wait here; the callers' threads wait on a condition.
+    Report on the jobs with methods such as `conclude_many`. One background thread keeps the connection open and
+    receives messages, and a second thread extends the leases of buffered jobs. The callers' threads wait on a
+    condition.
     """
 
     def __init__(self, protocol: StreamProtocol, http: Http) -> None:
@@ -152,7 +153,7 @@ class Stream(StreamOperations):
         self._keeper: threading.Thread | None = None
 
     def run(self, call: Request[T]) -> T:
-        """Run the request of one of the operations; see `Client.run`."""
+        """Send a request over the WebSocket, with retries, and return its result. Raises like `Client.run`."""
         return drive(self._protocol.policy.attempts(call), self._send)
 
     def __enter__(self) -> Self:
@@ -177,7 +178,7 @@ class Stream(StreamOperations):
         return job
 
     def close(self) -> None:
-        """Close the connection. Jobs not taken yet return to the queue; the others stay leased for `grace_seconds`."""
+        """Close the stream. Buffered jobs return to the queue; jobs that you took stay leased for `grace_seconds`."""
         with self._changed:
             self._is_open = False
             self._protocol.is_closed = True
@@ -190,7 +191,7 @@ class Stream(StreamOperations):
             self._keeper.join()
 
     def _connect(self) -> None:
-        """Start the thread that keeps the connection, unless it exists: on entry, and again after a fork."""
+        """Start the background threads unless they exist. That is needed on entering `with`, and after a fork."""
         if self._keeper is not None or self._closing.is_set():
             return
         if not self._is_open:
@@ -230,7 +231,7 @@ class Stream(StreamOperations):
         self._release(self._protocol.unseen())
 
     def _keep_leases(self) -> None:
-        """Extend the leases of jobs that wait here for long, until the stream is closed."""
+        """Keep extending the leases of buffered jobs, which the caller has not taken yet, until the stream closes."""
         closing, waiting = self._closing, self._protocol.jobs
         while not closing.wait(waiting.look_s):
             with self._changed:
@@ -245,7 +246,7 @@ class Stream(StreamOperations):
             self._release_dropped()
 
     def _release_dropped(self) -> None:
-        """Release jobs that were not taken. If no node answers now, their leases end."""
+        """Release the jobs that were dropped from the buffer. If no node answers, their leases simply expire."""
         with self._changed:
             release = self._protocol.jobs.take_dropped()
         self._release(release)
@@ -271,7 +272,7 @@ class Stream(StreamOperations):
                     with self._changed:
                         protocol.receive(frame)
                         self._changed.notify_all()
-        except Exception as error:  # noqa: BLE001 - `connection_ended` sorts them
+        except Exception as error:  # noqa: BLE001 - `connection_ended` classifies the error
             with self._changed:
                 protocol.connection_ended(error)
 
@@ -336,15 +337,15 @@ class Client(Base):
             time.sleep(reader.pause_s())
 
     def stream(self, *, credit: int = CREDIT_DEFAULT, **wanted: Unpack[StreamOptions]) -> Stream:
-        """Open a WebSocket on which the node pushes jobs, and which also enqueues and settles them.
+        """Open a WebSocket on which the node pushes jobs, and on which you can enqueue, conclude or fail jobs.
 
-        credit: how many jobs the stream may hold at once; 0: no jobs are pushed.
+        `credit` is how many unsettled jobs the stream may hold at once. With 0, the node pushes no jobs.
         """
         return Stream(StreamProtocol(self._policy, credit, wanted), self._http)
 
 
 def _pages(read: Callable[[str | None], AnyPage]) -> Iterator[AnyPage]:
-    """All pages of a list. read: reads the page at this cursor."""
+    """Yield all pages of a list. `read` fetches the page at a cursor, or the first page for None."""
     page = read(None)
     yield page
     while page.next is not None:

@@ -42,7 +42,7 @@ encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
 
 
 def is_plain(value: Any) -> bool:
-    """Whether a value comes back from JSON as it is without the help of a type. Only a tuple changes, to a list."""
+    """Whether a value survives a round trip through JSON without a type annotation. A tuple may become a list."""
     if isinstance(value, dict):
         return all(type(name) is str and is_plain(each) for name, each in value.items())
     if isinstance(value, list) or type(value) is tuple:
@@ -51,7 +51,7 @@ def is_plain(value: Any) -> bool:
 
 
 def encode_repeatably(value: Any) -> bytes:
-    """`encode` with each set sorted. The order of a set differs between processes, but its JSON then does not."""
+    """Encode a value as JSON with each set sorted, so that every process produces the same bytes."""
     data = encode(value)
     if b"[" not in data:
         return data
@@ -61,7 +61,7 @@ def encode_repeatably(value: Any) -> bytes:
 
 
 def _with_sorted_sets(value: Any, plain: Any) -> Any:
-    """A copy of `plain`, which is the decoded JSON of `value`, with the lists sorted that stand for sets."""
+    """Copy `plain`, the decoded JSON of `value`, and sort each list in it that was a set in `value`."""
     if isinstance(plain, list) and isinstance(value, list | tuple | set | frozenset) and len(plain) == len(value):
         items = list(map(_with_sorted_sets, value, plain))
         return sorted(items, key=encode) if isinstance(value, set | frozenset) else items
@@ -75,10 +75,10 @@ def _with_sorted_sets(value: Any, plain: Any) -> Any:
 def check_arrival(
     sent: Any, arrived: Any, path: str, *, may_convert: bool = False, keeps_classes: bool = False
 ) -> None:
-    """Raise `ValueError` if JSON has changed a value. A tuple may become a list, and a subclass its base class.
+    """Raise `ValueError` if `arrived`, the value after a round trip through JSON, differs from `sent`.
 
-    may_convert: a part may also arrive as another type, as a `UUID` does as a text, unless it arrives as None.
-    keeps_classes: a subclass must not become its base class.
+    A tuple may become a list, and a subclass its base class unless `keeps_classes` is set. With `may_convert`, a part
+    may also arrive as any other type but None, as a `UUID` arrives as a string. `path` names the value in the message.
     """
     if type(sent) is type(arrived) and type(sent) in _SCALARS and sent == arrived:
         return
@@ -101,7 +101,7 @@ def check_arrival(
 
 def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
     if isinstance(sent, datetime) and isinstance(arrived, datetime):
-        return True  # JSON keeps the instant. In a repeated hour, Python would not take the two for equal.
+        return True  # JSON keeps the instant. When the clocks go back, Python may compare the two as unequal.
     is_converted = not isinstance(sent, type(arrived)) or isinstance(sent, Mapping)  # its keys have become texts
     return may_convert and is_converted and arrived is not None
 
@@ -169,7 +169,7 @@ def _accepts_names(model: Any) -> bool:
 
 
 class _OwnType(type):
-    """Takes the place of a type that msgspec refuses. `convert` makes the values, which may be of any class."""
+    """A stand-in for a type that msgspec cannot decode. Its `convert` builds the values, which may be of any class."""
 
     convert: Callable[[Any], Any]
 
@@ -178,7 +178,7 @@ class _OwnType(type):
 
 
 def _for_msgspec(kind: Any) -> Any:
-    """The same type, in which an `_OwnType` has replaced each union that msgspec refuses."""
+    """Return the type `kind`, with each union that msgspec cannot decode replaced by an `_OwnType` converter."""
     try:
         msgspec.json.Decoder(kind)
     except TypeError:
@@ -200,7 +200,7 @@ def _for_msgspec(kind: Any) -> Any:
 
 
 def _one_of(members: tuple[Any, ...], value: Any) -> Any:
-    """Convert a value to the member of a union that loses nothing of it, or else to the first member that fits."""
+    """Convert a JSON value to the union member that keeps all of its data, or else to the first member that fits."""
     fitting, errors = [], []
     for member in sorted(members, key=lambda member: member is str):  # every date and UUID would be a `str`
         try:
@@ -217,7 +217,7 @@ def _one_of(members: tuple[Any, ...], value: Any) -> Any:
 
 
 def _record_of(kind: Any, value: Any) -> Any:
-    """Make a dataclass, a `Struct` or a `TypedDict` that has such a union among its fields."""
+    """Build a dataclass, `Struct` or `TypedDict` from JSON when msgspec cannot decode a union among its fields."""
     given = decode_as(value, _fields_of(kind))
     if missing := getattr(kind, "__required_keys__", frozenset()) - given.keys():
         raise ValueError(f"Object missing required field `{min(missing)}`")

@@ -19,11 +19,11 @@ from cqueue.client.retry import Lost, Response, Send
 IDLE_S_MAX: Final = 30.0
 """A connection that was idle for longer is not used again, because a proxy may close it just as a request arrives."""
 HEAD_BYTES_MAX: Final = 1024 * 1024
-"""Whatever sends longer headers is no node."""
+"""The limit for the headers of a response. A server that sends more is not a cqueue node."""
 CLOSED: Final = "the connection was closed"
 SILENT: Final = "timed out"
 PIECE_BYTES: Final = 65_536
-"""What is read or written at a time. The time limit of a request holds for each piece."""
+"""How many bytes are read or written at a time. A request's timeout applies to each such piece."""
 
 _FINAL_STATUS_MIN: Final = 200
 _WITHOUT_BODY: Final = frozenset(("GET", "DELETE"))
@@ -32,7 +32,11 @@ _ANY_ZLIB_HEADER: Final = 47
 
 
 class Address(NamedTuple):
-    """Where a node is. lines: the headers of all requests to it. login: the header for a user name in its URL."""
+    """The parsed URL of a node.
+
+    `lines` has the header lines that every request to the node carries. `login` is the `Authorization` line for a user
+    name and password in the URL, or empty.
+    """
 
     host: str
     port: int
@@ -77,10 +81,11 @@ def encode_request(request: Send, address: Address) -> bytes:
 
 
 class Responses:
-    """Reads the responses of one connection. The methods that begin with `on_` are for the parser.
+    """Parses the HTTP responses of one connection. httptools calls the methods that begin with `on_`.
 
-    status: 0 until all headers have arrived. is_over: the response is complete, or `failure` says why it never will be.
-    is_reusable: the connection can carry another request.
+    status: the HTTP status, or 0 until all headers have arrived.
+    is_over: whether the response is complete or has failed; `failure` then says why it failed.
+    is_reusable: whether the connection can carry another request.
     """
 
     __slots__ = (
@@ -89,7 +94,7 @@ class Responses:
     )
 
     def __init__(self) -> None:
-        import httptools  # noqa: PLC0415 - see above
+        import httptools  # noqa: PLC0415 - loaded only with the first connection
 
         self._lines: dict[bytes, bytes] = {}
         self.on_header = self._lines.__setitem__
@@ -108,7 +113,7 @@ class Responses:
         self.is_over = self.is_reusable = False
 
     def feed(self, data: bytes) -> None:
-        """Read what has arrived. No data: the other end has closed the connection."""
+        """Parse received bytes. Empty `data` means that the server has closed the connection."""
         if not data:
             # A body without a length ends with its connection. Only JSON shows whether such a body is complete.
             has_length = "content-length" in self.headers or "transfer-encoding" in self.headers
@@ -132,7 +137,7 @@ class Responses:
         return False
 
     def end(self, failure: str | None) -> None:
-        """Give up the connection. A response that is complete stays so."""
+        """Mark the connection as unusable, and record `failure` unless the response was already complete."""
         if not self.is_over:
             self.failure = failure
         self.is_over, self.is_reusable = True, False
@@ -143,16 +148,16 @@ class Responses:
         return b"".join(parts)
 
     def reply(self) -> Response | Lost:
-        """The whole response, once it is over."""
+        """Return the complete `Response`, or `Lost` if it failed. Call this method once `is_over` is true."""
         return Response(self.status, self.headers, self.take_body()) if self.failure is None else Lost(self.failure)
 
     def on_message_begin(self) -> None:
-        """Refuse a second response, which the next request would take for its own."""
+        """Reject a second response to one request, which would be mistaken for the response to the next request."""
         if self.is_over:
             raise ValueError("no request has asked for it")
 
     def on_headers_complete(self) -> None:
-        """Skip an interim response, such as 103 Early Hints."""
+        """Record the status and headers, unless they belong to an interim response such as 103 Early Hints."""
         status = self._parser.get_status_code()
         headers = {name.decode("latin-1").lower(): text.decode("latin-1").strip() for name, text in self._lines.items()}
         if status < _FINAL_STATUS_MIN:

@@ -10,11 +10,11 @@ client, the commands that call a node, and a worker with one process. docs/insta
     terminal       encodings of the standard streams; single keys
     job_objects    ending a command with all of its processes, on Windows
 
-Each function says what a system loses, and names the documentation that the call was checked against. Manual pages and
+Each function says what a system lacks, and names the documentation that the call was checked against. Manual pages and
 headers of macOS are those of Apple's kernel, xnu-11417. "Python" is the library reference, and "Microsoft" is the
 reference of Win32 and of the C runtime. Other Unix systems, such as FreeBSD, are not tested.
 
-Code that only Unix runs, such as that of a node, uses what Linux and macOS have in common without asking here.
+Code that only Unix runs, such as that of a node, uses what Linux and macOS have in common directly.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _EXIT_USAGE: Final = 2
 
 
 def needs_unix(what: str) -> Unusable:
-    """The error for a part of cqueue that Windows cannot run."""
+    """Return the error which says that the feature `what` does not run on Windows."""
     return Unusable(f"{what} needs Linux or macOS; on Windows, run it in WSL or in a container", exit_code=_EXIT_USAGE)
 
 
 def require_unix(what: str) -> None:
-    """Refuse a part of cqueue on Windows. Call this function before the part does anything.
+    """Raise an error on Windows, where the feature `what` does not run. Call this before the feature does anything.
 
     Raises:
         Unusable: this system is Windows.

@@ -1,4 +1,4 @@
-"""What differs between systems about files."""
+"""File operations that differ between Linux, macOS and Windows: syncs, locks, shared files and descriptors."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def sync(descriptor: int) -> None:
 
 
 def sync_data(descriptor: int) -> None:
-    """Like `sync`, but Linux leaves out the file's times, which is faster. Source: Python, `os.fdatasync`."""
+    """Sync a file's data to disk. Linux skips the timestamps, which is faster. Source: Python, `os.fdatasync`."""
     if sys.platform == "linux":
         os.fdatasync(descriptor)
     else:
@@ -74,7 +74,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def allocate(descriptor: int, start: int, length: int) -> None:
-    """Take the disk space for a range of a file, which grows with zeros if it is shorter.
+    """Reserve disk space for a range of a file. A shorter file is extended with zeros.
 
     Python has no `posix_fallocate` on macOS. There the zeros are written, which is slower and moves the file's offset.
     """
@@ -121,7 +121,7 @@ def is_open_to_others(mode: int) -> bool:
 
 
 def memory_directory() -> str | None:
-    """A directory in memory, for temporary files. Only Linux has one; None stands for the usual directory on disk."""
+    """Return a RAM-backed directory for temporary files, or None if the system has none. Only Linux has one."""
     return _MEMORY if os.access(_MEMORY, os.W_OK | os.X_OK) else None
 
 
@@ -171,7 +171,7 @@ def path_of(descriptor: int) -> str:
 
 
 def open_descriptors() -> list[int]:
-    """The descriptors of this process. The list includes the one that has read the list, which is closed by now."""
+    """List the open descriptors of this process, and the one used to read the list, which is already closed."""
     directory = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
     return [int(name) for name in os.listdir(directory)]  # noqa: PTH208 - see `memory_file`
 

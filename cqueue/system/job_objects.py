@@ -40,7 +40,7 @@ class _Limits(ctypes.Structure):
 
 
 class JobObjects:
-    """The running commands; see `cqueue.worker.subprocess_handler.Commands`."""
+    """Tracks the running commands of a worker on Windows. Implements `cqueue.worker.subprocess_handler.Commands`."""
 
     def __init__(self) -> None:
         self._jobs: dict[int, c_void_p] = {}
@@ -48,17 +48,17 @@ class JobObjects:
 
     @contextmanager
     def starting(self) -> Iterator[Callable[[int], None]]:
-        """See `Commands`."""
+        """Surround the run of a command. Yields the function that puts the command's pid into a new job object."""
         with ExitStack() as cleanup:
             yield partial(self._record, cleanup)
 
     def end_one(self, pid: int, kill_after_s: float) -> Iterator[None]:  # noqa: ARG002 - required by the interface
-        """See `Commands`."""
+        """Kill a command and its processes at once. Windows has no graceful stop, so `kill_after_s` is ignored."""
         self.kill(pid)
         yield
 
     def kill(self, pid: int) -> None:
-        """See `Commands`."""
+        """Kill a command and all processes that it has started."""
         if pid in self._jobs:
             _call("TerminateJobObject", self._jobs[pid], _EXIT_KILLED)
 

@@ -1,4 +1,4 @@
-"""What differs between systems about processes: how they end with their parent, forks, CPU time and memory.
+"""Process operations that differ between Linux, macOS and Windows: dying with the parent, forks, CPU time, memory.
 
 The lease keeper of every worker loads this module, so slow imports wait until they are needed.
 """
@@ -31,7 +31,7 @@ _FORK_CHECK_VARIABLE: Final = "OBJC_DISABLE_INITIALIZE_FORK_SAFETY"
 """Source: runtime/objc-env.h of Apple's objc4."""
 
 _watched_parents: Final[dict[int, int]] = {}
-"""{process: the parent that its thread watches}. A fork inherits the entries, but no thread, and has another pid."""
+"""Maps a pid to the parent pid that its thread watches. A fork inherits no thread, and finds no entry for its pid."""
 
 
 # -- the end of a parent ---------------------------------------------------------------------------
@@ -41,10 +41,10 @@ def die_with_parent(parent_pid: int | None = None) -> None:
     """Kill this process as soon as its parent ends, for whatever reason.
 
     On Linux the kernel does so. The "parent" is the thread that forked this process, so fork from a main thread. If the
-    parent ended before this call, no signal would arrive: with its pid, the process then ends itself.
+    parent has already ended, no signal would arrive; given `parent_pid`, this function notices and kills the process.
 
     On macOS and Windows a thread watches the parent. The thread needs the GIL, so a process that holds the GIL, or that
-    is stopped, outlives its parent for so long. Source: Python, `os.getppid`; Microsoft, `WaitForSingleObject`.
+    is stopped, outlives its parent meanwhile. Source: Python, `os.getppid`; Microsoft, `WaitForSingleObject`.
     """
     if sys.platform == "linux":
         _control(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -62,7 +62,7 @@ def die_with_parent(parent_pid: int | None = None) -> None:
 
 
 def outlive_parent() -> None:
-    """Undo `die_with_parent`."""
+    """Let this process keep running after its parent ends, which undoes `die_with_parent`."""
     _control(_PR_SET_PDEATHSIG, 0)
     _watched_parents.pop(os.getpid(), None)
 
@@ -127,7 +127,7 @@ def avoid_frameworks() -> None:
 
 
 class Status(NamedTuple):
-    """What Linux tells about a process. has_ended: its parent has not reaped it yet. Source: proc(5)."""
+    """A process's entry in /proc. `has_ended` is true for a zombie, not yet reaped. Source: proc(5)."""
 
     has_ended: bool
     parent: int
@@ -144,15 +144,15 @@ def status_of(pid: int) -> Status | None:
 
 
 def all_pids() -> list[int] | None:
-    """All processes, for `status_of`. None: the system has no /proc, so only a group of processes can be found."""
+    """Return the pids of all processes, or None without /proc. Callers can then reach only process groups."""
     if sys.platform == "linux":
         with suppress(OSError):
-            return [int(name) for name in os.listdir("/proc") if name.isdecimal()]  # noqa: PTH208 - as `_read`
+            return [int(name) for name in os.listdir("/proc") if name.isdecimal()]  # noqa: PTH208 - pathlib is slow to import
     return None
 
 
 def processor_time(pid: int) -> int | None:
-    """The CPU time of a process, in a unit of the system; None if the system does not tell."""
+    """Return the CPU time of a process in a system-specific unit, or None if the system does not report it."""
     if sys.platform == "darwin":
         task = _task_info(pid)
         return None if task is None else task[2] + task[3]
@@ -161,7 +161,7 @@ def processor_time(pid: int) -> int | None:
 
 
 def resident_bytes() -> int:
-    """The resident memory of this process. If the system does not tell, its highest so far; 0 on Windows."""
+    """Return the resident memory of this process, or its peak if the current size is unknown. Windows returns 0."""
     if sys.platform == "win32":
         return 0
     import resource  # noqa: PLC0415 - only Unix has it
@@ -176,7 +176,7 @@ def resident_bytes() -> int:
 
 
 def own_memory() -> dict[str, int]:
-    """Sizes of this process in bytes, by their names in /proc/self/status.
+    """Return the memory sizes of this process in bytes, keyed by their names in /proc/self/status.
 
     macOS has only `RssAnon`, which includes mapped files there.
     """

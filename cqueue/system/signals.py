@@ -1,4 +1,4 @@
-"""What differs between systems about signals.
+"""Signal handling that differs between Linux, macOS and Windows.
 
 Windows has Ctrl-C and Ctrl-Break, which arrive as SIGINT and SIGBREAK. Any other signal from another process kills a
 process at once, so SIGTERM stops no worker gracefully there. Source: Python, `signal` and `os.kill`.
@@ -45,7 +45,7 @@ def block(numbers: Iterable[int]) -> Collection[int]:
 
 
 def restore(blocked: Collection[int]) -> None:
-    """Undo `block`."""
+    """Restore this thread's signal mask to `blocked`, the value that `block` returned."""
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
@@ -68,7 +68,7 @@ def kill(pid: int) -> None:
 
 
 def hold(numbers: Collection[int]) -> Callable[[], None]:
-    """Keep these signals for `wait`; returns the function that undoes this call.
+    """Block these signals, so that they stay pending until `wait` takes them. Returns a function that undoes this.
 
     macOS discards an ignored signal even while it is blocked, and SIGCHLD is ignored by default. So the signals get a
     handler there, which only the main thread can set. Source: bsd/kern/kern_sig.c of macOS.
@@ -91,7 +91,7 @@ def hold(numbers: Collection[int]) -> Callable[[], None]:
 
 
 def wait(numbers: Collection[int], timeout_s: float | None = None) -> int | None:
-    """Take one of these signals, which `hold` keeps; None if none arrives in time.
+    """Wait for one of these signals, which `hold` has blocked. Returns its number, or None after the timeout.
 
     Python has no `sigtimedwait` on macOS. There a signal is noticed up to `CHECK_S` later.
     """
@@ -114,7 +114,7 @@ def wait(numbers: Collection[int], timeout_s: float | None = None) -> int | None
 
 
 def stoppable() -> dict[str, Any]:
-    """The arguments of `Popen` for a child that `ask_to_stop` can reach.
+    """Return the `Popen` arguments that a child needs so that `ask_to_stop` can signal it.
 
     On Windows the child gets a group of its own, which Ctrl-C does not reach.
     Source: Microsoft, Process Creation Flags.
@@ -127,12 +127,12 @@ def stoppable() -> dict[str, Any]:
 
 
 def apart() -> dict[str, Any]:
-    """The arguments of `Popen` for a child that the signals of the terminal do not reach."""
+    """Return the `Popen` arguments that shield a child from the terminal's signals, such as Ctrl-C."""
     return stoppable() if sys.platform == "win32" else {"start_new_session": True}
 
 
 def ask_to_stop(child: Popen[bytes], number: int = signal.SIGTERM) -> None:
-    """Send one of the `STOP_SIGNALS` to a child that is `stoppable`.
+    """Ask a child to stop gracefully. The child must have been started with the arguments from `stoppable`.
 
     Windows sends Ctrl-Break, through the console. Without a console, the child is killed.
     Source: Microsoft, `GenerateConsoleCtrlEvent`; Python, `Popen.send_signal`.
@@ -140,7 +140,7 @@ def ask_to_stop(child: Popen[bytes], number: int = signal.SIGTERM) -> None:
     if sys.platform == "win32":
         try:
             child.send_signal(signal.CTRL_BREAK_EVENT)
-        except (OSError, SystemError):  # some versions of Python raise the second one for this failure
+        except (OSError, SystemError):  # some versions of Python raise SystemError for this failure
             child.kill()
     else:
         child.send_signal(number)
@@ -150,7 +150,7 @@ def ask_to_stop(child: Popen[bytes], number: int = signal.SIGTERM) -> None:
 
 
 def wait_for_data(connection: socket) -> None:
-    """Wait until a socket can be read, in steps between which Ctrl-C has its effect; see `WAITS_IGNORE_CTRL_C`.
+    """Wait until a socket is readable. Polls in short steps, because Ctrl-C cannot interrupt a wait on Windows.
 
     Raises:
         TimeoutError: the time limit of the socket has passed.

@@ -1,4 +1,4 @@
-"""What differs between systems about sockets."""
+"""Socket operations that differ between Linux, macOS and Windows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DIRECTORY_BYTES_MAX: Final = 64
-"""Leaves room for a folder and a name: the path of a Unix socket has at most 103 bytes on macOS. Source: unix(4)."""
+"""The longest directory path for Unix sockets, whose whole path has at most 103 bytes on macOS. Source: unix(4)."""
 
 CAN_RESERVE_PORTS: Final = sys.platform == "linux"
 """Whether a socket can hold a port without listening, while another socket with `SO_REUSEADDR` listens on that port.
@@ -50,7 +50,7 @@ def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[Option]
 
 
 def stall_options(limit_ms: int) -> list[Option]:
-    """The options that close a connection whose other end takes no data for so long; 0 removes the limit.
+    """Return the socket options that close a connection whose peer takes no data for `limit_ms`; 0 means never.
 
     Only Linux has such an option. On macOS, a client that stops reading keeps its connection, and a link between nodes
     that was cut stays open until TCP gives up. Source: tcp(4) of macOS.
@@ -108,7 +108,7 @@ def in_order_to_try(addresses: list[str]) -> list[str]:
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Like `socket.create_connection`, with the order of `in_order_to_try`."""
+    """Open a TCP connection like `socket.create_connection`. On Windows, `localhost` tries 127.0.0.1 before ::1."""
     if sys.platform == "win32" and host == "localhost":
         with suppress(OSError):
             return socket.create_connection((_LOOPBACK, port), timeout_s)

@@ -1,4 +1,4 @@
-"""What differs between systems about terminals and the standard streams."""
+"""Handling of terminals and the standard streams that differs between Linux, macOS and Windows."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Final
 _TYPED_BYTES_MAX: Final = 1_024
 _KEY_CHECK_S: Final = 0.02
 _SPECIAL_KEYS: Final = {"H": "\x1b[A", "P": "\x1b[B", "I": "\x1b[5~", "Q": "\x1b[6~", "G": "\x1b[H", "O": "\x1b[F"}
-"""Up, Down, Page Up, Page Down, Home and End: {the code on Windows: what a terminal of Unix sends}."""
+"""Maps the Windows codes of Up, Down, Page Up, Page Down, Home and End to the escape sequences of Unix terminals."""
 
 
 def use_utf8() -> None:
@@ -39,7 +39,7 @@ def is_closed_pipe(error: OSError) -> bool:
 
 @contextmanager
 def single_keys() -> Iterator[None]:
-    """Let `read_keys` have each key at once, without an echo. On Windows, that needs no change of the console."""
+    """Make the terminal deliver each key at once and without an echo, for `read_keys`. Windows needs no change."""
     if sys.platform == "win32":
         yield
         return
@@ -55,9 +55,10 @@ def single_keys() -> Iterator[None]:
 
 
 def read_keys(timeout_s: float) -> str | None:
-    """The next keys, with escape sequences for arrows and the like. None: no key came in time. Empty: input has ended.
+    """Return the next typed keys, None if no key came within `timeout_s`, or "" if the input has ended.
 
-    On Windows, `select` takes only sockets. Source: Python, `select` and `msvcrt`.
+    Arrows and similar keys come as escape sequences. Windows is polled, because its `select` takes only sockets.
+    Source: Python, `select` and `msvcrt`.
     """
     if sys.platform == "win32":
         import msvcrt  # noqa: PLC0415 - only Windows has it
