@@ -3,7 +3,7 @@
     INSTALLED_APPS = [..., "cqueue.django"]
     TASKS = {"default": {"BACKEND": "cqueue.django.Backend"}}
 
-Django is imported on first use of a name below, and nowhere else in cqueue.
+Django is imported when a name of this package is first used. No other part of cqueue imports Django.
 """
 
 from __future__ import annotations

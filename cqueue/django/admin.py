@@ -16,14 +16,14 @@ from cqueue.errors import CqueueError
 
 @admin.register(Task)
 class TaskAdmin(admin.ModelAdmin):  # type: ignore[misc] # Django has no types of its own
-    """Reads the tasks from the nodes."""
+    """The read-only admin page that lists tasks. It reads them from the nodes, not from the database."""
 
     def has_add_permission(self, request: Any) -> bool:  # noqa: ARG002 - as its base
-        """Tasks are only shown."""
+        """Return False, because the admin only shows tasks."""
         return False
 
     def get_object(self, request: Any, object_id: str, from_field: str | None = None) -> None:
-        """None: there is no page for a single task."""
+        """Return None, because the admin has no page for a single task."""
 
     def changelist_view(self, request: Any, extra_context: Any = None) -> TemplateResponse:  # noqa: ARG002 - as above
         """A page of tasks, the newest first."""
@@ -51,11 +51,11 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[misc] # Django has no types o
 
 @admin.register(Outbox)
 class OutboxAdmin(admin.ModelAdmin):  # type: ignore[misc] # as above
-    """Tasks that wait in the database. Without its error, a corrected one is sent again."""
+    """The admin page of tasks in the outbox table. To send a refused task again, correct it and clear its error."""
 
     list_display = ("id", "created_at", "error")
     fields = ("job", "error")
 
     def has_add_permission(self, request: Any) -> bool:  # noqa: ARG002 - as above
-        """Only the program adds tasks."""
+        """Return False, because only the program adds tasks to the outbox."""
         return False

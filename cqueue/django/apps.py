@@ -6,7 +6,7 @@ from django.apps import AppConfig
 
 
 class CqueueConfig(AppConfig):  # type: ignore[misc] # Django has no types of its own
-    """See above."""
+    """The configuration of the app `cqueue.django` in `INSTALLED_APPS`."""
 
     default_auto_field = "django.db.models.BigAutoField"
     name = "cqueue.django"

@@ -1,8 +1,8 @@
 """`Backend`: enqueues the tasks of Django as jobs, and reads their results.
 
-The id of a result is that of its job. With `enqueue_on_commit`, a result is returned before its job exists. Then its
-id is random, and a tag of the job. To find that job without reading all others, the id begins with a position in the
-list of jobs, after which the job must be.
+The id of a `TaskResult` is the id of its job. But with `enqueue_on_commit`, a result is returned before its job exists.
+Then the result gets a random id, which the job carries as a tag. To find that job without reading all jobs, the id
+begins with a cursor into the list of jobs: the job comes after that cursor.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from django.core.checks import CheckMessage
 
 CLIENT_OPTIONS: Final = frozenset(("nodes", "token", "ca_file", "cert_file", "key_file", "timeout_s", "answer_s"))
-"""`OPTIONS` that are arguments of the client."""
+"""The keys in the backend's `OPTIONS` that are passed to the client."""
 JOB_OPTIONS: Final = RunOptions.__optional_keys__
-"""`OPTIONS` for the job of every task."""
+"""The keys in the backend's `OPTIONS` that are default options for the job of every task."""
 ON_COMMIT: Final = "enqueue_on_commit"
 OUTBOX: Final = "outbox"
 PREFIX: Final = "queue_prefix"
@@ -49,7 +49,7 @@ OPTIONS: Final = frozenset((*CLIENT_OPTIONS, *JOB_OPTIONS, ON_COMMIT, OUTBOX, PR
 
 _JOB_ID: Final = re.compile(r"[1-9][0-9]{0,18}")
 _MISSING: Final = frozenset(("not_found", "gone", "invalid_field"))
-"""Codes of the errors for an id without a job."""
+"""The error codes with which a node says that no job has the requested id."""
 
 C = TypeVar("C", Client, AsyncClient)
 
@@ -69,32 +69,32 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
 
     @property
     def recorder(self) -> Any:
-        """Django's `DummyBackend`, which takes the tasks while tests run; None: they are enqueued."""
+        """The `DummyBackend` that records tasks in Django's test runs, or None if tasks are really enqueued."""
         return self._for_tests if self.outbox_database is None and _is_test_run() else None
 
     @property
     def outbox_database(self) -> str | None:
-        """The database in which tasks are stored first; None: they are sent to the nodes."""
+        """The alias of the database whose outbox table gets new tasks, or None if tasks go straight to the nodes."""
         database = self.options.get(OUTBOX)
         return database if isinstance(database, str) else DEFAULT_DB_ALIAS if database else None
 
     @property
     def results(self) -> list[Any]:
-        """The results of the tasks that were enqueued while tests run, as `DummyBackend` has them."""
+        """The results of the tasks that were recorded instead of enqueued in a test run, as in `DummyBackend`."""
         found: list[Any] = [] if self._for_tests is None else self._for_tests.results
         return found
 
     def clear(self) -> None:
-        """Forget these results."""
+        """Forget the tasks that were recorded in a test run, so that `results` is empty."""
         self.results.clear()
 
     def job_queue(self, name: str) -> str:
-        """The queue of the nodes for a queue of Django."""
+        """The name in cqueue of one of Django's queues: the option `queue_prefix`, followed by `name`."""
         return f"{self.options.get(PREFIX, '')}{name}"
 
     @property
     def connection(self) -> dict[str, Any]:
-        """The arguments of a client. nodes: a tuple."""
+        """The backend's options that are arguments of a client. The key `nodes` always has a tuple of addresses."""
         nodes = self.options.get("nodes", ())
         given = {name: value for name, value in self.options.items() if name in CLIENT_OPTIONS}
         return {**given, "nodes": (nodes,) if isinstance(nodes, str) else tuple(nodes)}
@@ -107,12 +107,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
 
     @property
     def async_client(self) -> AsyncClient:
-        """The same for asyncio."""
+        """An `AsyncClient` for the nodes of this backend, which the whole process shares."""
         client: AsyncClient = _client(AsyncClient, **self.connection)
         return client
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Enqueue a task, now or at the end of the transaction, and return its result.
+        """Enqueue a task, now or when the transaction commits, and return its `TaskResult` at once.
 
         Raises:
             CqueueError: no node took the task.
@@ -144,7 +144,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         return result
 
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """See `enqueue`."""
+        """Enqueue a task from async code, and return its `TaskResult`. It raises the errors of `enqueue`."""
         # Only blocking code can open a transaction, and then call this through `async_to_sync`.
         waits = self.options.get(ON_COMMIT) and await sync_to_async(self._open_transaction)() is not None
         if waits or self.recorder is not None or self.outbox_database is not None:
@@ -156,7 +156,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         return result
 
     def get_result(self, result_id: str) -> Any:
-        """Read a result.
+        """Read the `TaskResult` with this id, which has the task's current status. Does not wait for the task.
 
         Raises:
             TaskResultDoesNotExist: there is no such task, or its result is no longer kept.
@@ -172,7 +172,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
             return tasks.result_of(job, attempts, self)
 
     async def aget_result(self, result_id: str) -> Any:
-        """See `get_result`."""
+        """Read the `TaskResult` with this id from async code. It raises the errors of `get_result`."""
         if self.recorder is not None:
             return self.recorder.get_result(result_id)
         if self.outbox_database is not None and (stored := await sync_to_async(self._stored)(result_id)) is not None:
@@ -198,10 +198,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         return result
 
     def _stored(self, result_id: str) -> Any:
-        """The result of a task that is still in the outbox; None: it is not there."""
+        """The `TaskResult` of a task that is still in the outbox table, or None if the task is not there."""
         if self.outbox_database is None:
             return None
-        from cqueue.django import outbox  # noqa: PLC0415 - as above
+        from cqueue.django import outbox  # noqa: PLC0415 - it has models, which load after tasks
 
         found = outbox.find(str(result_id), self.outbox_database)
         if found is None:
@@ -214,7 +214,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         return result
 
     def _open_transaction(self) -> str | None:
-        """The database on whose transaction new tasks have to wait; None: there is none."""
+        """The alias of the database whose commit new tasks have to wait for, or None if they are sent at once."""
         database = self.options.get(ON_COMMIT)
         if not database:
             return None
@@ -222,7 +222,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         return alias if transaction.get_connection(alias).in_atomic_block else None
 
     def _request(self, result: Any, tags: Mapping[str, str] | None = None) -> Request[Enqueued]:
-        """The request for the job of a task. Sets when the result was enqueued."""
+        """Build the request that enqueues the job of a `TaskResult`, and set the result's `enqueued_at` to now."""
         task = result.task
         # A task that was defined for another backend has no such options.
         own = getattr(task, "job_options", {})
@@ -253,7 +253,7 @@ def _is_test_run() -> bool:
 
 
 def _find(result_id: str) -> Request[Any]:
-    """The request for the job of a result, or for pages of jobs up to the one that has it."""
+    """Build the request for the job of a result id: a read by job id, or else a search for the id in the jobs' tags."""
     result_id = str(result_id)
     if _JOB_ID.fullmatch(result_id):
         return queries.get(int(result_id))
@@ -264,9 +264,11 @@ def _find(result_id: str) -> Request[Any]:
 
 
 def _search(result_id: str, cursor: str | None, clusters: Sequence[str] = ()) -> Request[Any]:
-    """Search in the cluster of the node, and then in the others: there from the newest job on, without a position.
+    """Build a request that pages through the jobs until it finds the job that is tagged with this result id.
 
-    clusters: those others that are left.
+    The node's own cluster is searched first, from `cursor` on. Other clusters are searched from their newest job.
+
+    clusters: the other clusters that remain, beginning with the one to search now. It is empty for the node's own.
     """
 
     def then(page: Page, _seconds: float) -> Request[Any] | None:
@@ -287,7 +289,7 @@ def _search(result_id: str, cursor: str | None, clusters: Sequence[str] = ()) ->
 
 
 def _other_clusters(body: bytes) -> list[str]:
-    """The clusters that answer together with that of the node."""
+    """Read the names of all clusters except the node's own from the response to `GET /clusters`."""
     found = msgspec.json.decode(body)
     return [each["name"] for each in found["clusters"] if each["name"] != found["cluster"]]
 
@@ -313,10 +315,11 @@ def _missing(result_id: str) -> Iterator[None]:
 
 
 class _Tasks:
-    """The tasks that wait for the transaction of a database connection.
+    """The tasks that wait for the commit of the transaction on one database connection.
 
-    waiting: those that are not enqueued yet. Django holds the only references, and drops them after a rollback, also
-    one to a savepoint. refused: the errors so far.
+    waiting: the tasks that are not enqueued yet. Django holds the only strong references to them, and drops those after
+    a rollback, also after a rollback to a savepoint.
+    refused: the errors of the tasks that could not be enqueued so far.
     """
 
     def __init__(self) -> None:
@@ -354,8 +357,8 @@ def _on_commit(enqueue: Callable[[], None], database: str) -> None:
     """Call `enqueue` when the open transaction of a database has committed. It may raise a `CqueueError`.
 
     Django calls the functions for the end of a transaction in turn, and drops the rest when one raises. So the error of
-    a refused task is raised after the last task. If no node can be reached, the first task has waited for one long
-    enough, and its error is raised at once.
+    a refused task is raised after the last task. If no node can be reached, the error is raised at once, so that
+    the other tasks do not each wait for the timeout.
     """
     tasks = _by_connection.setdefault(transaction.get_connection(database), _Tasks())
     transaction.on_commit(_Task(enqueue, tasks), using=database)
@@ -364,7 +367,7 @@ def _on_commit(enqueue: Callable[[], None], database: str) -> None:
 # -- checks ----------------------------------------------------------------------------------------
 
 QUEUE_CHARS_MAX: Final = 128
-"""Source: docs/protocol.md#bodies."""
+"""The longest name of a queue. Source: docs/protocol.md#bodies."""
 
 _hints: Final = get_type_hints(RunOptions, include_extras=True)
 _hints.pop("attributes")  # msgspec cannot check a union of dictionaries and structs
@@ -372,7 +375,7 @@ _JobOptions: Any = TypedDict("_JobOptions", _hints, total=False)  # type: ignore
 
 
 def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
-    """Find options that no client or node takes."""
+    """Yield the messages of `manage.py check` for this backend: invalid options or queue names, and a missing app."""
     place, options = f"TASKS[{backend.alias!r}]", backend.options
     for name in sorted(options.keys() - OPTIONS):
         hint = f"The options are {', '.join(sorted(OPTIONS))}."

@@ -9,16 +9,19 @@ from django.utils import timezone
 
 
 class Outbox(models.Model):  # type: ignore[misc] # Django has no types of its own
-    """A task that waits for the relay, as `cqueue relay --print-schema` has it. result: the id of its result."""
+    """A task that waits in the database until the relay moves it to the queue.
+
+    The table is that of `cqueue relay --print-schema`, plus the column `result` for the id of the `TaskResult`.
+    """
 
     id = models.BigAutoField(primary_key=True)
     job = models.TextField()
     created_at = models.DateTimeField(default=timezone.now)
     error = models.TextField(null=True, blank=True)  # noqa: DJ001 - as in the table of other programs
-    result = models.CharField(max_length=64, null=True, unique=True, editable=False)  # noqa: DJ001 - they have none
+    result = models.CharField(max_length=64, null=True, unique=True, editable=False)  # noqa: DJ001 - NULL if no task
 
     class Meta:
-        """Its table."""
+        """The table has the name that `cqueue relay` expects."""
 
         db_table = "cqueue_outbox"
         verbose_name = "waiting task"
@@ -28,12 +31,12 @@ class Outbox(models.Model):  # type: ignore[misc] # Django has no types of its o
 
 
 class OutboxPosition(models.Model):  # type: ignore[misc] # as above
-    """The last marker of the relay: one row."""
+    """The relay's progress, in one row: the id of the marker job that it enqueued with the last tasks it moved."""
 
     marker = models.BigIntegerField(default=0)
 
     class Meta:
-        """Its table."""
+        """The table has the name that `cqueue relay` expects, and no permissions in the admin."""
 
         db_table = "cqueue_outbox_position"
         default_permissions: ClassVar = ()
@@ -43,10 +46,10 @@ class OutboxPosition(models.Model):  # type: ignore[misc] # as above
 
 
 class Task(models.Model):  # type: ignore[misc] # as above
-    """A job in the queue, for the admin's permissions. It has no table."""
+    """A model without a table, which gives the admin's list of tasks its entry and its permission."""
 
     class Meta:
-        """See above."""
+        """Django creates no table for this model, and only the permission to view."""
 
         managed = False
         default_permissions: ClassVar = ("view",)

@@ -1,7 +1,7 @@
-"""Stores tasks in the transaction that enqueues them, and moves them to the queue, with the option `outbox`.
+"""The option `outbox`: stores tasks in a table within the caller's transaction, and later moves them to the queue.
 
-`cqueue.relay` has the rest. The id of a result begins with the position of the last job that the relay had added,
-so that the task's own job is found after that one.
+`cqueue.relay` does the moving. The id of a task's result begins with a cursor after the last job that the relay had
+added, so that the search for the task's own job can start there.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from cqueue.relay import CHANNEL, POLL_S, Mover, cursor_after, turn_limit
 log = logs.of(__name__)
 
 PAUSE_S: Final = 1.0
-"""After an error of the database or the nodes."""
+"""The pause before the relay tries again after an error of the database or the nodes."""
 
 
 class DjangoDatabase:
-    """A database of the settings, for `Mover`."""
+    """Gives the relay's `Mover` access to the outbox table through one of Django's database connections."""
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
@@ -41,21 +41,21 @@ class DjangoDatabase:
             self.execute(f"LISTEN {CHANNEL}")
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """See `Database`."""
+        """Run an SQL statement, and return its cursor."""
         cursor = connections[self._alias].cursor()
         cursor.execute(sql, parameters)
         return cursor
 
     @contextmanager
     def read(self, sql: str, parameters: Sequence[Any]) -> Iterator[Any]:
-        """See `Database`."""
+        """Run a query, and yield a cursor that fetches its rows in chunks."""
         with closing(connections[self._alias].chunked_cursor()) as cursor:
             cursor.execute(sql, parameters)
             yield cursor
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """See `Database`."""
+        """Surround one move of rows with a transaction that holds its locks, if the database can lock rows."""
         connection = connections[self._alias]
         # A transaction that is open already is that of a test, which goes on after the turn.
         is_limited = connection.vendor == "postgresql" and not connection.in_atomic_block
@@ -65,12 +65,12 @@ class DjangoDatabase:
             yield
 
     def write(self) -> AbstractContextManager[Any]:
-        """See `Database`."""
+        """Return a context manager that runs its statements in one transaction."""
         atomic: AbstractContextManager[Any] = transaction.atomic(self._alias)
         return atomic
 
     def wait(self) -> None:
-        """See `Database`."""
+        """Wait `POLL_S` for new rows. With psycopg 3, PostgreSQL's notification of a new row ends the wait early."""
         connection = connections[self._alias]
         notifies = getattr(connection.connection, "notifies", None)
         if callable(notifies):  # psycopg 3
@@ -82,20 +82,20 @@ class DjangoDatabase:
 
 
 def store(body: bytes, result_id: str, alias: str) -> None:
-    """Write the job of a task. body: as the HTTP API takes it."""
+    """Insert a task into the outbox table. `body` is the JSON of its job, as an enqueue request has it."""
     Outbox.objects.using(alias).create(job=body.decode(), result=result_id)
     if connections[alias].vendor == "postgresql":
         connections[alias].cursor().execute(f"NOTIFY {CHANNEL}")  # is sent with the commit
 
 
 def cursor_after_last(alias: str) -> str:
-    """Where the list of jobs continues after the last marker; "": it has none yet."""
+    """A cursor into the list of jobs, after the last job that the relay has added; "" if it has added none."""
     marker = OutboxPosition.objects.using(alias).values_list("marker", flat=True).first()
     return cursor_after(marker or 0) or ""
 
 
 def find(result_id: str, alias: str) -> tuple[Job, str | None] | None:
-    """The job of a task that was not moved yet, and why the queue refused it; None: there is none."""
+    """Return a task's job from the outbox table, with the queue's error if it was refused; None if there is no row."""
     row = Outbox.objects.using(alias).filter(result=result_id).first()
     if row is None:
         return None
@@ -104,7 +104,7 @@ def find(result_id: str, alias: str) -> tuple[Job, str | None] | None:
 
 
 def move_all(client: Client, alias: str) -> bool:
-    """Move all rows that wait, except those whose queues are full; whether any was moved."""
+    """Move all rows of the outbox to the queue, except those whose queues are full. Returns whether any was moved."""
     mover = Mover(DjangoDatabase(alias), client)
     before = cursor_after_last(alias)
     while mover.move():
@@ -113,7 +113,7 @@ def move_all(client: Client, alias: str) -> bool:
 
 
 def relay(client: Client, alias: str) -> int:
-    """Move rows for ever."""
+    """Move rows from the outbox table to the queue for ever, and retry after errors of the database or the nodes."""
     while True:
         try:
             database = DjangoDatabase(alias)

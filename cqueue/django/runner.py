@@ -1,7 +1,7 @@
-"""Runs the task of a job: the handler of `manage.py cqueue_worker`.
+"""Runs the Django task of a job: the handler of `manage.py cqueue_worker`.
 
-A task that raises has failed, as Django has no retries. It runs again if it raises `cqueue.Retry`, or anything else
-while the job has the option `max_attempts`.
+By default, a task that raises has failed for good, because Django has no retries. The task is retried only if it raises
+`cqueue.Retry`, or if its job was enqueued with the option `max_attempts`.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ log = logs.of(__name__)
 T = TypeVar("T")
 
 UNKNOWN_S_MAX: Final = 3_600
-"""How long a task may wait for a worker that knows it."""
+"""How long workers give back a task that is missing in their code, before its job becomes DEAD."""
 GIVEN_BACK_S_MIN: Final = 1.0
 GIVEN_BACK_S_MAX: Final = 300.0
-"""The pause before the next worker sees such a task: a sixtieth of the time since the first did."""
+"""The longest delay of an unknown task that is given back. Its delay is 1/60 of the time since the first give-back."""
 GIVEN_BACK_PER_S_MAX: Final = 20
-"""How many such tasks a process takes, so that they do not hold up the others."""
+"""Unknown tasks are delayed so that at most this many per second and process come back, and do not hold up others."""
 _UNKNOWN: Final = "there is no such task in the code of this worker"
-"""In the log of a job, it shows since when workers give it back."""
+"""The log line of a job whose task a worker does not know. Its time shows since when workers give the job back."""
 
 _context: Final[ContextVar[Context | None]] = ContextVar("cqueue_job_context", default=None)
 
@@ -48,7 +48,7 @@ _context: Final[ContextVar[Context | None]] = ContextVar("cqueue_job_context", d
 def job_context() -> Context:
     """The context of the running job, to report progress, log lines, and notice that it was cancelled.
 
-    Outside of a worker, such as in tests, it reports nothing, and waits for nothing.
+    Outside of a worker, such as in tests, the context reports nothing, and its sleeps and waits end at once.
     """
     return _context.get() or Context()
 
@@ -57,7 +57,8 @@ def job_context() -> Context:
 def _pass_context_to_threads() -> None:
     """Let `job_context` find the job in threads that a task starts, and in calls that it submits to a thread pool.
 
-    Python passes no context variables to threads. There, steps would not be stored, and waits would be skipped.
+    Python passes no context variables to threads. Without the job's context, a thread's steps would not be stored,
+    and its waits would be skipped.
     """
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
@@ -89,7 +90,10 @@ def _atomic_blocks() -> int:
 
 
 def _why_no_wait(blocks_before: int) -> str | None:
-    """Why a task must not sleep or wait now. blocks_before: those that were open when it began, as in a `TestCase`."""
+    """Return an error text if the task has an open transaction, so that it must not sleep or wait; otherwise None.
+
+    blocks_before: how many atomic blocks were open before the task began, as in a `TestCase`.
+    """
     if _atomic_blocks() <= blocks_before:
         return None
     return (
@@ -105,7 +109,7 @@ class TaskRunner:
         self._backend = backend
         self._given_back_s = 0.0
         self._running: dict[int, tuple[Any, Context]] = {}
-        """By the id of each running job, the result of its task and its context."""
+        """The `TaskResult` and the context of each running job, by the id of the job."""
         _pass_context_to_threads()
 
     def __call__(self, job: Job, context: Context) -> Any:
@@ -118,13 +122,13 @@ class TaskRunner:
             close_old_connections()
 
     def may_retry(self, job: Job) -> bool:
-        """Whether the task runs again after an exception; the worker also asks this after a time limit."""
+        """Whether the task was enqueued with `max_attempts`, and so is retried after an exception or a timeout."""
         return isinstance(job.payload, dict) and bool(job.payload.get(tasks.RETRY))
 
     def timed_out(self, job: Job, error: str) -> None:
-        """Send the signal for the end of a task that has exceeded its time limit, while its function may still run.
+        """Send `task_finished` for a task whose last attempt has exceeded its time limit, though it may still run.
 
-        In a thread, because receivers may block.
+        The signal is sent in a new thread, because its receivers may block.
         """
         result, context = self._running.pop(job.id, (None, None))
         if context is not None and context.is_last_attempt:
@@ -178,7 +182,7 @@ class TaskRunner:
                 self._running.pop(job.id, None)
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
-        """Send the signal for the end of a task, unless another outcome counts: it was cancelled, or took too long."""
+        """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
         if context.reason in {None, "stopping"} and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)
@@ -189,7 +193,10 @@ class TaskRunner:
         return [Change("hand_out", "IN_PROGRESS", datetime.now(UTC), 0, consumer=job.consumer)]
 
     def _not_here(self, job: Job, context: Context, why: str) -> GivenBack | Dead:
-        """Leave a task to workers with other code, which may follow within minutes, or end it if none ever does."""
+        """Return the exception for a task that this worker's code lacks: `GivenBack`, or after an hour `Dead`.
+
+        During a deployment, a worker with newer code may follow within minutes.
+        """
         began = job.errors[-1].at if job.errors else job.created_at
         lines = self._backend.client.log(job).lines
         since = next((line.at for line in lines if line.text == _UNKNOWN and line.at >= began), None)
@@ -207,7 +214,7 @@ class TaskRunner:
         return GivenBack(min(in_seconds, GIVEN_BACK_S_MAX))
 
     def _failure_of(self, error: BaseException, job: Job) -> _Retry | _Dead:
-        """What to raise instead of the exception of a task. Its text is all that is stored."""
+        """Turn a task's exception into the `Retry` or `Dead` to raise, whose text becomes the job's stored error."""
         text = tasks.error_text(error)
         if isinstance(error, Retry):
             return _Retry(text, in_seconds=error.in_seconds)

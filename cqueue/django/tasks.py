@@ -1,7 +1,7 @@
-"""Django's tasks and their results, as jobs: `job_options`, and what jobs and errors become.
+"""Converts between cqueue's jobs and Django's tasks, results and errors, and has the decorator `job_options`.
 
 The type of a job is the path of its task, such as `shop.tasks.charge`. Its payload has `args`, `kwargs` and `retry`.
-These are optional: schedules and programs in other languages can enqueue tasks, too.
+All three are optional, so schedules and programs in other languages can enqueue tasks, too.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task(base.Task):  # type: ignore[misc] # Django has no types of its own
-    """A task with options of its jobs."""
+    """A Django task that also carries cqueue's options for its jobs, such as `max_attempts`."""
 
     job_options: RunOptions = field(default_factory=RunOptions, compare=False)
 
@@ -79,14 +79,14 @@ def job_options(**options: Unpack[RunOptions]) -> Callable[[T], T]:
 # -- results ---------------------------------------------------------------------------------------
 
 RESULT_TAG: Final = "result"
-"""Holds the id of a result that was returned before its job existed: see `cqueue.django.backend`."""
+"""The job tag that holds the id of a `TaskResult` which was returned before its job existed."""
 RETRY: Final = "retry"
 """Field of a payload: whether the task is run again after an exception."""
 ENQUEUED_AT: Final = "enqueued_at"
-"""Field of a payload: the time that `enqueue` returned, as its caller knows it."""
+"""The field of a payload that has the `enqueued_at` which `enqueue` returned, by the clock of the enqueuing program."""
 PRIORITY_DEFAULT: Final = 500
 PRIORITY_STEP: Final = 5
-"""Django's priorities from -100 to 100 become 1000 to 0, and 0 becomes cqueue's default."""
+"""One step of Django's priority in cqueue's: Django's -100 to 100 become 1000 to 0, and 0 becomes the default, 500."""
 
 _STATUSES: Final = {
     "SCHEDULED": base.TaskResultStatus.READY,
@@ -101,20 +101,20 @@ _STATUSES: Final = {
 _CLASS_PATH: Final = re.compile(r"\n\[([^\]\s]+)\]\Z")
 """The last line of an error, which has the exception's class. A traceback alone does not name its module reliably."""
 _CLASS_PATH_DEFAULT: Final = "builtins.Exception"
-"""For attempts that ended otherwise, such as by a lost lease."""
+"""The exception class shown for an attempt that failed without an exception, for example by a lost lease."""
 FAILED: Final = base.TaskResultStatus.FAILED
 
 
 class NoTask(LookupError):
-    """This is not the job of a task."""
+    """Raised if a job does not describe a Django task, or if no job belongs to the id of a result."""
 
 
 class UnknownTask(NoTask):
-    """The type of the job is no path of a task here. In another release of the program it may be."""
+    """Raised if a job's type is not the import path of a task in this code. Another release may have the task."""
 
 
 def new_result(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], backend: str) -> Any:
-    """The result of a task that has no job yet.
+    """Create the `TaskResult`, with the status READY and no id, for a task that has no job yet.
 
     Raises:
         TypeError: an argument is not JSON.
@@ -136,22 +136,25 @@ def new_result(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], backen
 
 
 def now() -> datetime:
-    """The time in milliseconds, as jobs have it."""
+    """The current time, rounded down to whole milliseconds like the times of jobs."""
     at: datetime = timezone.now()
     return at.replace(microsecond=at.microsecond // 1_000 * 1_000)
 
 
 def update(result: Any, **fields: Any) -> None:
-    """Set fields of a result, which is frozen for others."""
+    """Set fields of a `TaskResult`, although it is a frozen dataclass."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
 def result_of(job: Job, attempts: Sequence[Change], backend: Any) -> Any:
-    """The result of a job. attempts: see `attempts_of`. backend: a `cqueue.django.Backend`.
+    """Build Django's `TaskResult` from a job.
+
+    attempts: the events in which workers got the job, as `attempts_of` returns them.
+    backend: the `cqueue.django.Backend` that the result belongs to.
 
     Raises:
-        NoTask: it is not the job of a task.
+        NoTask: the job does not describe a task of this project.
     """
     payload = {} if job.payload is None else job.payload
     if not isinstance(payload, dict):
@@ -173,7 +176,7 @@ def result_of(job: Job, attempts: Sequence[Change], backend: Any) -> Any:
 
 
 def _enqueued_at(job: Job, payload: Mapping[str, Any], attempts: Sequence[Change]) -> datetime:
-    """When a task was enqueued: not after its start, as the clock of who enqueued it may be ahead of the node's."""
+    """When a task was enqueued, but no later than its start: the enqueuing program's clock may be ahead of the node."""
     text = payload.get(ENQUEUED_AT)
     if text is None:
         return _local(job.created_at)
@@ -185,7 +188,7 @@ def _enqueued_at(job: Job, payload: Mapping[str, Any], attempts: Sequence[Change
 
 
 def attempts_of(history: History) -> list[Change]:
-    """When and to which worker a job was handed out, without the times when it was given back."""
+    """The events of a job's history in which a worker got the job, except where the worker then released the job."""
     attempts: list[Change] = []
     for change in history.changes:
         if change.event == "hand_out":
@@ -213,7 +216,7 @@ def _task_of(job: Job, backend: Any) -> Any:
 
 
 def error_text(error: BaseException) -> str:
-    """The error to store for an exception: its traceback from the task on, then its class."""
+    """The error text to store for an exception: its traceback from the task's frame on, and a line with its class."""
     at = error.__traceback__
     while at is not None and at.tb_next is not None and at.tb_frame.f_code.co_filename in _CALLERS:
         at = at.tb_next
@@ -222,7 +225,7 @@ def error_text(error: BaseException) -> str:
 
 
 def task_error(text: str) -> Any:
-    """The error of a result, from the text that is stored."""
+    """Build Django's `TaskError`, with the exception's class and traceback, from the error text that a job stores."""
     path = _CLASS_PATH.search(text)
     return base.TaskError(
         exception_class_path=_CLASS_PATH_DEFAULT if path is None else path[1],

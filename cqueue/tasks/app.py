@@ -34,12 +34,12 @@ NAME_DEFAULT: Final = "default"
 
 
 class TaskOptions(JobOptions, total=False):
-    """The options of a task: those of its jobs, those below for the worker, and those of a schedule."""
+    """The options of `@app.task`: the options of a job, how a worker runs the task, and the task's schedule."""
 
     name: str
-    """The `type` of its jobs; default: the name of the function."""
+    """The name of the task, which is the `type` of its jobs. The default is the name of the function."""
     timeout_s: float
-    """Time limit of an attempt; default: that of the worker."""
+    """The time limit of one attempt, in seconds. By default, the worker's `timeout_s` applies."""
     final: type[Exception] | tuple[type[Exception], ...]
     """Exceptions that make the job DEAD at once, without a retry."""
     cron: str
@@ -49,11 +49,11 @@ class TaskOptions(JobOptions, total=False):
     every_seconds: Seconds
     """Run the task at this interval, instead of `cron`."""
     missed: Literal["skip", "once", "all"]
-    """What to do about times that were missed: skip them, run once for all, or run for each; default: once."""
+    """What to do about scheduled times that were missed: skip them, run once for all (the default), or run for each."""
     missed_max: int
-    """With `missed` all, maximum number of missed times in a row that get a job; default: 100."""
+    """With `missed="all"`, the maximum number of missed times in a row that get a job. The default is 100."""
     overlap: Literal["start", "skip", "replace"]
-    """What to do if the last job is unfinished: start another, skip this time, or replace the job; default: start."""
+    """What a schedule does if its last job is unfinished: start another (default), skip this time, or replace it."""
 
 
 class _Decorator(Protocol):
@@ -79,15 +79,15 @@ class App:
 
     Args:
         nodes: addresses of the nodes, as for `Client`; default: `CQUEUE_NODE`, or `http://localhost:3000`.
-        name: tells the schedules of this app from those of other apps that use the same nodes.
-        queue: the queue of the tasks that name none.
-        timeout_s: how long a call to the nodes is retried.
+        name: the name of the app, which keeps its schedules apart from those of other apps on the same nodes.
+        queue: the queue for tasks that have no `queue` option.
+        timeout_s: for how many seconds a request to the nodes is retried.
         token, ca_file, cert_file, key_file: as for `Client`; default: `CQUEUE_TOKEN`, `CQUEUE_CA`, `CQUEUE_CERT` and
             `CQUEUE_KEY`.
     """
 
     test_nodes: ClassVar[list[Connection]] = []
-    """The queues of `cqueue.testing` that are open. While there is one, all apps talk to the newest."""
+    """The connections to the open test queues of `cqueue.testing`. While there are any, all apps use the newest."""
     _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
 
     def __init__(
@@ -120,7 +120,8 @@ class App:
     def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         """Make the decorated function a task. See `TaskOptions` for the options.
 
-        batch: the function gets a list of up to so many calls. wait_s: how long a call waits for others; default 1.
+        batch: run jobs in batches of up to this size. The function gets a list with the argument of each job.
+        wait_s: how many seconds a job waits for its batch to fill. The default is 1.
 
         Raises:
             TypeError: an option is not known.
@@ -143,19 +144,19 @@ class App:
         return self.tasks[name]
 
     def middleware(self, middleware: M) -> M:
-        """Run this around every task in a worker; see `Worker.middleware`."""
+        """Register the decorated function to run around every task in a worker; see `Worker.middleware`."""
         self._middleware.append(middleware)
         return middleware
 
     def lifespan(self, lifespan: L) -> L:
-        """Run this around the jobs of each worker process, to open and close pools; see `Worker.lifespan`."""
+        """Register a function that opens and closes resources in each worker process; see `Worker.lifespan`."""
         if self._lifespan is not None:
             raise ValueError("there is a lifespan already")
         self._lifespan = lifespan
         return lifespan
 
     def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
-        """A worker for the tasks that the app has now. By default it takes jobs of all their queues in turn.
+        """Create a worker for the tasks defined so far. By default it takes jobs from all their queues equally.
 
         Raises:
             TypeError: a function cannot be a task, for example because one of its annotations is unknown.
@@ -170,20 +171,20 @@ class App:
         return worker
 
     def enqueue_many(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
-        """Add up to 10,000 calls in one request, all or none. A call is made by `task.call(…)`."""
+        """Enqueue up to 10,000 calls from `task.call(…)`, all or none. `key` is the request's idempotency key."""
         listed = list(calls)
         added = self.client.enqueue_many([call.job for call in listed], key=key) if listed else []
         return list(map(Call.handle, listed, added))
 
     async def enqueue_many_async(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
-        """`enqueue_many` for `async def`."""
+        """Enqueue up to 10,000 calls from `task.call(…)`, all or none, from async code; see `enqueue_many`."""
         listed = list(calls)
         added = await self.async_client.enqueue_many([call.job for call in listed], key=key) if listed else []
         return list(map(Call.handle, listed, added))
 
     @property
     def connection(self) -> Connection:
-        """How the app reaches the nodes."""
+        """The addresses and credentials that the app uses; while a test queue is open, those of that queue."""
         return self.test_nodes[-1] if self.test_nodes else self._connection
 
     @connection.setter
@@ -193,16 +194,16 @@ class App:
 
     @property
     def client(self) -> Client:
-        """The client of the app, for all other calls, such as `app.client.answer(…)`."""
+        """The app's `Client`, for requests that tasks have no method for, such as `app.client.answer(…)`."""
         return self._client_of(self._client_types[0])
 
     @property
     def async_client(self) -> AsyncClient:
-        """The same for `async def`."""
+        """The app's `AsyncClient`, for requests from async code that tasks have no method for."""
         return self._client_of(self._client_types[1])
 
     def _client_of(self, kind: type[C]) -> C:
-        """Clients are made on first use, so that a program can set its variables after it has imported its tasks."""
+        """Return the client of this class. It is made on first use, as environment variables may be set late."""
         connection, known = self.connection, self._clients.get(kind)
         if known is None or known[0] is not connection:
             made = kind(*connection.nodes, **connection.completed().credentials, timeout_s=self._timeout_s)
@@ -211,7 +212,7 @@ class App:
 
 
 def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exception], ...], int, float]:
-    """The options `timeout_s`, `final`, `batch` and `wait_s`."""
+    """Validate the task options `timeout_s`, `final`, `batch` and `wait_s`, and return them in this order."""
     final, batch, wait_s = options.get("final", ()), options.get("batch", 0), options.get("wait_s", WAIT_S_DEFAULT)
     final = final if isinstance(final, tuple) else (final,)
     check_timeout(options.get("timeout_s"))

@@ -16,11 +16,11 @@ from cqueue.worker.worker import Worker
 log = logs.of(__name__)
 
 SCHEDULES_S: Final = 3.0
-"""How long one try to set the schedules takes while no node answers. A stop waits for the end of the try."""
+"""The timeout of one try to set the schedules. A worker that is asked to stop first waits for the end of the try."""
 
 
 class AppWorker(Worker):
-    """Runs the tasks of an app. sets_schedules: False leaves the schedules to another worker, or to an operator."""
+    """Runs the tasks of an app. Set `sets_schedules` to False if another worker or an operator sets the schedules."""
 
     def __init__(self, app: App, **settings: Unpack[WorkerSettings]) -> None:
         if not app.tasks:
@@ -40,13 +40,13 @@ class AppWorker(Worker):
                     raise TypeError(f"{task.name}(): a schedule gives no arguments, so all need defaults") from None
 
     def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
-        """See `Worker`. The app gets the new connection, too, because tasks may enqueue other tasks."""
+        """Change the connection or settings before `run`. The app gets the connection, too, as tasks may enqueue."""
         super().configure(connection, **changes)
         if connection is not None:
             self._app.connection = connection
 
     def describe(self) -> list[str]:
-        """See `Worker`."""
+        """Return one line for each task, with its name, its queue, its batch size and its schedule."""
         lines = []
         for task in self._tasks:
             running, queue = task.running, task.options["queue"]
@@ -65,7 +65,7 @@ class AppWorker(Worker):
         super().run(until_empty=until_empty)
 
     def _set_schedules(self) -> None:
-        """Try until a node answers, as the worker does for its jobs."""
+        """Set the app's schedules in the queue, and retry until a node answers or the worker is stopped."""
         app = self._app.name
         prefix = "" if app == NAME_DEFAULT else f"{app}."
         schedules = {prefix + task.name: task.running.schedule for task in self._tasks if task.running.schedule}

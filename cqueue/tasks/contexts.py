@@ -35,6 +35,9 @@ class TypedSteps(StepMethods):
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a function and store its result. When the task runs again, the step returns the stored result.
 
+        The result is converted to the function's return annotation. The function runs again if it is interrupted before
+        its result is stored, for example because the worker dies.
+
         Raises:
             Cancelled: the task must stop.
             Dead: the result cannot be stored or does not fit the function's annotation, or the name is used twice.
@@ -49,7 +52,7 @@ class TypedSteps(StepMethods):
     @overload
     async def step_async(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def step_async(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """`step` for tasks that are `async def`. The function may be `async def`, too."""
+        """Call a `def` or `async def` function and store its result, or return the stored result; see `step`."""
         kind = _result_type_of(name, function)
         return self._converted(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
 
@@ -64,7 +67,7 @@ class TypedSteps(StepMethods):
 
 
 def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
-    """The type of the result of a step; see `result_type`.
+    """The return annotation of a step's function, or `Parameter.empty` if it has none.
 
     Raises:
         Dead: the function returns the handle of a job, which would be added although the step cannot be stored.
@@ -88,12 +91,12 @@ class TaskContext(TypedSteps, Context):
 
     @property
     def job(self) -> Job:
-        """The running job. In a plain call outside of a worker, this is a made-up job with the id 0."""
+        """The running job. If the task is called directly, outside of a worker, this is a dummy job with the id 0."""
         return self._job or made_up_job()
 
     @property
     def jobs(self) -> Sequence[Job]:
-        """The jobs of a batch, in the order of its list. For any other task, this has the one running job."""
+        """The jobs of a batch task, in the order of the list that its function got; otherwise just the running job."""
         return [self.job]
 
     def retrying(
@@ -103,11 +106,11 @@ class TaskContext(TypedSteps, Context):
         backoff: BackoffOptions | None = None,
         on: type[Exception] | tuple[type[Exception], ...] = Exception,
     ) -> TypedSteps:
-        """Steps with retries of their own; see `Context.retrying`."""
+        """Return an object whose steps are retried after the exceptions in `on`; see `Context.retrying`."""
         return _TypedRetryingSteps(self._own_steps(), Retries(max_attempts, backoff or {}, on))
 
     def enqueue_next(self, jobs: Iterable[Call[Any] | NewJob]) -> None:
-        """Add these calls if this attempt succeeds, together with its result. So they are added exactly once."""
+        """Enqueue these calls together with the task's result: exactly once, and only if this attempt succeeds."""
         super().enqueue_next(map(_job_of, jobs))
 
     def _children_of(self, name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
@@ -149,10 +152,10 @@ class TaskContext(TypedSteps, Context):
 
 
 def _job_of(call: Call[Any] | NewJob) -> NewJob:
-    """The job for a call.
+    """The fields of the job to enqueue for a call from `task.call(…)`. A dict of such fields is returned as it is.
 
     Raises:
-        Dead: it is neither a call nor a job. A handle, for example, belongs to a job that was added already.
+        Dead: the argument is neither a call nor a dict. A handle, for example, belongs to a job that exists already.
     """
     job: Any = call if isinstance(call, Mapping) else getattr(call, "job", None)
     if not isinstance(job, Mapping):
@@ -161,7 +164,7 @@ def _job_of(call: Call[Any] | NewJob) -> NewJob:
 
 
 def made_up_job(**fields: Any) -> Job:
-    """A job in its first attempt that no queue has. fields: those that differ from the defaults."""
+    """Make a dummy job in its first attempt, for a task that runs without a queue. `fields` override the defaults."""
     defaults = {"id": 0, "type": "", "status": "IN_PROGRESS", "queue": "default", "priority": 500, "payload": None}
     attempt = {"created_at": datetime.now(UTC), "attempt": 1, "max_attempts": 5, "lease_token": 1}
     return Job(**{**defaults, **attempt, **fields})

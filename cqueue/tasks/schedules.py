@@ -21,10 +21,10 @@ SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"}
 
 
 def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptions) -> Timetable | None:
-    """The schedule of a task; None: the task has none. rule: the options of `@app.task` that belong to a schedule.
+    """Build the schedule of a task from `rule`, its schedule options in `@app.task`. Returns None if there are none.
 
     Raises:
-        TypeError: the rule does not say when to run.
+        TypeError: the rule has neither `cron` nor `every_seconds`, or both.
     """
     if not rule:
         return None
@@ -36,7 +36,9 @@ def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptio
 
 
 def set_schedules(client: Client, app: str, schedules: Mapping[str, Timetable]) -> None:
-    """Set these schedules, and warn of the app's other ones. Setting a schedule again keeps its slots and its pause.
+    """Create or update these schedules, and warn of stored schedules of this app that its code no longer declares.
+
+    Setting a schedule again keeps the times at which it is due, and keeps it paused if it was.
 
     Raises:
         Refused: a schedule is invalid, or the token may not set it.

@@ -23,7 +23,9 @@ _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 
 
 class Signature:
-    """The parameters and the result of a task. is_batch: the function takes a list, and a call has one item of it.
+    """Converts the arguments and the result of a task to and from JSON, by the annotations of its function.
+
+    is_batch: whether the function takes a list, of which each job has one item.
 
     Raises:
         TypeError: the function cannot be a task, for example because an annotation is unknown.
@@ -34,7 +36,7 @@ class Signature:
         self._positions = lru_cache(self._bind)
         parameters = self._signature.parameters.values()
         self._decoders: dict[str, Decode | None] = {}
-        """For each parameter; None: it has no annotation."""
+        """The function that decodes each parameter from JSON, or None if the parameter has no annotation."""
         self._rest: str | None = None
         """The name of the parameter `**kwargs`."""
         for parameter in parameters:
@@ -54,10 +56,10 @@ class Signature:
         self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what) or msgspec.json.decode
 
     def payload_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Raw]:
-        """The payload of a call. Each argument is converted back, to check that the worker will get an equal value.
+        """Encode arguments as a job's payload, and decode each again to check that the worker gets an equal value.
 
         Raises:
-            TypeError: the call is wrong.
+            TypeError: the arguments do not fit the function's parameters or annotations.
         """
         values, payload = (*args, *kwargs.values()), {}
         for name, position in self._positions(len(args), *kwargs).items():
@@ -81,7 +83,7 @@ class Signature:
         return positions
 
     def arguments_of(self, payload: Any) -> dict[str, Any]:
-        """The arguments for a payload, by name. A job without a payload is a call without arguments.
+        """Decode a job's payload into keyword arguments for the function. A payload of None means no arguments.
 
         Raises:
             Dead: the payload does not fit.
@@ -102,10 +104,10 @@ class Signature:
         return arguments
 
     def checked(self, result: Any) -> Any:
-        """The result of a call, unless JSON would change it without an error, as it does to a `SecretStr`.
+        """Return a task's result, after a check that JSON does not silently change it, as it does a `SecretStr`.
 
         Raises:
-            Dead: the caller would get another value.
+            Dead: the program that reads the result would get another value.
         """
         if result is None or type(result) in _EXACT:
             return result
@@ -132,7 +134,7 @@ class Signature:
 
 
 def result_type(function: Callable[..., Any], name: str) -> Any:
-    """The type that a call of a function returns, or that its coroutine returns; `Parameter.empty`: it is not known."""
+    """The type that a function returns, or that its coroutine returns. Returns `Parameter.empty` if it is unknown."""
     while isinstance(function, partial):
         function = function.func
     if isinstance(function, type):
@@ -154,7 +156,7 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:
-    """The type for an annotation, which may be a text. what: the parameter or result, for the error."""
+    """Evaluate an annotation, which may be a string, to a type. `what` names the parameter or result in errors."""
     if annotation is _EMPTY:
         return _EMPTY
     inner = inspect.unwrap(function)
@@ -176,7 +178,7 @@ def _decoder(kind: Any, what: str) -> Decode | None:
 
 
 def _item_of(kind: Any, what: str) -> Any:
-    """`A` for `list[A]`."""
+    """The item type `A` of a batch's annotation `list[A]`, or `Parameter.empty` if the annotation names none."""
     if kind is _EMPTY or kind is list:
         return _EMPTY
     if get_origin(kind) not in {list, Sequence, MutableSequence}:
@@ -185,7 +187,7 @@ def _item_of(kind: Any, what: str) -> Any:
 
 
 def _batch_result_of(kind: Any, what: str) -> Any:
-    """`T` for `list[T | Exception]`."""
+    """The type `T` of one job's result, from a batch function's return annotation `list[T | Exception]`."""
     item = kind if kind is type(None) else _item_of(kind, what)
     members = get_args(item) if get_origin(item) in {Union, UnionType} else (item,)
     results = [each for each in members if not (isinstance(each, type) and issubclass(each, BaseException))]

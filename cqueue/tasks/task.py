@@ -1,4 +1,4 @@
-"""What a decorated function becomes: a task, its calls, and the handles of their jobs."""
+"""The task that `@app.task` makes of a function, its prepared calls, and the handles of its enqueued jobs."""
 
 from __future__ import annotations
 
@@ -44,14 +44,19 @@ def check_options(options: Mapping[str, Any], known: frozenset[str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Handle(Generic[T_co]):
-    """The job of a call. duplicate: nothing was added, because the job with this `id` holds the same `unique_key`."""
+    """Refers to the job of an enqueued task, to wait for its result, read its status, or cancel it.
+
+    duplicate: True if no job was added, because the existing job with this `id` has the same `unique_key`.
+    """
 
     id: int
     task: BaseTask[..., Any] = field(repr=False)
     duplicate: bool = False
 
     def result(self, timeout_s: Seconds | None = 60.0) -> T_co:
-        """Wait for the result, and convert it by the task's annotation. timeout_s: None waits without a limit.
+        """Wait up to `timeout_s` for the job's result, and return it as the task's annotated return type.
+
+        With `timeout_s=None`, the wait has no limit.
 
         Raises:
             JobFailed: the job has ended without a result. The exception's text has the job's last error.
@@ -73,19 +78,19 @@ class Handle(Generic[T_co]):
         return self.task.app.client.cancel(self.id)
 
     async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
-        """`result` for `async def`."""
+        """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
         return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
 
     async def job_async(self) -> Job:
-        """`job` for `async def`."""
+        """Read the whole job, with its progress, errors and steps, from async code."""
         return await self.task.app.async_client.get(self.id)
 
     async def status_async(self) -> Status:
-        """`status` for `async def`."""
+        """Read the status of the job, from async code."""
         return (await self.job_async()).status
 
     async def cancel_async(self) -> Job:
-        """`cancel` for `async def`."""
+        """Cancel the job if it waits, or ask the task to stop if it runs, from async code."""
         return await self.task.app.async_client.cancel(self.id)
 
     def _converted(self, result: Any) -> T_co:
@@ -98,7 +103,10 @@ class Handle(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[T_co]):
-    """A checked call that has not been sent, as `gather` takes it. job: the same call for `Client.enqueue_many`."""
+    """A task with checked arguments that is not enqueued yet, for `App.enqueue_many`, `gather` or `enqueue_next`.
+
+    job: the fields of the job to enqueue, as `Client.enqueue_many` takes them.
+    """
 
     task: BaseTask[..., Any]
     job: NewJob
@@ -110,7 +118,7 @@ class Call(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """How a worker runs a task; see `App.task`. batch: 0 for a task that takes one call at a time."""
+    """The options of `@app.task` that say how a worker runs the task. `batch` is 0 if jobs do not run in batches."""
 
     timeout_s: float | None
     final: tuple[type[Exception], ...]
@@ -120,7 +128,7 @@ class Running:
 
 
 class BaseTask(Generic[P, T]):
-    """What all tasks have. `P` are the parameters of a call, and `T` is the result of its job."""
+    """A function that can be enqueued as a job. `P` are its parameters, and `T` is the result of its job."""
 
     def __init__(
         self, app: App, function: Callable[..., Any], name: str, options: JobOptions, running: Running
@@ -138,14 +146,14 @@ class BaseTask(Generic[P, T]):
         return self.function.__qualname__  # as for the function, so that a process pool can call a task
 
     def using(self, *, key: str | None = None, **options: Unpack[JobOptions]) -> Self:
-        """The same task with other options for its jobs. key: the idempotency key of `enqueue`."""
+        """Return a copy of the task with other job options. `key` is the idempotency key for its `enqueue`."""
         check_options(options, JOB_OPTIONS)
         changed = object.__new__(type(self))
         vars(changed).update(vars(self), options=self.options | options, _key=key or self._key)
         return changed
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[T]:
-        """Check a call without sending it, for `App.enqueue_many`.
+        """Prepare a job with these arguments, for `App.enqueue_many`, `gather` or `enqueue_next`. Nothing is sent.
 
         Raises:
             TypeError: the arguments do not fit the function.
@@ -166,7 +174,7 @@ class BaseTask(Generic[P, T]):
         return Handle(added.id, self, added.duplicate)
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
-        """`enqueue` for `async def`."""
+        """Add a job that calls the task with these arguments, from async code. It raises the errors of `enqueue`."""
         job = self._job_of(args, kwargs)
         added = await self.app.async_client.enqueue(key=self._key, **job)
         return Handle(added.id, self, added.duplicate)
@@ -179,7 +187,7 @@ class BaseTask(Generic[P, T]):
         return {**self.options, "type": self.name, "payload": self.signature().payload_of(args, kwargs)}
 
     def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Call the function in this process, with the context of the running task, or else with one of its own."""
+        """Call the function directly, with the context of the running task, or else with a context without a job."""
         own = current.get(None) or TaskContext()
 
         async def call_async() -> Any:
@@ -235,7 +243,7 @@ class BaseTask(Generic[P, T]):
 
 
 def _then(returned: Any, check: Callable[[Any], Any]) -> Any:
-    """Check what a function has returned, or what its coroutine will return."""
+    """Apply `check` to a function's return value, or if that is a coroutine, to its result once it is awaited."""
 
     async def awaited() -> Any:
         return check(await returned)

@@ -1,4 +1,4 @@
-"""Runs jobs in handler functions: `Worker` in `worker`, and the command `cqueue work` in `subprocess_handler`.
+"""Runs jobs in handler functions (the class `Worker`) or in commands (`cqueue work`, in `subprocess_handler`).
 
-Nothing here imports a part of the server. `engine` coordinates the rest; begin there.
+This package imports no part of the server. The docstring of `engine` explains how the parts work together.
 """

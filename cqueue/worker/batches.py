@@ -3,8 +3,8 @@
 Each job of a batch stays an attempt of its own, with its lease, time limit, middleware and outcome. The attempt is a
 task of the handlers' event loop, which waits until the function of its batch has ended.
 
-A full batch takes the room of one job: the job that fills the batch keeps its room, and all earlier jobs give theirs
-up. So the worker goes on taking jobs while a batch is collected, and stops when `concurrency` full batches are held.
+A full batch counts as one job against `concurrency`: only the job that fills the batch is counted. So the worker goes
+on taking jobs while a batch is collected, and stops when it holds `concurrency` full batches.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ class BatchContext(Context):
         self.members = members
 
     def progress(self, percent: int | None = None, note: str | None = None) -> None:
-        """See `Context`."""
+        """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
         self.check()
         for member in self.members:
             if member.reason is None:
                 member.progress(percent, note)
 
     def log(self, text: str) -> None:
-        """See `Context`."""
+        """Add this text to the log of each job of the batch."""
         for member in self.members:
             member.log(text)
 
     def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
-        """See `Context`."""
+        """Raise `Dead`: next jobs are added with the result of a single job, so a batch cannot have any."""
         raise Dead("next jobs are added with the result of one job, so the function of a batch cannot have them")
 
     def _own_steps(self) -> Any:
@@ -61,7 +61,7 @@ class _Batch:
         self.variables = copy_context()
         """The context variables of the job that has opened the batch, such as its trace."""
         self.context: BatchContext | None = None
-        """Set when the function begins."""
+        """The context that the batch function gets; None until the function begins."""
         self.running: asyncio.Task[None] | None = None
         self.ended = asyncio.Event()
         self.outcomes: dict[Attempt, Any] = {}
@@ -69,9 +69,10 @@ class _Batch:
 
 
 class Collector:
-    """Makes the batches of one handler. Its methods are called in the event loop of the handlers.
+    """Collects the jobs of one handler into batches, and runs them. Call its methods in the handlers' event loop.
 
-    running_max: how many batches run at a time. add_room: lets the event loop begin so many more jobs.
+    running_max: how many batches run at a time.
+    add_room: tells the executor that it may start this many more jobs.
     """
 
     def __init__(self, batching: Batching, running_max: int, owner: Owner, add_room: Callable[[int], None]) -> None:
@@ -82,7 +83,7 @@ class Collector:
         self._is_hurried = False
 
     def hurry(self, *, is_hurried: bool) -> None:
-        """Begin batches without waiting for more jobs, because no more will come; or wait for jobs again."""
+        """With True, begin batches without waiting for more jobs, because none will come. With False, wait again."""
         self._is_hurried = is_hurried
         self._begin_soon()
 
@@ -134,7 +135,7 @@ class Collector:
         self._begin()
 
     def _begin_soon(self) -> None:
-        """Call `_begin` after the tasks that are ready, because their jobs may still join the batch."""
+        """Begin the due batches, but only after the asyncio tasks that are ready, whose jobs may still join."""
         loop = asyncio.get_running_loop()
         loop.call_soon(loop.call_soon, self._begin)
 
@@ -183,7 +184,7 @@ def _outcomes_of(returned: Any, count: int) -> Sequence[Any]:
 
 
 def _copy_of(error: BaseException) -> BaseException:
-    """A copy of an exception for one job. Each `raise` extends the traceback, and Sentry takes an exception once."""
+    """Copy a batch's exception for one job: each `raise` extends a traceback, and Sentry takes an object only once."""
     with suppress(Exception):  # not every class can be copied
         own = copy(error)
         if str(own) == str(error):

@@ -1,4 +1,4 @@
-"""Adds the children of a job in as many reports as it takes, and reads how they have ended.
+"""Adds the child jobs of `Context.gather`, in as many requests as it takes, and reads how they have ended.
 
 `Steps.gather` decides when, and docs/steps.md is the guide. packages/javascript/src/children.ts has the same rules.
 """
@@ -33,9 +33,9 @@ log = logs.of(__name__)
 
 CHILDREN_MAX: Final = 10_000
 REPORT_JOBS_MAX: Final = 1_000
-"""Source: docs/api/jobs.md#new-jobs-with-a-report."""
+"""The maximum number of new jobs in one report on a job. Source: docs/api/jobs.md#new-jobs-with-a-report."""
 REPORT_BYTES_MAX: Final = 524_288
-"""Half of a node's default limit for a request."""
+"""The size limit of the child jobs in one request: half of a node's default limit for a request."""
 NAMED_MAX: Final = 5
 """How many failed children the message of `ChildrenFailed` names."""
 NOTE_CHARS: Final = 500
@@ -43,20 +43,22 @@ TRY_S: Final = 5.0
 """How long the client retries one request, before the worker checks whether it still holds the job."""
 PAUSE_S: Final = 1.0
 NO_ROOM_S: Final = 5.0
-"""When a job runs again whose new jobs the queue could not take."""
+"""How long a job is delayed before it runs again, if the queue had no room for the jobs that it adds."""
 NO_ROOM: Final = frozenset(("queue_full", "disk_full", NOT_UPGRADED))
 """The codes with which the queue refuses new jobs for the time being."""
 LOST: Final = frozenset(("lease_lost", "gone", "not_found"))
-"""The codes with which it refuses a report because the job is no longer held."""
+"""The error codes with which the queue refuses a report because the worker no longer holds the job."""
 _TOO_LARGE: Final = frozenset(("body_too_large", f"{FOREIGN}413"))
 
 T = TypeVar("T")
 
 
 class ChildFailed(Dead):
-    """One child has ended without a result.
+    """Describes one child job of `gather` that has ended without a result.
 
-    id: of its job. position: in the list that `gather` got, from 0. job: as it is now; None: it was purged.
+    id: the id of the child job.
+    position: the child's index in the list that `gather` got, from 0.
+    job: the child job as it is now, or None if it was purged.
     """
 
     def __init__(self, id: int, position: int, job: Job | None) -> None:  # noqa: A002 - as the field of a job
@@ -77,7 +79,8 @@ class ChildFailed(Dead):
 class ChildrenFailed(Dead):
     """Raised by `gather` if children have ended without a result. Unless the handler catches it, the job is `DEAD`.
 
-    results: for each child, its result or its `ChildFailed`. errors: only the latter.
+    results: for each child, its result or its `ChildFailed`.
+    errors: only the `ChildFailed` items of `results`.
     """
 
     def __init__(self, name: str, results: Sequence[Any]) -> None:
@@ -108,22 +111,23 @@ class FailedPositions(Exception):
 
 
 class Child(NamedTuple):
-    """A child as the queue has it. job: None: it is no longer kept."""
+    """A child job as it was read from the queue. `job` is None if the queue no longer keeps the job."""
 
     id: int
     job: Job | None
 
     @property
     def has_result(self) -> bool:
-        """Whether it has succeeded. A dead letter has not, whatever its status."""
+        """Whether the child has succeeded. A child in a dead-letter queue has not, whatever its status."""
         return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
 
 
 class Gathering(NamedTuple):
-    """What a call of `gather` wants of the queue.
+    """The child jobs that one call of `gather` needs added or read.
 
-    jobs: the JSON of each child. stored: how many of them the job has already. must_read: the handler has seen their
-    outcomes before, so read them even if one was redriven since.
+    jobs: the JSON of each child.
+    stored: how many of the children were added already.
+    must_read: whether the handler has seen their outcomes before. If so, they are read even if one was redriven since.
     """
 
     name: str
@@ -155,7 +159,7 @@ def check_all(children: Sequence[Child]) -> None:
 
 
 def check_same(name: str, news: Sequence[bytes], children: Sequence[Child]) -> None:
-    """Raise `Dead` if the handler now gives other children than the job has. It would get the results of those."""
+    """Raise `Dead` if the jobs that a handler passes to `gather` differ in type or payload from the stored children."""
     for at, (new, (child_id, job)) in enumerate(zip(map(_decode_new, news), children, strict=True)):
         if job is not None and (job.type, job.payload) != (new.type, new.payload):
             raise Dead(
@@ -165,7 +169,7 @@ def check_same(name: str, news: Sequence[bytes], children: Sequence[Child]) -> N
 
 
 class _New(msgspec.Struct):
-    """What the worker has to know of a new job."""
+    """The fields of a new job that the worker reads, to compare children and to find dependencies between them."""
 
     type: Any = TYPE_DEFAULT
     payload: Any = None
@@ -179,7 +183,7 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
     """The result or the `ChildFailed` of each child, as the handler got them the first time.
 
     Raises:
-        Dead: a child has no result, although the stored step says so. It was purged, or a client has answered the step.
+        Dead: a child that is stored as successful has no result. It was purged, or a client has answered the step.
     """
     outcomes, bits = [], 0 if failed is None else failed.bits
     for at, child in enumerate(children):
@@ -193,13 +197,13 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
 
 
 class Gatherer:
-    """The requests for the children of one job. is_held: whether the worker still holds the job."""
+    """Sends the requests that add and read the children of one job, while `is_held` says that the job is leased."""
 
     def __init__(self, client: AsyncClient, attempt: Attempt, is_held: Callable[[], bool]) -> None:
         self._client, self._attempt, self._job, self._is_held = client, attempt, attempt.job, is_held
 
     async def gather(self, wanted: Gathering) -> list[Child] | None:
-        """Add the children that the job lacks, and return all of them; None: some are still to end.
+        """Add the children that the job lacks. Returns all children once they have ended, and until then None.
 
         Raises:
             Cancelled: the attempt is over.
@@ -217,7 +221,7 @@ class Gatherer:
         return None
 
     async def _add(self, name: str, offset: int, part: Sequence[bytes], *, may_divide: bool) -> int:
-        """Add these children, or the first of them if the request is too large. Returns how many were added."""
+        """Add these children, or only a first part if the request is too large. Returns how many were added."""
         news: Any = list(map(msgspec.Raw, part))
         call = jobs.progress(self._job, enqueue=news, children=name, offset=offset)
         try:
@@ -264,7 +268,7 @@ class Gatherer:
 
 
 def given_back(attempt: Attempt, refusal: Exception) -> GivenBack:
-    """What ends an attempt whose new jobs the queue cannot take for now. The job's progress note says why."""
+    """Return the exception that delays a job whose new jobs the queue cannot take now, and note why in its progress."""
     job, why = attempt.job, getattr(refusal, "detail", "")
     log.warning("new_jobs_refused", id=job.id, type=job.type, why=why, again_in_seconds=NO_ROOM_S)
     with suppress(Cancelled):

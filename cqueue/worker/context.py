@@ -1,7 +1,7 @@
-"""What a worker knows of its jobs: the `Context` that a handler receives, the attempts held, and the `Plan` of all.
+"""The `Context` that a handler receives, and the worker's records of its handlers, leased jobs and settings.
 
-The handler's thread and the engine's thread share a context. Each field is written by one of them only, except for the
-log: see `Context.take_reports`.
+The handler's thread and the engine's thread share a context. Each field is written by only one of the two threads,
+except for the log: see `Context.take_reports`.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from cqueue.worker.step_methods import StepAndWaitMethods
 from cqueue.worker.steps import NewStep, Steps
 
 NOTE_CHARS_MAX: Final = 1_024
-"""Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest note in a progress report. Source: docs/api/jobs.md#report-on-a-job."""
 PERCENT_MAX: Final = 100
 LOG_REPORT_LINES_MAX: Final = 100
-"""Log lines in one report. Source: docs/api/jobs.md#report-on-a-job."""
+"""The maximum number of log lines in one report. Source: docs/api/jobs.md#report-on-a-job."""
 LOG_LINE_CHARS_MAX: Final = 1_000
 LOG_LINES_MAX: Final = 200
-"""What a job keeps of each line, and how many lines. Source: docs/api/jobs.md#get-jobsidlog."""
+"""How many log lines a job keeps, each cut to `LOG_LINE_CHARS_MAX`. Source: docs/api/jobs.md#get-jobsidlog."""
 LOG_WITHIN_S: Final = 0.5
-"""How long log lines may wait for others, to be sent together."""
+"""How long a job's log line may wait, so that later lines go in the same request."""
 BATCHED_JOBS_MAX: Final = 20_000
-"""Jobs in all batches of a process. Beyond this number, batches begin after their `wait_s` without being full."""
+"""The most jobs that a process holds for batches. Beyond it, batches begin after their `wait_s` without being full."""
 
 T = TypeVar("T")
 
@@ -49,23 +49,26 @@ Reason = Literal["cancelled", "lease_lost", "timed_out", "stopping"]
 
 
 class Link(Protocol):
-    """What contexts need of the engine. slot, job: tell it whose context it is."""
+    """The methods of the worker's engine that a `Context` calls. `slot` and `job` identify the context's attempt."""
 
     def send_within(self, seconds: float, slot: int, job: Job | None) -> None:
-        """Send what a context has to report, after up to so many seconds."""
+        """Send the pending progress and log lines of a job within this many seconds."""
 
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
-        """Store a step; see `Reporter.store`. The future is cancelled if the worker ends before."""
+        """Store a step's result or error. The future says whether the queue can store errors of steps.
+
+        The future is cancelled if the worker ends first.
+        """
 
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
-        """Add or read the children of a job; see `Gatherer.gather`."""
+        """Add the child jobs that are missing. The future has all children once they have ended, or else None."""
 
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
-        """Read the parents of a job."""
+        """Start reading the jobs that this job depends on, with their results."""
 
 
 class NoWorker:
-    """The link of a context outside of a worker. It sends no reports, and keeps no steps.
+    """Replaces the engine for a `Context` outside of a worker, as in a test. It sends no reports, and keeps no steps.
 
     send_within, read_parents: functions that a test has given to `Context`.
     """
@@ -78,20 +81,20 @@ class NoWorker:
         self._send_within, self._read_parents = send_within, read_parents
 
     def send_within(self, seconds: float, _slot: int, _job: Job | None) -> None:
-        """See `Link`."""
+        """Send nothing, and only call the test's function `send_within`, if it has given one."""
         if self._send_within is not None:
             self._send_within(seconds)
 
     def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
-        """See `Link`."""
+        """Store nothing, and return a future that is done already."""
         return done(result=False)
 
     def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> NoReturn:
-        """See `Link`."""
+        """Raise `Dead`, because child jobs need a queue and a worker."""
         raise Dead("children need a queue and a worker: in a test, run the job with `run_due`")
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
-        """See `Link`."""
+        """Return the parent jobs from the test's function `read_parents`, or no parents if it has given none."""
         return done([]) if self._read_parents is None else self._read_parents()
 
 
@@ -127,9 +130,9 @@ class Context(StepAndWaitMethods):
             link, slot = NoWorker(send_within or cast("Any", link), read_parents or slot), 0
         self._cancelled: threading.Event | None = None
         self.reason: Reason | None = None
-        """Why the handler must stop; None: it may continue."""
+        """Why the handler must stop, or None if it may continue."""
         self.next_jobs: Sequence[bytes] = ()
-        """The JSON of the jobs that `enqueue_next` has got."""
+        """The JSON of the jobs that the handler has passed to `enqueue_next`."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
@@ -152,7 +155,7 @@ class Context(StepAndWaitMethods):
 
     @property
     def lease_lost(self) -> bool:
-        """Whether another consumer may hold the job by now. The result of this handler is discarded."""
+        """Whether the lease is lost, so that another worker may run the job. The handler's result is then discarded."""
         return self.reason == "lease_lost"
 
     def check(self) -> None:
@@ -180,8 +183,8 @@ class Context(StepAndWaitMethods):
     def log(self, text: str) -> None:
         """Add a line, or several, to the log of the job. Does not block, and never raises `Cancelled`.
 
-        Lines are sent within half a second, and before the outcome of the job. The first 1,000 characters of each are
-        kept, and the newest 200 lines. After a lost connection some may be there twice.
+        Lines are sent within half a second, and before the outcome of the job. The job keeps its newest 200 lines, and
+        the first 1,000 characters of each. After a lost connection, a line may appear twice.
         """
         if self._log is None:
             with _creating:
@@ -193,7 +196,7 @@ class Context(StepAndWaitMethods):
             self._link.send_within(LOG_WITHIN_S, self._slot, self._job)
 
     def enqueue_next(self, jobs: Iterable[NewJob]) -> None:
-        """Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once.
+        """Enqueue these jobs together with the handler's result: exactly once, and only if this attempt succeeds.
 
         Raises:
             Dead: the attempt has more than 1,000 such jobs, or one cannot be encoded; or this is called within a step.
@@ -205,7 +208,7 @@ class Context(StepAndWaitMethods):
             self.next_jobs = [*self.next_jobs, *news]
 
     def take_reports(self) -> list[Mapping[str, Any]]:
-        """What was reported since the last call, as fields of requests. For the engine's thread."""
+        """For the engine's thread: return the progress and log lines since the last call, as fields of requests."""
         reports: list[Mapping[str, Any]] = []
         if self._progress is not self._sent:
             self._sent = self._progress
@@ -220,7 +223,7 @@ class Context(StepAndWaitMethods):
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether an exception would end the job now. That can change: a stored step gives attempts back."""
+        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back."""
         return not self.has_attempts_left or (self._steps is not None and not self._steps.may_retry)
 
     @property
@@ -231,15 +234,15 @@ class Context(StepAndWaitMethods):
         return job is not None and (1 if has_advanced else job.attempt - job.uncounted_attempts) < job.max_attempts
 
     def forbid_retries(self) -> None:
-        """For a framework: note that it will not let the job be retried after an exception."""
+        """For frameworks: declare that the job will not be retried, so that `is_last_attempt` is True."""
         self._own_steps().may_retry = False
 
     def guard_waits(self, why_not: Callable[[], str | None]) -> None:
-        """For a framework: make the job DEAD instead of letting it wait while `why_not` returns a reason."""
+        """For frameworks: call `why_not` before the job sleeps or waits. If it returns a text, the job is DEAD."""
         self._own_steps().why_no_wait = why_not
 
     def end_steps(self) -> None:
-        """For the executor, in a `finally` around the handler: wait until the steps that still run are stored.
+        """Wait until the steps that still run are stored. The worker calls this in a `finally` around the handler.
 
         Raises:
             Cancelled, Dead, Suspended: a step or wait has ended the attempt, although the handler has caught that.
@@ -248,7 +251,7 @@ class Context(StepAndWaitMethods):
             complete(self._steps.end(sys.exception(), sleep_blocking))
 
     async def end_steps_async(self) -> None:
-        """`end_steps` for handlers that are `async def`."""
+        """Wait until the steps that still run are stored. The worker calls this after an `async def` handler."""
         if self._steps is not None:
             await self._steps.end(sys.exception(), sleep_to_the_end)
 
@@ -261,7 +264,7 @@ class Context(StepAndWaitMethods):
         return self._steps
 
     def parents(self) -> list[Job]:
-        """The parents of this job (`depends_on`) with their results. Blocks until a node responds.
+        """Read the jobs that this job `depends_on`, its parents, with their results. Blocks until a node responds.
 
         Raises:
             ParentsGone: some parents were purged, or deleted to make room.
@@ -270,11 +273,11 @@ class Context(StepAndWaitMethods):
         return self._link.read_parents(self._job).result()
 
     async def parents_async(self) -> list[Job]:
-        """`parents` for handlers that are `async def`."""
+        """Read the jobs that this job `depends_on`, with their results, in an `async def` handler; see `parents`."""
         return await asyncio.wrap_future(self._link.read_parents(self._job))
 
     def stop(self, reason: Reason) -> bool:
-        """Ask the handler to stop; whether this is the first request. `lease_lost` replaces an earlier reason."""
+        """Ask the handler to stop, and return True the first time. Only `lease_lost` replaces an earlier reason."""
         is_new = self.reason is None
         if is_new or reason == "lease_lost":
             self.reason = reason
@@ -286,17 +289,17 @@ class Context(StepAndWaitMethods):
 _creating: Final = threading.Lock()
 
 Handler = Callable[[Job, Context], Any]
-"""Runs a job; may be `async def`."""
+"""A function that runs a job, and returns its result. It may be `async def`."""
 Around = Callable[[Job, Context], AbstractContextManager[Any]]
 """A middleware: a context manager around the handler, which sees the handler's exception."""
 Middleware = Around | Callable[[Job, Context], Iterator[Any]]
-"""An `Around`, or a generator function with one `yield`, where the handler runs."""
+"""Code that runs around each handler: a function that returns a context manager, or has one `yield` for the handler."""
 
 
 Lifespan = Callable[
     [], AbstractContextManager[Any] | AbstractAsyncContextManager[Any] | Iterator[Any] | AsyncIterator[Any]
 ]
-"""Makes a context manager around the jobs of a process, or is a generator function with one `yield`."""
+"""Opens and closes the resources of a worker process: a function that returns a context manager, or has one `yield`."""
 
 
 def is_async(function: Callable[..., Any]) -> bool:
@@ -305,7 +308,10 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 class Batching(NamedTuple):
-    """How jobs run together. function: gets what the handler has returned for each job, and the batch's context."""
+    """How the jobs of one type run in batches: up to `size` jobs, which wait up to `wait_s` for the batch to fill.
+
+    function: is called with a list of what the handler has returned for each job, and with the batch's context.
+    """
 
     function: Callable[[list[Any], Any], Any]
     is_async: bool
@@ -316,10 +322,11 @@ class Batching(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A handler, and how to run it.
+    """A registered handler, with the settings for running it.
 
-    timeout_s: its time limit; None: that of the worker. final: the exceptions after which a job is not retried.
-    batching: the handler is `async def`, and only prepares a job for its batch.
+    timeout_s: the handler's time limit. With None, the worker's time limit applies.
+    final: the exceptions after which a job is not retried.
+    batching: set if jobs run in batches. The handler is then `async def`, and only prepares a job for its batch.
     """
 
     handler: Callable[[Job, Any], Any]
@@ -332,10 +339,12 @@ class Entry:
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """A job that this worker has leased.
+    """A job that this worker has leased, with its handler and its context.
 
-    slot: its index in `HeldJobs`. taken_s: when it was received, on the loop's clock. ending: its outcome, once known.
-    is_reported: the outcome is being sent.
+    slot: the job's index in `HeldJobs`, the memory that is shared with the lease keeper.
+    taken_s: when the job was received, on the event loop's clock.
+    ending: the outcome to report, or None until it is known.
+    is_reported: whether the outcome is being sent.
     """
 
     job: Job
@@ -347,49 +356,49 @@ class Attempt:
     is_reported: bool = False
 
     def line(self, fields: Mapping[str, Any]) -> Settled:
-        """The entry for this job in a batch request."""
+        """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
         return cast("Settled", {"id": self.job.id, "lease_token": self.job.lease_token, **fields})
 
 
 class Owner(Protocol):
-    """Owns the attempts, and decides about each: the engine, as its parts see it."""
+    """The methods of the worker's engine that executors, batches and reporters call about leased jobs."""
 
     def begin(self, attempt: Attempt) -> bool:
-        """Record that a handler starts, in its thread; returns whether it may."""
+        """Record, in the handler's thread, that the handler is about to start. Returns False if it must not run."""
 
     def has_expired(self, attempt: Attempt) -> bool:
-        """Whether a job has reached its deadline while it waited in this worker."""
+        """Whether a job has passed its `expires_at` while it waited in this worker."""
 
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
-        """Take an outcome, in the handler's thread; returns whether another job can have the room of this one now."""
+        """Accept a handler's outcome, in the handler's thread. Returns whether the executor may start another job."""
 
     def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
-        """Record that a job waits for its batch, so that it loses no attempt if the process dies; or that it runs."""
+        """Record that a job waits for its batch, so that a crash costs it no attempt; or with False, that it runs."""
 
     def give_up_room(self, attempt: Attempt) -> bool:
-        """Let another job have the room of one that waits for its batch; returns whether the job still had room."""
+        """Stop counting a job that waits for its batch against `concurrency`. Returns whether it still counted."""
 
     def settled(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Take the queue's response to the outcome of an attempt."""
+        """Accept the queue's response to the reported outcome of an attempt, and stop holding the job."""
 
     def answered(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Take the queue's response about a job that may still be held."""
+        """Accept the queue's response about a running job, which may say that the job is lost or cancelled."""
 
     def begin_taking(self) -> int:
-        """How many jobs to request now; if not 0, no other request takes any until `end_taking`."""
+        """Return how many jobs to dequeue now. Unless that is 0, no other dequeue may start before `end_taking`."""
 
     def end_taking(self, jobs: Sequence[Job]) -> None:
-        """Take the jobs of a response."""
+        """Accept the jobs that a dequeue has returned, and allow the next dequeue."""
 
 
 class Attempts:
-    """The held attempts in the order of their arrival, and their slots in the memory of the lease keeper."""
+    """The jobs that a worker has leased, oldest first. Each has a slot in the memory that the lease keeper reads."""
 
     def __init__(self, slots: HeldJobs, link: Link) -> None:
         self._slots, self._link = slots, link
         self._free = list(range(slots.slots - 1, -1, -1))
         self._held: dict[int, Attempt] = {}
-        """By slot."""
+        """The attempts by their index in the shared memory."""
         self._news = 0
 
     def __len__(self) -> int:
@@ -402,7 +411,7 @@ class Attempts:
         return iter(self._held.values())
 
     def add(self, job: Job, entry: Entry, now_s: float) -> Attempt:
-        """Hold one more attempt."""
+        """Make an attempt for a newly leased job, and write the job to a free slot of the shared memory."""
         slots, slot = self._slots, self._free.pop()
         attempt = self._held[slot] = Attempt(job, entry, entry.context_class(self._link, slot, job), slot, now_s)
         slots.ids[slot] = job.id
@@ -413,7 +422,10 @@ class Attempts:
         return attempt
 
     def begin(self, attempt: Attempt, now_s: float) -> bool:
-        """Mark an attempt as started; False: the lease keeper has released it. now_s: only needed with a time limit."""
+        """Mark an attempt as started. Returns False if the lease keeper has claimed it, or has another notice on it.
+
+        now_s: when the handler's time limit starts. It is not used without a time limit.
+        """
         slots, slot, limit_s = self._slots, attempt.slot, attempt.entry.timeout_s
         if limit_s is None:
             slots.limit_s[slot] = 0.0
@@ -424,7 +436,7 @@ class Attempts:
         return not slots.answers[slot] or slots.answer_to(slot, attempt.job.lease_token or 0) is None
 
     def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
-        """See `Owner`."""
+        """Record for the lease keeper that a job waits for its batch to begin, or with False, that it runs."""
         if attempt in self:
             self._slots.states[attempt.slot] = COLLECTED if is_collected else BEGUN
 
@@ -460,12 +472,14 @@ class Attempts:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to run, and how; see docs/worker.md#settings.
+    """The settings and handlers with which the engine of a worker process runs; see docs/worker.md#settings.
 
-    options: which jobs to dequeue. prefetch: None: depends on the rate at which jobs finish. entries: handlers by job
-    type; None: the handler for all other types. replace: has another process replace this one, which then only
-    finishes the jobs it holds; None: not possible. in_main_thread: calls a function in the main thread, which then runs
-    the handlers; None: they have threads of their own. lifespan: surrounds all jobs, in the handlers' event loop.
+    options: which jobs to dequeue.
+    prefetch: how many jobs to lease ahead. With None, that follows the rate at which jobs finish.
+    lifespan: an async context manager around all jobs, entered in the handlers' event loop.
+    entries: the handlers by job type. The key None has the handler for all other types.
+    replace: starts a process to replace this one, which then only finishes its jobs. It is None if that is impossible.
+    in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     """
 
     options: DequeueOptions
@@ -485,6 +499,6 @@ class Plan:
 
     @property
     def batched_jobs_max(self) -> int:
-        """How many jobs may be held in batches: those of the running batches, and of one more for each handler."""
+        """How many jobs may be held for batches: for each handler, `concurrency` running batches and one more."""
         sizes = sum(entry.batching.size for entry in self.entries.values() if entry.batching)
         return min(sizes * (self.concurrency + 1), BATCHED_JOBS_MAX)

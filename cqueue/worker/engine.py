@@ -1,13 +1,32 @@
-"""The worker's event loop: takes jobs, passes them to executors, enforces limits, and reports outcomes.
+"""The engine of a worker process: leases jobs, has their handlers run, enforces limits, and reports the outcomes.
 
-    take      lease as many jobs as fit: `concurrency` to run and `prefetch` to wait
-    watch     fail attempts that exceed their time limit, and replace handlers that hang; return jobs that wait too long
-    lose      stop handlers whose lease is lost or has expired locally; their outcome is not reported
-    retire    take no more jobs, and end when the held ones have ended; another process takes over
-    stop      take no more jobs, return those not started, wait for the others, ask them to stop, return them
+Each worker process has these parts. A worker with several processes has a parent, too: see `process_pool`.
 
-Another process, `cqueue.worker.lease_keeper`, extends the leases. Only the queue knows whether a lease is valid; the
-local clock only tells when it must have expired.
+    engine          an event loop in a thread of its own. It runs no handler, so a blocking handler cannot stall it
+    reporters       tasks of the engine's loop, one for each cluster. They send progress, steps and outcomes in batches
+    executors       a pool of threads for `def` handlers, and a thread with a second event loop for `async def` handlers
+    lease keeper    a child process that extends the leases, even while a handler holds the GIL. It reads the held jobs
+                    from shared memory, and reports them if the worker dies. Without it, the engine extends the leases
+
+One job goes this way:
+
+1. `_take` leases as many jobs as there is *room* for: `concurrency` jobs to run, and `prefetch` more to wait.
+2. `_put` makes an `Attempt` of the job, writes it to a *slot* of the shared memory, and passes it to an executor.
+3. The executor calls `begin`, runs the handler, and passes the outcome to `ended`, which frees the job's room.
+4. Meanwhile `_watch` asks the handler to stop if its time limit has passed, its job was cancelled, or its lease is
+   lost. After a lost lease no outcome is reported. Only the queue knows whether a lease is valid; the local clock only
+   tells when the lease must have expired. `_watch` also releases prefetched jobs that wait too long.
+5. A reporter sends the outcome. A request that concludes jobs also leases the next jobs, if there is room.
+6. `settled` gets the queue's response, and frees the slot. From step 2 until now, the job was *held*.
+
+The engine goes through these states, in this order. It can go to stopping from any of them.
+
+    starting    waits until the program's lifespan is open, and with short leases until the lease keeper is ready
+    running     takes jobs, and runs them
+    retiring    after `max_jobs`, `max_memory_mib` or a hanging handler: takes no jobs, and waits until none is held.
+                A new process replaces this one: at once if a handler hangs, and otherwise afterwards
+    stopping    after `stop`, a fatal error, retiring, or empty queues with `until_empty`: releases the jobs that have
+                not started, waits `grace_s`, asks the handlers to stop, waits `cleanup_s`, and releases all other jobs
 """
 
 from __future__ import annotations
@@ -56,29 +75,29 @@ log = logs.of(__name__)
 WAIT_S: Final = 20.0
 """How long a node may hold a dequeue that finds no job."""
 HELD_BACK_S: Final = 1.0
-"""The same with `until_empty`, while a limit holds back jobs. After this time the worker counts them again."""
+"""With `until_empty`: how long a dequeue waits while a limit holds back jobs, before the jobs are counted again."""
 LAST_ANSWER_S: Final = 0.3
 """When stopping: how long to wait for a pending dequeue. Jobs that arrive later wait for their lease to expire."""
 LAST_WORD_S: Final = 1.5
-"""When stopping: time to return the jobs whose handlers did not end."""
+"""When stopping: how long to wait for the release of jobs whose handlers did not end. Also limits reading a history."""
 WATCH_S: Final = 0.1
-"""Between checks of the time limits and of the lease keeper's messages."""
+"""The pause between two checks of the time limits and of the lease keeper's messages."""
 STRANDED_S: Final = 1.0
 """A prefetched job that waits this long returns to the queue, unless `prefetch` was set explicitly."""
 STALLED_S: Final = 5.0
-"""After that, no jobs are taken for this long, unless one ends."""
+"""After prefetched jobs were released for waiting too long, no jobs are taken for this long, unless a handler ends."""
 
 WINDOW_S: Final = 0.05
-"""The shortest period over which the rate is measured."""
+"""The shortest period over which the rate of finished jobs is measured, to decide how many jobs to prefetch."""
 AHEAD_S: Final = 0.25
 """Prefetch as many jobs as finish in this time."""
 AHEAD_JOBS_MAX: Final = 1_000
 _REPORTED: Final = frozenset(("conclude", "retry", "retry_now", "give_up", "release", "release_later"))
-"""The events with which the holder of a job ends its lease."""
+"""The events in a job's history that show that the consumer has ended its lease itself, by reporting an outcome."""
 
 
 class Engine:
-    """Runs a plan, once. keeper: extends the leases."""
+    """Leases jobs and runs their handlers in one worker process, with the settings in `plan`. It can run only once."""
 
     def __init__(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> None:
         self._plan, self._client, self._keeper = plan, client, keeper
@@ -90,16 +109,16 @@ class Engine:
         self._coroutines = LoopExecutor(plan, self)
         self._functions = ThreadExecutor(plan, self, self._coroutines.wait_for)
         self._rooms: dict[Attempt, None] = {}
-        """The attempts that take room: until their handler has ended, or another job has taken it."""
+        """The attempts that count against `concurrency` plus `prefetch`, until their handlers end or are given up."""
         self._limits = TimeLimits(self, plan.cleanup_s)
         self._prefetch = Prefetch(self._loop.time())
         self.blocking: Attempt | None = None
-        """The attempt that blocks the event loop of the handlers."""
+        """The attempt whose handler blocks the event loop of the `async def` handlers; None if no handler does."""
         self._stalled_until_s = 0.0
         self._reported: deque[tuple[Attempt, AttemptOutcome]] = deque()
         self._is_scheduled = self._is_taking = False
         self._unreported_max = JOBS_MAX + plan.batched_jobs_max
-        """Held jobs that take no room, at which the engine stops taking more."""
+        """The engine takes no jobs while more than this many held jobs wait for their report or their batch."""
         self._jobs_allowed = math.inf if plan.max_jobs is None else plan.max_jobs
         """How many more jobs this process may take."""
         self._retiring = asyncio.Event()
@@ -194,7 +213,7 @@ class Engine:
                     return
 
     async def _count_left(self) -> Left | None:
-        """The unfinished jobs in the queues of this worker; None: no node can tell at the moment."""
+        """Count the unfinished jobs in the queues of this worker. Returns None if the request fails for now."""
         try:
             return await self._client.count_left(**self._plan.options)
         except Refused:  # Nodes before version 0.6 lack the route, and a proxy may not pass it on.
@@ -204,13 +223,13 @@ class Engine:
             return None
 
     def begin_taking(self) -> int:
-        """See `Owner`."""
+        """Reserve the only dequeue in flight, and return how many jobs it may ask for; 0 means not to dequeue."""
         count = 0 if self._is_taking else self._room()
         self._is_taking = self._is_taking or count > 0
         return count
 
     def end_taking(self, jobs: Sequence[Job]) -> None:
-        """See `Owner`."""
+        """Accept the jobs that a dequeue has returned, and allow the next dequeue."""
         self._is_taking = False
         if jobs:
             self._put(jobs)
@@ -261,7 +280,7 @@ class Engine:
     # -- callbacks of the executors, in their threads ------------------------------------------------
 
     def begin(self, attempt: Attempt) -> bool:
-        """See `Owner`."""
+        """Record that a handler is about to start, and start its time limit. Returns False if it must not run."""
         if attempt.context.reason is not None or self.has_expired(attempt):
             return False
         limit_s, now_s = attempt.entry.timeout_s, 0.0
@@ -272,7 +291,10 @@ class Engine:
         return self._held.begin(attempt, now_s)
 
     def has_expired(self, attempt: Attempt) -> bool:
-        """See `Owner`. Only durations count, because the clock of this machine may differ from that of the queue."""
+        """Whether a job has passed its `expires_at` while it waited in this worker.
+
+        Only durations are compared, because the clock of this machine may differ from that of the queue.
+        """
         expires_at, lease_expires_at = attempt.job.expires_at, attempt.job.lease_expires_at
         if expires_at is None or lease_expires_at is None:
             return False
@@ -280,7 +302,7 @@ class Engine:
         return self._loop.time() >= attempt.taken_s + left_s
 
     def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
-        """See `Owner`."""
+        """Pass a handler's outcome to the engine's thread. Returns whether the executor may start another job."""
         has_room = self._free_room(attempt)
         if ending is CONCLUDED:
             # Do not change the state: if the lease was lost, the slot may belong to another job by now.
@@ -293,11 +315,11 @@ class Engine:
         return has_room
 
     def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
-        """See `Owner`."""
+        """Record for the lease keeper that a job waits for its batch to begin, or with False, that it runs."""
         self._held.mark_collected(attempt, is_collected=is_collected)
 
     def give_up_room(self, attempt: Attempt) -> bool:
-        """See `Owner`."""
+        """Stop counting a job that waits for its batch against `concurrency`. Returns whether it still counted."""
         has_room = self._free_room(attempt)
         self._call(self._note_free_room)
         return has_room
@@ -310,13 +332,13 @@ class Engine:
         return self._rooms.pop(attempt, self) is None  # atomic, so that only one caller succeeds
 
     def send_within(self, seconds: float, slot: int, job: Job | None) -> None:
-        """See `Link`."""
+        """Have the progress and log lines of a job sent after `seconds`, if this worker still holds the job."""
         attempt = self._held.find(slot, job)
         if attempt is not None:
             self._call(self._loop.call_later, seconds, lambda: self._reporters.of(attempt).progressed(attempt))
 
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
-        """See `Link`."""
+        """Send the result or error of a step to the queue, from any thread. The future is done once it is stored."""
         if self._loop.is_closed():
             left: Future[bool] = Future()
             left.cancel()
@@ -329,7 +351,7 @@ class Engine:
         return await self._reporters.of(attempt).store(attempt, step)
 
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
-        """See `Link`."""
+        """Add a job's missing child jobs, from any thread. The future has all children, or None until they end."""
         attempt = self._held.find(slot, job)
         if attempt is None or self._loop.is_closed():
             raise Cancelled("lease_lost")
@@ -337,7 +359,7 @@ class Engine:
         return asyncio.run_coroutine_threadsafe(gatherer.gather(wanted), self._loop)
 
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
-        """See `Link`."""
+        """Start reading the jobs that this job depends on, with their results. May be called from any thread."""
         return asyncio.run_coroutine_threadsafe(self._parents_of(job), self._loop)
 
     async def _parents_of(self, job: Job | None) -> list[Job]:
@@ -374,18 +396,18 @@ class Engine:
             self._release_waiting()
 
     def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
-        """Set the outcome of an attempt and report it, unless it has one already or its lease is lost."""
+        """Set an attempt's outcome and have it reported, unless the attempt has an outcome or has lost its lease."""
         if attempt.ending is None and attempt in self._held:
             attempt.ending = ending
             self._reporters.of(attempt).ended(attempt)
 
     def interrupt(self, attempt: Attempt, reason: Reason) -> None:
-        """Ask a handler to stop. Only the first call interrupts it, so that it can clean up."""
+        """Ask a handler to stop. Only the first call cancels an `async def` handler, so that it can clean up."""
         if attempt.context.stop(reason):
             self._coroutines.interrupt(attempt)  # a function has to check its context
 
     def write_off(self, attempt: Attempt) -> None:
-        """Let another job take the room of a handler that does not end, where that is possible."""
+        """Stop counting a handler that does not end against `concurrency`, if another job can run beside it."""
         is_async = attempt.entry.is_async
         can_run = attempt is not self.blocking if is_async else self._plan.in_main_thread is None
         if can_run and self._free_room(attempt):
@@ -393,11 +415,11 @@ class Engine:
             self._changed.set()
 
     def coroutines(self) -> list[Attempt]:
-        """The running attempts that share an event loop."""
+        """The running attempts whose handlers are tasks in the shared event loop of the `async def` handlers."""
         return self._coroutines.running()
 
     def settled(self, attempt: Attempt, outcome: Outcome) -> None:
-        """See `Owner`."""
+        """Stop holding a job, because the queue has responded to the report of its outcome, and log the response."""
         self._forget(attempt)
         job, ending = attempt.job, attempt.ending
         is_refused = outcome.code is not None and (ending is None or ending.verb != "release")
@@ -420,7 +442,10 @@ class Engine:
             write()
 
     def _warn_unless_reported(self, attempt: Attempt, warn: Callable[[], None]) -> None:
-        """Warn that a lease is over, unless the handler has ended it. Only a handler with `may_report` can do that."""
+        """Call `warn` about a lease that is over, unless the job's history shows that the handler ended the lease.
+
+        Only a handler with the attribute `may_report`, such as a command, can report an outcome itself.
+        """
 
         async def check(job: Job) -> None:
             changes: Sequence[Change] = ()
@@ -466,7 +491,7 @@ class Engine:
                 for attempt in self._held.not_extended_since(now_s - lease_s):
                     if attempt.ending is None:
                         self._lose(attempt, "ran_out_here")
-                # The keeper has extended the others, unless it was just started.
+                # The engine extends only leases that the keeper has missed, as when it was just started.
                 late = self._held.not_extended_since(now_s - lease_s / 3)
                 if extending.done():
                     groups = by_cluster(late, lambda attempt: attempt.job.id)
@@ -497,9 +522,9 @@ class Engine:
         self.answered(attempt, Outcome(attempt.job.id, code=code, cancel_requested=is_cancel))
 
     def answered(self, attempt: Attempt, outcome: Outcome) -> None:
-        """See `Owner`."""
+        """Stop a handler if the queue's response says that its job has lost the lease or is to be cancelled."""
         if attempt not in self._held or attempt.is_reported:
-            return  # its outcome is being sent, and has its own response
+            return  # the job is gone, or its outcome is being sent and gets a response of its own
         if outcome.code is not None:
             self._lose(attempt, outcome.code)
         elif outcome.cancel_requested:
@@ -529,7 +554,7 @@ class Engine:
     # -- stopping ----------------------------------------------------------------------------------
 
     async def _retire(self) -> None:
-        """Once this process retires, return when its jobs have ended.
+        """Wait until this process takes no more jobs because it is to be replaced, and all its jobs have ended.
 
         A process that has reached a limit is replaced only then, so that the worker never runs more jobs, or needs more
         memory, than its settings say.
@@ -542,7 +567,7 @@ class Engine:
         self.is_worn_out = not self._is_replaced
 
     def replace(self, hanging: Attempt) -> bool:
-        """Have another process replace this one now, because a handler hangs; False: that is not possible."""
+        """Have a new process replace this one now, because a handler hangs. Returns False if that is impossible."""
         if self._plan.replace is None:
             return False
         if not self._is_replaced:

@@ -1,11 +1,11 @@
-"""Where handlers run: functions in threads, coroutines as tasks of one event loop.
+"""Runs the handlers of a worker: `def` handlers in threads, and `async def` handlers as tasks of one event loop.
 
 An executor receives attempts, runs a limited number at a time, and reports the outcome of each, once. It does not know
 the queue. It can only ask a handler to stop: a thread runs until its handler checks its context. A handler that does
-not end is written off: it continues, but another job takes its room.
+not end keeps running, but no longer counts against `concurrency`, so that another job can start.
 
 All coroutines share one event loop for as long as the worker runs, because the connection pools of a program belong to
-the loop in which they were made. While a coroutine blocks it, the others wait.
+the loop in which they were made. While one coroutine blocks that loop, all other coroutines wait.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from cqueue.worker.processes import BlockingCalls
 from cqueue.worker.step_callers import HANDLER_THREADS
 
 _NOTHING: Final = ExitStack()
-"""Reused by handlers without middleware, since creating one takes longer than the rest of `run_function`."""
+"""An empty `ExitStack` for all handlers without middleware: making one takes longer than the rest of `run_function`."""
 
 _probe: Final = Context()
 _probe.run(decimal.getcontext)
@@ -44,11 +44,11 @@ _DECIMALS: Final = next(iter(_probe))
 WaitFor = Callable[[Attempt, Coroutine[Any, Any, Any]], Any]
 _INTERRUPTED: Final = outcomes.failed("an exception was raised as the handler ended")
 _current: Final[ContextVar[Attempt]] = ContextVar("cqueue_attempt")
-"""The attempt that a callback of the event loop belongs to, also one of a task that the handler started."""
+"""The attempt whose code runs in the current asyncio task, also in tasks that the handler has started."""
 
 
 class ThreadExecutor:
-    """Runs each handler in one of `plan.concurrency` threads. wait_for: see `run_function`."""
+    """Runs `def` handlers in `plan.concurrency` threads. `wait_for` runs a coroutine that a handler returns."""
 
     def __init__(self, plan: Plan, owner: Owner, wait_for: WaitFor) -> None:
         self._plan, self._owner, self._wait_for = plan, owner, wait_for
@@ -56,7 +56,7 @@ class ThreadExecutor:
         self._started = 0
 
     def put(self, attempts: Iterable[Attempt]) -> None:
-        """Run these attempts in order, as room becomes available."""
+        """Queue these attempts. Their handlers run in this order, as threads become free."""
         while self._started < self._plan.concurrency:
             self.add_room()
         for attempt in attempts:
@@ -71,7 +71,7 @@ class ThreadExecutor:
         return [attempt for attempt in taken if attempt is not None]
 
     def add_room(self) -> None:
-        """Start a thread."""
+        """Run one more handler at a time: start a thread, or use the main thread if the plan asks for that."""
         self._started += 1
         if self._plan.in_main_thread is not None:
             self._plan.in_main_thread(self._run)
@@ -89,7 +89,7 @@ class ThreadExecutor:
         # ended. Python raises them between two instructions, even between `get` and the use of its result. So `map`
         # puts the attempt into `taken` in the same instruction, and after an exception the loop continues from there.
         taken: list[Any] = []
-        """Nothing, an attempt, or an attempt that has begun and its outcome."""
+        """The job in work: empty, then `[attempt]`, and `[attempt, outcome]` once the handler has begun."""
         waiting = map(taken.append, iter(self._waiting.get, None))
         while True:
             with suppress(BaseException):
@@ -107,7 +107,7 @@ class ThreadExecutor:
         (attempt,) = taken
         if self._owner.begin(attempt):
             taken.append(_INTERRUPTED)
-            # In a copy, so that what a handler sets, such as a language or the precision of decimals, ends with it.
+            # Copy the context variables, so that a handler's settings, such as its language, end with the handler.
             taken[1] = copy_context().run(run_function, attempt, self._plan.middleware, self._wait_for)
         else:
             taken.append(UNBEGUN)
@@ -139,12 +139,12 @@ class LoopExecutor:
         self._thread.start()
 
     def put(self, attempts: Iterable[Attempt]) -> None:
-        """See `ThreadExecutor`."""
+        """Queue these attempts. Their handlers start in this order, as running handlers end."""
         self._waiting.extend(attempts)
         self._loop.call_soon_threadsafe(self._fill)
 
     def take_back(self) -> list[Attempt]:
-        """See `ThreadExecutor`."""
+        """Remove and return the attempts that have not started; they are not reported."""
         taken: list[Attempt] = []
         with suppress(IndexError):
             while True:
@@ -152,13 +152,13 @@ class LoopExecutor:
         return taken
 
     def running(self) -> list[Attempt]:
-        """Attempts that have started and not ended, including those that a thread waits for."""
+        """The attempts that have a task in the loop, including `def` handlers that have returned a coroutine."""
         return list(self._tasks)
 
     def blocking(self) -> Attempt | None:
-        """The attempt that has blocked the event loop since the last call of this method."""
+        """The attempt whose code has blocked the event loop since the last call; None if no attempt has."""
         if self._is_silent:
-            # Each callback runs in a context, which says whose it is.
+            # Each callback runs with context variables, which name its attempt.
             frame = sys._current_frames().get(self._thread.ident or 0)
             while frame is not None:
                 if frame.f_code is asyncio.Handle._run.__code__:
@@ -170,7 +170,7 @@ class LoopExecutor:
         return None
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Cancel the task of an attempt, if it has one. Its context has the reason already."""
+        """Cancel the asyncio task of an attempt, if it has one. The caller has set `context.reason` before."""
         self._loop.call_soon_threadsafe(self._cancel, attempt)
 
     def add_room(self) -> None:
@@ -178,7 +178,7 @@ class LoopExecutor:
         self._loop.call_soon_threadsafe(self._fill, 1)
 
     def hurry_batches(self, *, is_hurried: bool = True) -> None:
-        """See `Collector.hurry`."""
+        """Make batches of jobs begin without waiting until they are full, or with False, make them wait again."""
         for batches in self._batches.values():
             self._loop.call_soon_threadsafe(partial(batches.hurry, is_hurried=is_hurried))
 
@@ -187,11 +187,14 @@ class LoopExecutor:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def close(self) -> None:
-        """See `ThreadExecutor`."""
+        """End the event loop as soon as no handler runs in it. Running handlers continue."""
         self._loop.call_soon_threadsafe(self._close)
 
     def wait_for(self, attempt: Attempt, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """Run a coroutine that a handler in another thread returned; blocks that thread. It takes no room here."""
+        """Run a coroutine that a `def` handler has returned, and block the handler's thread until its result.
+
+        The coroutine does not count against the `concurrency` of this executor.
+        """
 
         async def run() -> Any:
             _current.set(attempt)
@@ -273,12 +276,12 @@ class LoopExecutor:
 
 
 def around_of(middleware: Middleware) -> Around:
-    """The middleware as a function that returns context managers."""
+    """Turn a middleware that has a `yield` into a function that returns a context manager; leave others unchanged."""
     return cast("Around", contextmanager(middleware) if isgeneratorfunction(middleware) else middleware)
 
 
 def run_function(attempt: Attempt, middleware: Sequence[Around], wait_for: WaitFor) -> AttemptOutcome:
-    """Run a blocking handler. wait_for: runs a coroutine that the handler returned, and returns its result."""
+    """Run a `def` handler within its middleware, and return the outcome. `wait_for` runs a coroutine it returns."""
     job, context = attempt.job, attempt.context
     result = None
     with failures.scope_of(job):
@@ -301,7 +304,10 @@ def run_function(attempt: Attempt, middleware: Sequence[Around], wait_for: WaitF
 
 
 async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches: Collector | None) -> AttemptOutcome:
-    """Run a handler that is a coroutine function. batches: those that the job joins after its handler."""
+    """Run an `async def` handler within its middleware, and return the outcome.
+
+    batches: for a job that runs in a batch, the collector that gets what the handler returns; otherwise None.
+    """
     # A task has a copy of the context, but would share the object in it that has the precision of decimals.
     if _DECIMALS.get(None) is not None:
         decimal.setcontext(decimal.getcontext().copy())
@@ -321,13 +327,13 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
                 finally:
                     if not processes.is_fork:
                         await context.end_steps_async()
-        except BaseException as error:  # noqa: BLE001 - as above
+        except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
             return _ending_of(error, attempt)
         return _ending_with(result, attempt)
 
 
 def timed_out(attempt: Attempt) -> AttemptOutcome:
-    """The outcome of an attempt that exceeded its time limit. A handler can have `may_retry`, which gets the job."""
+    """The failure to report after a time limit. It is final if the handler has a `may_retry(job)` that says no."""
     may_retry = getattr(attempt.entry.handler, "may_retry", None)
     final = {} if may_retry is None or may_retry(attempt.job) else {"retryable": False}
     return outcomes.failed(f"timed out after {attempt.entry.timeout_s:g} s", **final)
@@ -342,7 +348,7 @@ def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
 
 
 def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
-    """The outcome of a handler that has raised."""
+    """Turn the exception that a handler has raised into the outcome to report, and log it if it is a failure."""
     if processes.is_fork:
         _leave(error)
     reason = attempt.context.reason
@@ -360,7 +366,7 @@ def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
 
 
 def _leave(error: BaseException) -> NoReturn:
-    """End a process that a handler has forked, as Python does."""
+    """Exit a child process that a handler has forked, as Python would exit after this uncaught exception."""
     if isinstance(error, SystemExit) and isinstance(error.code, int | None):
         exit_now(error.code or 0)
     sys.excepthook(type(error), error, error.__traceback__)

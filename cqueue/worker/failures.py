@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     from cqueue.worker.context import Attempt
 
 LOGGER: Final = "cqueue.worker.executors"
-"""The logger of `job_failed`, which the settings of programs may name."""
+"""The name of the logger that writes `job_failed`. The logging settings of users' programs may refer to it."""
 log = logs.of(LOGGER)
 
 _LOGGERS_OF_FAILURES: Final = (LOGGER, "django.tasks", "django_tasks")
-"""Sentry 2 makes an event of each error in a log, which would be a second event for the same failure."""
+"""The loggers that Sentry must ignore: Sentry 2 would turn their errors into a second event for the same failure."""
 _NO_SCOPE: Final = nullcontext()
 
 
 class AttemptFailed(Exception):
-    """Stands in Sentry for a failure without an exception, such as a time limit."""
+    """The exception that is sent to Sentry for a failure that had no exception, such as an exceeded time limit."""
 
 
 def report(attempt: Attempt, ending: AttemptOutcome, error: BaseException | None = None) -> None:
-    """Report a failed attempt: as an error if the job has no further attempt, and otherwise as a warning."""
+    """Log a failed attempt as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
     context = attempt.context
     # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
     counts = attempt.ending is None or attempt.ending is ending
@@ -44,7 +44,7 @@ def report(attempt: Attempt, ending: AttemptOutcome, error: BaseException | None
 
 
 def report_job(job: Job, text: str, error: BaseException | None = None, *, is_last: bool) -> None:
-    """The same for a job. text: what the job stores as its error."""
+    """Log a job's failure with the error `text`: as a warning, or with `is_last`, as an error and to Sentry."""
     if is_last and (sentry := _sentry()):
         # A framework that has logged an exception itself raises another one, to tell the worker what to store.
         original = error.__context__ if error is not None and _is_logged(error) else error
@@ -69,7 +69,7 @@ def _is_logged(error: BaseException | None) -> bool:
 
 
 def scope_of(job: Job) -> AbstractContextManager[Any]:
-    """Surrounds an attempt, so that the user, tags and breadcrumbs that its handler gives Sentry end with it."""
+    """A Sentry scope for one attempt, so that the user, tags and breadcrumbs of a handler do not reach other jobs."""
     sentry = _sentry() if "sentry_sdk" in sys.modules else None
     return _NO_SCOPE if sentry is None else _own_scope(sentry, job)
 

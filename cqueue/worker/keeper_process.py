@@ -1,4 +1,4 @@
-"""Starts and stops the lease keeper of a worker. `cqueue.worker.lease_keeper` is the code that it runs.
+"""Starts and stops the lease keeper, the child process that extends a worker's leases. `lease_keeper` has its code.
 
 Windows has no lease keeper. There the worker extends its leases itself, which fails while a handler holds the GIL, and
 the jobs of a worker that was killed wait until their leases expire.
@@ -27,7 +27,7 @@ from cqueue.worker.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, Le
 log = logs.of(__name__)
 
 ANSWER_S_MIN: Final = 2.0
-"""Lower limit of how long a node may stay silent, for very short leases."""
+"""The shortest time that a client waits for a node's response, however short the leases are."""
 READY_CHECK_S: Final = 0.005
 
 _DESCRIPTOR: Final = 3
@@ -40,9 +40,10 @@ LeaseKeeper(HeldJobs(descriptor), worker_pid, **settings).run()
 
 
 class KeeperProcess:
-    """The lease keeper process of one worker, as seen from the worker's process.
+    """A worker's handle on its lease keeper, the child process that extends its leases.
 
-    slots: how many jobs the worker can hold. consumer, is_replaceable: see `LeaseKeeper`.
+    slots: how many jobs the worker can hold.
+    consumer, is_replaceable: passed on to `LeaseKeeper`, which describes them.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class KeeperProcess:
         self._is_possible = system.IS_UNIX
 
     def fork(self) -> None:
-        """Start it as a fork of this process, which must be single-threaded. Starts fast and shares memory.
+        """Start the keeper as a fork, which is fast and shares memory. This process must be single-threaded.
 
         The keeper resolves names and checks certificates. Where that is not safe in a fork, it starts as a new program.
         """
@@ -88,7 +89,7 @@ class KeeperProcess:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
     def ensure(self) -> None:
-        """Start it, unless it is running."""
+        """Start the lease keeper as a new program, unless it is running or cannot run on this system."""
         if not self._is_possible or (self._pid is not None and _is_running(self._pid)):
             return
         if self._pid is not None:
@@ -101,14 +102,14 @@ class KeeperProcess:
             self._is_possible = False
 
     async def ready(self) -> None:
-        """With short leases, start it and wait until it can extend them, which takes long on a busy machine."""
+        """With short leases, start the keeper and wait until it can extend them: a busy machine starts it slowly."""
         if self._settings["lease_seconds"] < SHORT_LEASE_S:
             self.ensure()
             while self._pid is not None and not self.held.flags[2] and _is_running(self._pid):  # noqa: ASYNC110 - written by another process
                 await asyncio.sleep(READY_CHECK_S)
 
     def close(self) -> None:
-        """Stop it; leases are no longer extended."""
+        """Kill the lease keeper, so that it extends no more leases, and close the file of the shared memory."""
         if self._pid is not None and _is_running(self._pid):
             os.kill(self._pid, signal.SIGKILL)
             with suppress(ChildProcessError):

@@ -1,4 +1,4 @@
-"""Extends the leases of a worker from a separate process, and settles the jobs of a worker that has died.
+"""The lease keeper: a process that extends the leases of a worker, and reports the worker's jobs if the worker dies.
 
 A handler that holds the GIL stops every thread of its process, so leases need a process of their own. It reads
 `HeldJobs`, is started by `cqueue.worker.keeper_process`, and ends after the worker.
@@ -34,19 +34,19 @@ if TYPE_CHECKING:
 
 TICK_S: Final = 0.25
 SILENT_TICKS: Final = 8
-"""After this many ticks without progress of the worker's event loop, the worker counts as silent."""
+"""After this many checks in which the worker's event loop has not run, the keeper acts in the worker's place."""
 LIMIT_MARGIN_S: Final = 1.0
-"""Time after a job's time limit in which the worker can fail the attempt itself."""
+"""How long after a job's time limit the keeper waits, so that the worker can fail the attempt itself."""
 SHORT_LEASE_S: Final = 10
 """With leases shorter than this, import the HTTP client at once: on a busy machine that takes seconds."""
 LISTED_JOBS_MAX: Final = 10_000
 """How many jobs to list when searching for those of a dead worker."""
 JOBS_MAX: Final = 1_000
-"""Jobs in one request. Source: docs/api/jobs.md#many-jobs."""
+"""The maximum number of jobs in one request. Source: docs/api/jobs.md#many-jobs."""
 APART_S: Final = 2.0
-"""Between the retries of jobs that were running when their process ended: any of them may have caused it."""
+"""The gap between the retries of jobs that were running when their process died: any of them may have crashed it."""
 APART_S_MAX: Final = 60.0
-"""Between the first and the last of these retries."""
+"""The retries of the jobs that were running when their process died are spread over at most this time."""
 SETTLE_S_MAX: Final = 10.0
 """How long to keep trying to reach a node after the worker's death."""
 IDS_EACH: Final = 10**14
@@ -64,10 +64,12 @@ class _Lease(NamedTuple):
 
 
 class LeaseKeeper:
-    """Watches one worker, which must be the parent of this process.
+    """Extends the leases of one worker, which is the parent of this process, and acts when it is blocked or dead.
 
-    consumer: the consumer name, if no other worker uses it. is_replaceable: the worker may be killed when a handler
-    hangs, because another process replaces it. client: its arguments, and its `nodes`. logs: see `logs.configured`.
+    consumer: the worker's consumer name, or None if other workers may use the same name.
+    is_replaceable: whether the keeper may kill a worker whose handler hangs, because a new process replaces it.
+    client: the keyword arguments for `Client`, and the addresses under the key `nodes`.
+    logs: the worker's logging settings, as `logs.configured` returns them.
     """
 
     def __init__(
@@ -93,7 +95,7 @@ class LeaseKeeper:
         self._silent_clusters: set[int] = set()
 
     def run(self) -> None:
-        """Run until the worker has ended, then settle its jobs."""
+        """Extend leases until the worker's process has ended, and then report the jobs that it still held."""
         pause_s = min(TICK_S, self._lease_seconds / 12)
         if self._lease_seconds < SHORT_LEASE_S:
             self._connect()
@@ -118,7 +120,7 @@ class LeaseKeeper:
                 self._extend(now_s)
 
     def settle(self) -> None:
-        """Report the jobs of a dead worker."""
+        """Conclude, release or fail each job that a dead worker still held, according to how far the job had got."""
         waiting, begun = self._leases(TAKEN, COLLECTED), self._leases(BEGUN)
         done = [lease for lease in begun if self._held.done[lease.slot] == lease.token]
         begun = [lease for lease in begun if lease not in done]
@@ -165,7 +167,7 @@ class LeaseKeeper:
         self._report_dead(self._send("fail", leases, each, error=error))
 
     def _report_dead(self, failed: Sequence[tuple[_Lease, Outcome]]) -> None:
-        """Report the jobs whose last attempt the keeper has failed, as the worker reports its own."""
+        """Log, and send to Sentry, each of these failed jobs that has become DEAD, as the worker would."""
         if dead := [lease.id for lease, outcome in failed if outcome.status == "DEAD"]:
             from cqueue.worker import failures  # noqa: PLC0415 - imported only when needed, like the client
 
@@ -208,7 +210,7 @@ class LeaseKeeper:
         return logs.of(__name__)
 
     def _is_worker_stopped(self) -> bool:
-        """Whether the worker has been silent and is known to have used no CPU time since the last call."""
+        """Whether the worker is suspended, as by SIGSTOP: its loop stands, and it used no CPU since the last call."""
         if not self._silent_ticks:
             self._processor_time = None
             return False
@@ -236,7 +238,10 @@ class LeaseKeeper:
         self._release_waiting()
 
     def _release_waiting(self) -> None:
-        """Claim the jobs that have not started, and release those claimed earlier; see `HeldJobs`."""
+        """Release a blocked worker's unstarted jobs in two calls: one claims a job, and the next releases it.
+
+        The claim keeps the worker from starting the job in between; `HeldJobs` describes the protocol.
+        """
         waiting = self._leases(TAKEN)
         for lease, is_released in self._claimed.items():
             if not is_released and lease not in waiting and self._held.tokens[lease.slot] == lease.token:
@@ -272,7 +277,10 @@ class LeaseKeeper:
     def _send(
         self, verb: str, leases: Sequence[_Lease], each: Mapping[_Lease, Mapping[str, Any]] = _NONE, **fields: Any
     ) -> list[tuple[_Lease, Outcome]]:
-        """Send an operation for many jobs; returns the outcomes received. each: fields of single jobs."""
+        """Send the operation `verb` for these leases, and return the outcomes of the requests that succeeded.
+
+        `fields` apply to all jobs, and `each` has additional fields for single jobs.
+        """
         answered: list[tuple[_Lease, Outcome]] = []
         groups = by_cluster(leases, lambda lease: lease.id).values()
         for some in [group[start : start + JOBS_MAX] for group in groups for start in range(0, len(group), JOBS_MAX)]:
@@ -294,7 +302,7 @@ class LeaseKeeper:
 def by_cluster(jobs: Iterable[T], id_of: Callable[[T], int]) -> dict[int, list[T]]:
     """Group jobs, of any type, by the number of their cluster.
 
-    A request about jobs of several clusters fails while one of them is down, also for the others.
+    A request about jobs of several clusters fails as a whole while one of those clusters is down.
     """
     found: dict[int, list[T]] = {}
     for job in jobs:
@@ -309,7 +317,7 @@ FREE: Final = 0
 TAKEN: Final = 1
 BEGUN: Final = 2
 COLLECTED: Final = 3
-"""Between two times of `BEGUN`: the job waits for its batch, whose function has not been called."""
+"""The state of a job that waits for the function of its batch to be called. Before and after, the job is `BEGUN`."""
 
 STOPPING: Final = 1
 
@@ -318,7 +326,7 @@ _SLOT_BYTES: Final = 9 * 8
 
 
 class KeeperNotice(IntEnum):
-    """The keeper's message about a job."""
+    """What the lease keeper tells the worker about a job. `CLAIMED` means that the keeper is about to release it."""
 
     CANCEL_REQUESTED = 1
     LOST = 2
@@ -327,32 +335,32 @@ class KeeperNotice(IntEnum):
 
 
 def create(slots: int) -> int:
-    """Create the shared memory for `slots` free slots; returns its file descriptor."""
+    """Create the shared memory with room for `slots` held jobs, and return its file descriptor."""
     descriptor = memory_file()
     os.ftruncate(descriptor, _HEADER_BYTES + slots * _SLOT_BYTES)
     return descriptor
 
 
 class HeldJobs:
-    """The jobs that a worker holds: what is running, since when, and its limit. One array for each field.
+    """The table of a worker's leased jobs, in memory that the worker shares with its lease keeper process.
 
-    The worker writes one slot per job, at the cost of a few assignments. The lease keeper reads the slots and writes
-    its answers there. Neither waits for the other or for the GIL.
+    Each field is an array, and each job has one index in them, its slot. The worker writes a job's slot, at the cost of
+    a few assignments. The keeper reads the slots, and writes notices there. Neither waits for the other or the GIL.
 
-        states      FREE → TAKEN → BEGUN → FREE      written by the worker
-        answers     0 → one of `KeeperNotice`              written by the keeper, with the lease token it refers to
+        states      FREE → TAKEN → BEGUN → FREE    written by the worker; a job in a batch is also COLLECTED for a time
+        answers     0 → a `KeeperNotice`           written by the keeper; 0 means that there is no notice
 
     To release a job that has not started, the keeper first writes a claim, and checks the state again later. The worker
     first marks a job as started, and then checks for a claim. At least one of them sees the other, so at most one
     proceeds.
 
-    clock: [0] when the worker's event loop last ran, in monotonic seconds.
-    flags: [0] is `STOPPING` once the worker stops; [1] is incremented, modulo 256, for every new answer; [2] is 1 once
+    clock: [0] is the time when the worker's event loop last ran, in monotonic seconds.
+    flags: [0] is `STOPPING` once the worker stops; [1] is incremented, modulo 256, for every new notice; [2] is 1 once
     the keeper can extend leases.
     taken_s: when the job was received, or its lease last extended.
-    begun_s, limit_s: when its handler started, and its time limit; 0 without a limit.
-    about: the lease token that an answer refers to.
-    done: the lease token of a job whose handler has returned without a result.
+    begun_s, limit_s: when the job's handler started, and its time limit. A limit of 0 means that it has none.
+    about: the lease token that the notice in `answers` refers to.
+    done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -368,12 +376,12 @@ class HeldJobs:
         )
 
     def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
-        """Write an answer about the job with this lease token."""
+        """Leave a notice for the worker about the job that has this slot and this lease token."""
         self.about[slot] = token
         self.answers[slot] = answer
         self.flags[1] = (self.flags[1] + 1) % 256
 
     def answer_to(self, slot: int, token: int) -> KeeperNotice | None:
-        """The answer about the job with this lease token."""
+        """The keeper's notice about the job that has this slot and this lease token; None if there is no notice."""
         answer = self.answers[slot]
         return KeeperNotice(answer) if answer and self.about[slot] == token else None

@@ -1,7 +1,7 @@
-"""Opens and closes the lifespan of a process, in which a program holds its pools and connections.
+"""Opens and closes a lifespan: the context manager in which a program holds its pools while a worker process runs.
 
-A plain lifespan runs in the thread that calls `Worker.run`, around the engine. An `async` one runs in the event loop of
-the handlers, because a pool belongs to the loop in which it was made.
+A plain (not `async`) lifespan runs in the thread that calls `Worker.run`, around the engine. An `async` lifespan runs
+in the event loop of the handlers, because a pool belongs to the loop in which it was made.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CLOSE_S_MIN: Final = 0.5
 def opened_if_plain(
     lifespan: Lifespan | None, close_s: float, give_up: Callable[[], None]
 ) -> Iterator[AbstractAsyncContextManager[Any] | None]:
-    """Enter a plain lifespan. For an `async` one, yield its context manager instead, which the engine has to enter.
+    """Enter a synchronous lifespan, and yield None. For an `async` lifespan, yield it for the engine to enter.
 
     give_up: is called in another thread if a plain lifespan has not closed within `close_s` seconds.
     """
@@ -58,10 +58,10 @@ def opened_if_plain(
 
 
 class HeldLifespan:
-    """An `async` lifespan as the engine sees it; None stands for one that does nothing.
+    """Keeps an `async` lifespan open in the handlers' event loop until `close`. With None, it does nothing.
 
-    One task enters and leaves the lifespan, as task groups and cancel scopes require. ended: done when that task has
-    ended, and has its exception.
+    One task enters and leaves the lifespan, as task groups and cancel scopes require. The future `ended` is done when
+    that task has ended, and has the task's exception.
     """
 
     def __init__(self, lifespan: AbstractAsyncContextManager[Any] | None, executor: LoopExecutor) -> None:
@@ -78,7 +78,7 @@ class HeldLifespan:
             await asyncio.shield(asyncio.wrap_future(self._over))
 
     async def close(self, within_s: float) -> None:
-        """Leave the lifespan, or cancel it if it is still opening."""
+        """Exit the lifespan, or cancel it if it is still opening. Warns if it has not ended after `within_s`."""
         self._over.set_result(None)
         if not self.opened.is_set():
             self.ended.cancel()

@@ -1,10 +1,10 @@
-"""The outcome of an attempt, as it is reported to the queue.
+"""Turns what a handler returns or raises into the outcome that is reported to the queue.
 
     conclude    the handler returned
     fail        the handler raised, or exceeded its time limit
-    release     the handler was asked to stop, or never started
+    release     the handler was asked to stop, never started, or waits
 
-Outcomes are sent in batches, so each must be valid: results are encoded here, and of long errors the end is kept.
+Outcomes are sent in batches, so each must be valid: results are encoded here, and long errors are cut to their end.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from cqueue.client.values import encode
 from cqueue.errors import CqueueError, Refused
 
 ERROR_CHARS_MAX: Final = 65_536
-"""Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest error text that a node accepts. Source: docs/api/jobs.md#report-on-a-job."""
 ERROR_CHARS_MAX_BEFORE: Final = 4_096
-"""The same for nodes before version 0.3."""
+"""The longest error text that nodes before version 0.3 accept."""
 UPGRADE_S: Final = 300.0
-"""When to try again what older nodes do not know yet."""
+"""How long a job is delayed when the nodes are too old to accept its wait or its delayed release."""
 RETRY_S_MAX: Final = 31_622_400
-"""366 days. Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest delay of a retry, and the longest wait: 366 days. Source: docs/api/jobs.md#report-on-a-job."""
 
 Verb = Literal["conclude", "fail", "release"]
 
@@ -42,7 +42,7 @@ class Retry(Exception):
 
     Args:
         error: what went wrong; stored in the job's `errors`.
-        in_seconds: when to retry, 0 to 31,622,400 seconds from now; None: after the job's backoff.
+        in_seconds: when to retry, 0 to 31,622,400 seconds from now. With None, the job's backoff decides.
 
     Raises:
         ValueError: `in_seconds` is out of range.
@@ -66,7 +66,8 @@ class Dead(Exception):
 class ParentsGone(Dead):
     """Raised by `Context.parents` if some parents are no longer kept. Unless the handler catches it, the job is `DEAD`.
 
-    gone: the ids of those parents. parents: the others.
+    gone: the ids of the parent jobs that were deleted.
+    parents: the parent jobs that still exist.
     """
 
     def __init__(self, gone: Sequence[int], parents: Sequence[Job]) -> None:
@@ -75,9 +76,9 @@ class ParentsGone(Dead):
 
 
 class GivenBack(Exception):
-    """Raise this in a handler that cannot run the job, but others may. No attempt counts.
+    """Raise this in a handler to return the job to its queue for another worker, without using up an attempt.
 
-    in_seconds: when other workers can get it.
+    in_seconds: how long the job waits before a worker can take it again.
     """
 
     def __init__(self, in_seconds: float) -> None:
@@ -86,7 +87,7 @@ class GivenBack(Exception):
 
 
 class Wait(TypedDict):
-    """One of the `waits` of a release; see docs/api/jobs.md#steps."""
+    """One sleep or wait for an answer, as a worker reports it when it releases the job. See docs/api/jobs.md#steps."""
 
     names: list[str]
     seconds: float
@@ -95,10 +96,14 @@ class Wait(TypedDict):
 
 
 class Suspended(BaseException):
-    """Ends a handler whose job goes on later; raised by sleeps, waits, and steps that were answered meanwhile.
+    """Ends a handler whose job continues later: raised by a sleep, a wait, or a step that a client has answered.
 
-    No `Exception`, so that handlers which catch those end, too. name: the step that the job waits for. seconds: for how
-    long at most. waits: those of all branches of the handler; empty: the job goes on at once. None: only that one.
+    It is not an `Exception`, so that `except Exception` in a handler does not catch it.
+
+    name: the step that the job waits for.
+    seconds: how long the job waits at most.
+    waits: the waits of all threads or tasks of the handler. If it is empty, the job continues at once. With None, the
+    job has only the wait given by `name` and `seconds`.
     """
 
     def __init__(self, name: str, seconds: float, waits: Sequence[Wait] | None = None) -> None:
@@ -108,11 +113,11 @@ class Suspended(BaseException):
 
 
 class Cancelled(Exception):
-    """Raised by `Context.check` and `Context.progress` when the handler must stop."""
+    """Raised by `Context.check`, `Context.progress`, steps and waits when the handler must stop."""
 
 
 class AttemptOutcome(NamedTuple):
-    """The operation to report, and its fields. weight_bytes: approximate size in a request."""
+    """How an attempt has ended: the operation to send, its fields, and their approximate size in a request."""
 
     verb: Verb
     fields: Mapping[str, Any] = MappingProxyType({})
@@ -126,7 +131,7 @@ CONCLUDED: Final = AttemptOutcome("conclude")
 
 
 def concluded(result: Any) -> AttemptOutcome:
-    """The outcome of a handler that returned. None: no result. A result that is not valid JSON makes the job DEAD."""
+    """The outcome of a handler that returned. None means no result; a result that is not JSON makes the job DEAD."""
     if result is None:
         return CONCLUDED
     try:
@@ -137,7 +142,7 @@ def concluded(result: Any) -> AttemptOutcome:
 
 
 def failed(error: str, **fields: Any) -> AttemptOutcome:
-    """The outcome of a failed attempt. fields: see docs/api/jobs.md#report-on-a-job."""
+    """The outcome of a failed attempt. `fields` are further fields of the report: docs/api/jobs.md#report-on-a-job."""
     encode(fields)  # a field that cannot be encoded must fail here, not in a batch with other attempts
     text = tail(text_of(error), ERROR_CHARS_MAX)
     return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()))
@@ -149,7 +154,7 @@ def refused(why: str) -> AttemptOutcome:
 
 
 def waiting(waits: Sequence[Wait]) -> AttemptOutcome:
-    """The outcome of a handler that waits. A single first wait has the form that nodes of version 0.5 know, too."""
+    """The release of a job that sleeps or waits. A single plain wait is sent in the form that version 0.5 knows."""
     if len(waits) == 1 and _is_simple(waits[0]):
         return AttemptOutcome("release", {"wait_for": waits[0]["names"][0], "delay_seconds": waits[0]["seconds"]})
     return AttemptOutcome("release", {"waits": list(waits)}, len(encode(list(waits)))) if waits else RELEASED
@@ -160,11 +165,11 @@ def _is_simple(wait: Wait) -> bool:
 
 
 def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
-    """The same outcome with less that a node can refuse. None: there is nothing to leave out.
+    """Simplify an outcome that a node has refused, for another try. Returns None if it cannot be simplified.
 
-    Of a failure: a shorter error, then no other fields. Instead of several waits: a simple one of them. Instead of
-    any other wait: a delayed release, whose next attempt asks again. Instead of that, which nodes before version 0.4
-    do not know: a failure with a long delay.
+    Several waits become one plain wait, if there is one. Any other wait becomes a delayed release, so the next attempt
+    waits again. A delayed release, which nodes before version 0.4 do not know, becomes a failure with a long delay. A
+    failure first gets a shorter error, and then loses its other fields.
     """
     others = dict(ending.fields)
     if simple := list(filter(_is_simple, others.get("waits", ()))):
@@ -181,7 +186,7 @@ def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
 
 
 def tail(text: str, chars_max: int) -> str:
-    """The end of a text that is longer than `chars_max`, after an ellipsis."""
+    """Cut a text to at most `chars_max` characters by replacing its beginning with an ellipsis."""
     return text if len(text) <= chars_max else f"…{text[1 - chars_max :]}"
 
 
@@ -191,7 +196,7 @@ def text_of(text: str) -> str:
 
 
 def raised(error: BaseException, final: tuple[type[Exception], ...] = ()) -> AttemptOutcome:
-    """The outcome of a handler that raised. final: the exceptions after which the job is not retried."""
+    """The outcome of a handler that raised `error`. After an exception of a class in `final`, there is no retry."""
     try:
         return _failed_by(error, final)
     except Exception:  # noqa: BLE001 - the exception's own `__str__` may raise anything
@@ -240,13 +245,16 @@ def traceback_of(error: BaseException) -> str:
 _FOLDER: Final = Path(__file__).parent
 _OWN: Final = (f"{_FOLDER}{os.sep}", f"{_FOLDER.with_name('tasks')}{os.sep}", values.__file__)
 _CALLER: Final = str(_FOLDER / "executors.py")
-"""The module that calls handlers. What is above it in a stack does not concern the handler."""
+"""The file that calls handlers. Tracebacks leave out its frames and all frames of its callers."""
 
 
 # -- refusals of reports ---------------------------------------------------------------------------
 
 _UNKNOWN: Final = ": unknown field"
-"""How an older node refuses a field that it does not know. Workers send no others, but handlers may in new jobs."""
+"""The end of the error with which an older node refuses a field that it does not know yet.
+
+The worker itself sends only valid fields, but a handler may put an invalid field into the jobs that it adds.
+"""
 _FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
 """Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
 
@@ -257,7 +265,7 @@ def is_decided(error: Exception) -> TypeGuard[Refused]:
 
 
 def code_of(error: Exception) -> str:
-    """The code of an error. A response that cannot be decoded does not come from a node."""
+    """The error code of a failed request. An undecodable response counts as a 200 from a server that is no node."""
     if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN) and not error.detail.startswith("/enqueue/"):
         return NOT_UPGRADED
     return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

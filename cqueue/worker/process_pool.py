@@ -1,7 +1,7 @@
 """Starts, replaces and stops the processes of a worker that has several. It needs Unix.
 
-With `processes=1` a worker runs in the program's own process, otherwise in children. Their parent runs no jobs. It
-waits for signals and for its children in a single place, without threads.
+A worker runs its jobs in child processes if `processes` is above 1, or if it has `max_jobs` or `max_memory_mib`. The
+parent runs no jobs. It waits for signals and for its children in a single place, without threads.
 
     a child reports RETIRES          it has reached a limit, or one of its handlers hangs: start another child
     a child reports DONE             it was asked to stop, or the queue was empty; it runs its exit functions
@@ -30,18 +30,18 @@ log = logs.of("cqueue.worker.processes")
 
 RESTART_S: Final = 1.0
 KILL_AFTER_S: Final = 2.0
-"""Added to the longest time that a child needs to stop by itself."""
+"""A stopping child is killed when it has overrun its time to stop (`stop_s`) by this many seconds."""
 _LONG_S: Final = 3600.0
 
 RETIRES: Final = 1
 DONE: Final = 2
 FAILED: Final = 3
 REPLACED: Final = 4
-"""Written by the parent: another child has taken over from one that retires."""
+"""The parent overwrites a child's report RETIRES with this value when it schedules the child's replacement."""
 _STARTS_MAX: Final = 65_536
 
 Body = Callable[[Callable[..., None]], None]
-"""The body of a child. Its argument is a function that reports to the parent; by default, it reports RETIRES."""
+"""The function that a child runs. It gets a function to send the parent a report, by default RETIRES ("replace me")."""
 
 
 class Processes:
@@ -50,9 +50,9 @@ class Processes:
     def __init__(self, count: int, body: Body, stop_s: float) -> None:
         self._body, self._stop_s = body, stop_s
         self._living: dict[int, int] = {}
-        """{pid: number of its start}"""
+        """For the pid of each running child, its serial number, which is its index in `_reports`."""
         self._reports = mmap.mmap(-1, _STARTS_MAX)
-        """The report of each child, by the number of its start."""
+        """One shared byte for each child, by serial number: RETIRES, DONE, FAILED, REPLACED, or 0 for no report."""
         self._starts = 0
         self._starts_s = [0.0] * count
         self._signals = StopSignals()

@@ -1,4 +1,4 @@
-"""A process of a worker: the signals that stop it, its threads, and how it ends.
+"""Handles the stop signals, the threads and the exit of one worker process.
 
 `cqueue.worker.process_pool` runs several such processes.
 """
@@ -38,10 +38,10 @@ closing terminal sends several."""
 
 
 class StopSignals:
-    """Counts requests to stop; the second one means to stop at once.
+    """Counts the signals that ask a worker to stop. The first means to stop gracefully, and the second at once.
 
-    has_reloader: this process runs under `cqueue worker --reload`, which also sends a signal for each restart. So only
-    that process can count the requests.
+    has_reloader: whether this process runs under `cqueue worker --reload`. The reloader also sends a signal for each
+    restart, so this process counts only the first signal, and leaves further ones to the reloader.
     """
 
     has_reloader = False
@@ -51,7 +51,7 @@ class StopSignals:
         self.count = self.last = 0
 
     def add(self, number: int) -> bool:
-        """Count a signal; returns False for a repetition of the previous one."""
+        """Count a signal. Returns False if it does not count, as when the same signal came within the last second."""
         now_s = time.monotonic()
         is_new = now_s - self._last_s.get(number, -SAME_SIGNAL_S) >= SAME_SIGNAL_S
         is_new = is_new and not (self.has_reloader and self.count)
@@ -61,19 +61,19 @@ class StopSignals:
 
 
 is_fork = False
-"""Whether a handler has forked this process. It ends where the handler ends, and runs no other jobs."""
+"""Whether this process is a child that a handler has forked. It exits when the handler ends, and runs no other jobs."""
 
 _handlers: Final[dict[int, Any]] = {}
-"""The program's own handlers, while a worker catches the signals."""
+"""The program's own signal handlers by signal number, saved while a worker catches those signals."""
 _forking: Final = threading.local()
 
 
 @contextmanager
 def caught_signals(*, process_ends: bool) -> Iterator[socket.socket | None]:
-    """Catch the signals to stop; yields the socket that has their numbers. None: this is not the main thread.
+    """Catch the stop signals, and yield a socket that receives their numbers; outside the main thread, yield None.
 
     Afterwards the program's own handlers are in place again, as well as the descriptor by which an event loop of the
-    program learns of signals. process_ends: afterwards signals have no effect, because the process ends anyway.
+    program learns of signals. With `process_ends`, stop signals are ignored afterwards, as the process ends anyway.
     """
     global is_fork  # noqa: PLW0603 - a state of the process
     is_fork = False
@@ -97,7 +97,7 @@ def caught_signals(*, process_ends: bool) -> Iterator[socket.socket | None]:
 
 
 def do_nothing(_number: int, _frame: object) -> None:
-    """Handle a signal. Without a handler in Python, it would not be written to the socket."""
+    """An empty signal handler. Python writes a signal to the wakeup socket only if the signal has a handler."""
 
 
 def _restore(descriptor: int) -> None:
@@ -129,18 +129,18 @@ system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_
 
 
 # -- the end of a process --------------------------------------------------------------------------
-# It ends as Python ends any other, but does not wait for ever for what handlers left. Python waits for all threads but
-# daemons, and for those of executors. Then it runs the functions of `atexit`.
+# A worker process ends like any Python process, but does not wait for ever for threads that handlers have left. Python
+# waits for all threads but daemons, and for the threads of executors. Then it runs the functions of `atexit`.
 
 
 EXIT_S: Final = 1.0
-"""Time for threads that only wait for work to end, such as those of an executor."""
+"""How long an exiting process waits for idle threads to end, such as the threads of an executor."""
 
 
 def begin_anew() -> None:
-    """In a forked process: leave it to the program's first process to clean up what the program has made there.
+    """In a forked worker process, drop the inherited exit functions, so that only the parent runs them.
 
-    Else the first of several processes to end would delete their temporary files, and end their children.
+    Otherwise the first child to end would delete the temporary files, and end the subprocesses, that all share.
     """
     atexit._clear()
     atexit.register(logging.shutdown)
@@ -157,7 +157,7 @@ def begin_anew() -> None:
 
 
 def _send_telemetry() -> None:
-    """Send the last data of OpenTelemetry: programs set it up before the fork, and so register its exit functions."""
+    """Flush OpenTelemetry when a forked process exits, because the child has dropped OpenTelemetry's exit functions."""
     for source in ("trace.get_tracer_provider", "metrics.get_meter_provider", "_logs.get_logger_provider"):
         module, _, provider_of = source.partition(".")
         if (found := sys.modules.get(f"opentelemetry.{module}")) is not None:
@@ -167,7 +167,7 @@ def _send_telemetry() -> None:
 
 
 def wait_for_threads() -> None:
-    """Wait as Python does before its exit functions."""
+    """Wait for the threads of executors and for all non-daemon threads, as Python does when it exits."""
     for end_executors in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
         end_executors()
     for thread in threading.enumerate():
@@ -176,7 +176,7 @@ def wait_for_threads() -> None:
 
 
 def leave(code: int) -> NoReturn:
-    """End a process, after its exit functions."""
+    """Run the `atexit` functions, and then exit with this code without waiting for threads."""
     try:
         atexit._run_exitfuncs()
     finally:
@@ -184,9 +184,9 @@ def leave(code: int) -> NoReturn:
 
 
 def limit_exit(left: Collection[threading.Thread], until_s: float, code: int) -> None:
-    """When this process exits, wait for these threads only until `until_s` (monotonic), and for others as Python does.
+    """Make the later exit of this process wait for the threads in `left` only until `until_s` (monotonic seconds).
 
-    code: the exit code if a thread is abandoned.
+    Other threads are waited for as usual. If a thread is abandoned, the process exits with `code`.
     """
     is_exiting = threading.Event()
 
@@ -214,8 +214,8 @@ def limit_exit(left: Collection[threading.Thread], until_s: float, code: int) ->
 
 
 # -- threads ---------------------------------------------------------------------------------------
-# They also start once the main thread of a program has ended. Python then waits for a worker that runs in another
-# thread, but its executors refuse all calls.
+# These threads can start even after the main thread of a program has ended. Python then waits for a worker that runs in
+# another thread, but a `ThreadPoolExecutor` refuses all calls.
 
 
 P = ParamSpec("P")
@@ -223,7 +223,7 @@ T = TypeVar("T")
 
 
 def start(call: Callable[[], T], name: str | None = None) -> Future[T]:
-    """Run a call in a thread of its own, with the context of the caller. When Python exits, it does not wait for it."""
+    """Run `call` in a new daemon thread, with the caller's context variables, and return the future of its result."""
     future: Future[T] = Future()
     context = copy_context()
 
@@ -244,7 +244,7 @@ class BlockingCalls(ThreadPoolExecutor):
         super().__init__(thread_name_prefix="asyncio")
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run a call in one of the threads, or after the end of the main thread in one of its own."""
+        """Run a call in the pool, or in a new thread if the pool refuses it because the main thread has ended."""
         try:
             return super().submit(call, *args, **kwargs)
         except RuntimeError:

@@ -3,11 +3,11 @@
 Pending reports are sent at once, in one request per operation; those that arrive meanwhile go together in the next
 request. A single job is therefore reported without delay, and a thousand jobs need few requests. Each report has its
 lease token, so that it can be retried safely; only the queue decides whether it arrived in time. Progress and log lines
-go first, because a job that has ended takes none. Steps have requests of their own: their handlers wait for them.
+go first, because a job that has ended takes none. Steps have requests of their own, because handlers wait for them.
 
 A request that concludes jobs also dequeues the next ones, if there is room. It does not wait for a job, so that no
 report is delayed; if there is none, the engine's own dequeue waits. Only one request for jobs, of either kind, is in
-flight at a time: so it never gets more jobs than there is room for.
+flight at a time, so that the worker never gets more jobs than it has room for.
 """
 
 from __future__ import annotations
@@ -42,13 +42,16 @@ from cqueue.worker.steps import NewStep, errors_name
 log = logs.of(__name__)
 
 REPORT_BYTES_MAX: Final = 524_288
-"""Results and errors in one request, unless a single one is larger: half of a node's default limit."""
+"""The size limit of all results and errors in one request: half of a node's default. A larger one is sent alone."""
 PAUSE_S: Final = 1.0
-"""Before another request, after all retries of the client failed."""
+"""The pause before a request is sent again, after all retries of the client have failed."""
 NEXT_S_MAX: Final = 5.0
-"""How long to retry a report that also requests jobs: no others are taken meanwhile, and its cluster may be down."""
+"""How long the client retries a report that also dequeues jobs, adds jobs or stores steps.
+
+The limit is short, because other requests wait meanwhile, and the report's cluster may be down.
+"""
 NO_LOG_S: Final = 60.0
-"""How long to send no log lines after a refusal: a node may not be upgraded yet."""
+"""How long to send no log lines of jobs after a node has refused them, as a node of an older version does."""
 
 T = TypeVar("T")
 
@@ -56,7 +59,7 @@ _VERBS: Final = {"conclude": jobs.conclude_many, "fail": jobs.fail_many, "releas
 
 
 class Concluded(Struct):
-    """The outcome of each reported job, and the next jobs."""
+    """The response to a conclude that also dequeues: the outcome for each reported job, and the newly leased jobs."""
 
     results: list[Outcome]
     next: list[Job]
@@ -76,7 +79,7 @@ _read_outcome: Final = reader(Outcome)
 
 
 class Reporters:
-    """A reporter for each cluster with jobs of this worker, so that none waits for the answer of another cluster."""
+    """Keeps one `Reporter` for each cluster, so that a slow cluster does not delay the reports to other clusters."""
 
     def __init__(self, client: AsyncClient, options: DequeueOptions, owner: Owner) -> None:
         self._make = partial(Reporter, client, options, owner)
@@ -104,12 +107,12 @@ class Reporters:
 
 
 class Reporter:
-    """Sends the reports. options: which jobs to take with them."""
+    """Sends the progress, steps and outcomes of jobs to one cluster. `options` say which jobs to dequeue with them."""
 
     def __init__(self, client: AsyncClient, options: DequeueOptions, owner: Owner) -> None:
         self._client, self._options, self._owner = client, {**options, "wait": 0}, owner
         self._takes_next = True
-        """Until a node refuses that, because its version does not support it."""
+        """Whether a conclude also dequeues jobs. It becomes False when a node is too old to accept that."""
         self._ended: deque[Attempt] = deque()
         self._progressed: dict[Attempt, None] = {}
         self._log_from_s = 0.0
@@ -128,14 +131,14 @@ class Reporter:
         self._has_reports.set()
 
     async def store(self, attempt: Attempt, step: NewStep) -> bool:
-        """Store a step, together with others that wait for it, and return once the queue has it.
+        """Send a step's result or error, in one request with other pending steps, and wait until it is stored.
 
-        Returns whether the queue knows errors of steps. Until all nodes have version 0.6, those are left out.
+        Returns whether the queue can store errors of steps. Until all nodes have version 0.6, errors are left out.
 
         Raises:
             Cancelled: the attempt is over.
             Dead: the queue has refused the step.
-            Suspended: a client has answered it in the meantime. The next attempt goes on with that value.
+            Suspended: a client has sent a value for the step meanwhile. The next attempt goes on with that value.
         """
         unstored = _Unstored(attempt, step, asyncio.get_running_loop().create_future())
         self._steps.append(unstored)
@@ -195,7 +198,7 @@ class Reporter:
             self._retry(attempts)
         else:
             for attempt, outcome in zip(attempts, outcomes, strict=True):
-                if outcome.code == "steps_full":  # of a job that would wait for one more
+                if outcome.code == "steps_full":  # the job's new wait would be one step too many
                     self._fail(attempt, endings.failed("the job has no room for another step", retryable=False))
                 else:
                     self._owner.settled(attempt, outcome)
@@ -258,7 +261,7 @@ class Reporter:
             self._owner.settled(attempt, Outcome(attempt.job.id, code=error.code))
 
     def _fail(self, attempt: Attempt, ending: AttemptOutcome) -> None:
-        """Report this instead of what the queue has refused."""
+        """Report the failure `ending` for an attempt whose original outcome the queue has refused."""
         attempt.ending = ending
         failures.report(attempt, ending)
         self._retry([attempt])
@@ -309,7 +312,7 @@ class Reporter:
                 stored.set_exception(Cancelled("lease_lost"))
 
     async def _send_progress(self, ended: Sequence[Attempt]) -> None:
-        """Send progress and log lines. ended: the attempts whose outcomes are sent next."""
+        """Send pending progress and log lines, including those of the `ended` attempts, whose outcomes follow."""
         attempts = [attempt for attempt in self._progressed if not attempt.is_reported]
         self._progressed = {}
         reports = deque((each, fields) for each in (*attempts, *ended) for fields in each.context.take_reports())
@@ -338,14 +341,14 @@ class Reporter:
 
 
 class _Unstored(NamedTuple):
-    """A step that a handler waits for. stored: done once the queue has it, or with the exception for the handler."""
+    """A step that waits to be sent. The future `stored` is done once the queue has the step, or has refused it."""
 
     attempt: Attempt
     step: NewStep
     stored: asyncio.Future[bool]
 
     def line(self, *, with_errors: bool) -> Settled:
-        """The entry for it in a progress report."""
+        """The item that stores this step in a progress request for many jobs. `with_errors` includes its error."""
         name, result, error, will_retry = self.step
         failed = name if result is None else errors_name(name)
         errors = [] if error is None else [{"name": failed, "error": Raw(error), "will_retry": will_retry}]
@@ -358,7 +361,7 @@ _Report = tuple[Attempt, Mapping[str, Any]]
 
 
 def _batch(items: deque[T], weight_of: Callable[[T], int]) -> list[T]:
-    """Take what fits into one request. weight_of: the bytes that an item takes there."""
+    """Remove and return the first items, as many as fit into one request. `weight_of` gives an item's bytes."""
     batch: list[T] = []
     weight_bytes = 0
     while items and len(batch) < JOBS_MAX:

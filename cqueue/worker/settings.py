@@ -54,17 +54,17 @@ class Connection(NamedTuple):
 
     @property
     def credentials(self) -> dict[str, Any]:
-        """All fields but the nodes, as arguments of a client."""
+        """The token and the TLS files, as keyword arguments for a client."""
         return {name: value for name, value in self._asdict().items() if name != "nodes"}
 
     def completed(self) -> Connection:
-        """The same connection, in which the variables of the command `cqueue` fill in the missing credentials."""
+        """Return a copy whose missing credentials come from environment variables, such as `CQUEUE_TOKEN`."""
         missing = [name for name, value in self.credentials.items() if value is None]
         found: dict[str, Any] = {name: os.environ.get(_VARIABLES[name], "").strip() or None for name in missing}
         return self._replace(**found)
 
 
 def check_timeout(timeout_s: float | None) -> None:
-    """Raise `ValueError` unless this is a valid time limit, or None."""
+    """Raise `ValueError` unless the time limit is above 0 seconds, or is None for no limit."""
     if timeout_s is not None and not timeout_s > 0:
         raise ValueError("timeout_s: expected more than 0")

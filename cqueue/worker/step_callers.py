@@ -1,7 +1,7 @@
-"""How a step pauses and calls its function: by blocking its thread, or in a task of an event loop.
+"""Lets the steps of a handler pause and call their functions, either by blocking a thread or in an asyncio task.
 
-`Steps` has each rule once, as a coroutine that awaits only its caller. `BlockingCaller` never suspends that coroutine,
-so `complete` can run it without an event loop.
+`Steps` implements each rule once, as a coroutine that awaits only its `Caller`. `BlockingCaller` never suspends that
+coroutine, so `complete` can run it without an event loop. A branch is one thread or task of a handler.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ HANDLER_THREADS: Final = "cqueue-handler"
 TURN_ITERATIONS: Final = 8
 """Iterations of the event loop in which a handler can react to one stored outcome before it gets the next one."""
 TURN_S: Final = 0.0002
-"""The same for threads."""
+"""The seconds that a thread of a handler gets to react to one stored outcome before another thread gets the next."""
 SPREAD_ITERATIONS: Final = 32
-"""Iterations of the event loop in which nested task groups cancel their tasks after a failure. Each takes up to 3."""
+"""How many loop iterations nested task groups get to cancel their tasks after a failure. Each group needs up to 3."""
 
 T = TypeVar("T")
 
 Position = tuple[int, int]
-"""Orders the stored outcomes of a job as the handler got them."""
+"""The sort key of a step's stored result or error: it gives the order in which the handler first got the outcomes."""
 
 
 class Returned(NamedTuple):
-    """A result or an error. The error is not raised on its way, as a coroutine would change a `StopIteration`."""
+    """The result or the error of a step. The error is passed as a value: a coroutine would change `StopIteration`."""
 
     value: Any = None
     error: Exception | None = None
@@ -49,43 +49,43 @@ class Returned(NamedTuple):
 
 
 class Caller(Protocol):
-    """The thread or task that has called one step or wait."""
+    """The thread or asyncio task in which a handler has called a step or wait, with its way to pause and to call."""
 
     async def sleep(self, seconds: float) -> None:
-        """Pause."""
+        """Pause the calling thread or task."""
 
     async def let_others_begin(self) -> None:
-        """Pause until the branches that have just begun, or got an outcome, have reached their next steps."""
+        """Pause briefly, so that the handler's other threads or tasks can reach their next steps."""
 
     async def take_turn(self, position: Position) -> None:
-        """Pause until other branches have got their earlier outcomes, so that the same branch wins a race again."""
+        """Pause until the outcomes stored before `position` are replayed, so that a race keeps its first winner."""
 
     async def call(self, function: Callable[[], object]) -> Returned:
-        """Call the function of a step."""
+        """Call the function of a step, and return its result or its exception."""
 
     async def wait(self, storing: Future[T]) -> T:
-        """Wait until the queue has stored something."""
+        """Wait for a request to the queue that the engine's thread sends, and return the future's result."""
 
     def check(self) -> None:
         """Raise the cancellation that was put off until the step was stored, if there is one."""
 
 
 class BlockingCaller:
-    """A `Caller` that is a thread. positions: of the outcomes that the handler has stored."""
+    """Runs steps by blocking the calling thread. `positions` give the order of the job's stored outcomes."""
 
     def __init__(self, positions: Iterable[Position]) -> None:
         self._untaken = sorted(positions, reverse=True)
 
     async def sleep(self, seconds: float) -> None:
-        """See `Caller`."""
+        """Block the current thread for this time."""
         await sleep_blocking(seconds)
 
     async def let_others_begin(self) -> None:
-        """See `Caller`. Only threads that a handler has started pause: most handlers have no branches."""
+        """Pause so that other threads reach their next steps, but only in a thread that the handler has started."""
         await self.sleep(POLL_S if _is_branch() else 0)
 
     async def take_turn(self, position: Position) -> None:
-        """See `Caller`. No thread may ever ask for an earlier outcome, so the pause has a limit."""
+        """Let other threads replay outcomes stored before `position`. The pause is limited, as none may ever ask."""
         if _is_branch():
             until_s = time.monotonic() + POLL_S
             while self._untaken[-1:] < [position] and self._untaken and time.monotonic() < until_s:
@@ -96,45 +96,48 @@ class BlockingCaller:
                 self._untaken.pop()
 
     async def call(self, function: Callable[[], object]) -> Returned:
-        """See `Caller`."""
+        """Call the function of a step in this thread, and return its result or its exception."""
         try:
             return Returned(function())
         except Exception as error:  # noqa: BLE001 - the handler gets it
             return Returned(error=error)
 
     async def wait(self, storing: Future[T]) -> T:
-        """See `Caller`."""
+        """Block until a request to the queue is done, and return its result. Raises `Cancelled` if the worker ends."""
         try:
             return storing.result()
         except CancelledError:  # the worker has ended
             raise Cancelled from None
 
     def check(self) -> None:
-        """See `Caller`. A thread cannot be cancelled."""
+        """Do nothing: a thread cannot be cancelled, so there is never a deferred cancellation to raise."""
 
 
 def _is_branch() -> bool:
-    """Whether a handler has started the current thread."""
+    """Whether the current thread was started by a handler, and is not one in which the worker calls handlers."""
     thread = threading.current_thread()
     return not thread.name.startswith(HANDLER_THREADS) and thread is not threading.main_thread()
 
 
 class _CatchableSuspended(Suspended, Exception):
-    """For `multiprocessing.pool.ThreadPool`, whose threads die of all but an `Exception`, so that its calls hang."""
+    """A `Suspended` that is also an `Exception`, for `multiprocessing.pool.ThreadPool`.
+
+    Any other exception would kill the pool's thread, and the call of the pool would hang.
+    """
 
 
 def suspended_class() -> type[Suspended]:
-    """The class of the exception that leaves the handler from the current thread."""
+    """The class to raise in the current thread to suspend the job: `Suspended`, or a subclass for `ThreadPool`."""
     return _CatchableSuspended if type(threading.current_thread()).__name__ == "DummyProcess" else Suspended
 
 
 async def sleep_blocking(seconds: float) -> None:
-    """Pause in a coroutine that `complete` runs."""
+    """Block the thread for this time, in a coroutine that runs without an event loop."""
     time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
 
 def complete(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that awaits nothing but a `BlockingCaller`."""
+    """Run a coroutine that never suspends to its end, without an event loop, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -144,17 +147,17 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class Branches:
-    """The tasks that run the steps of one attempt. reason: returns why the handler must stop, or None."""
+    """Coordinates the asyncio tasks that run steps of one attempt. `reason` says why the handler must stop, if so."""
 
     def __init__(self, reason: Callable[[], str | None]) -> None:
         self.reason = reason
         self.spreading_failures = 0
         """How many tasks have just ended because a step has failed. A `TaskGroup` then cancels its other tasks."""
         self._turns: dict[asyncio.AbstractEventLoop, list[tuple[Position, int, asyncio.Future[None]]]] = {}
-        """For each event loop, a heap of the steps that wait for their turn."""
+        """For each event loop, a heap of the steps that wait to replay their outcomes in the stored order."""
 
     def turn(self, position: Position) -> asyncio.Future[None]:
-        """A future that is done when no earlier outcome is asked for."""
+        """Return a future that is done when no other task waits to replay an outcome stored before `position`."""
         loop = asyncio.get_running_loop()
         if loop not in self._turns:
             self._turns[loop] = []
@@ -164,7 +167,7 @@ class Branches:
         return turn
 
     def _give_turn(self, loop: asyncio.AbstractEventLoop, iterations: int) -> None:
-        """After so many iterations of the loop, let the step with the earliest outcome go on."""
+        """After `iterations` iterations of the loop, wake the waiting step whose outcome was stored first."""
         turns = self._turns[loop]
         if not iterations and not (turn := heappop(turns)[-1]).cancelled():
             turn.set_result(None)
@@ -174,18 +177,18 @@ class Branches:
             del self._turns[loop]
 
     def note_error(self) -> None:
-        """Note that the current task gets the error of a step, which it may catch or end with."""
+        """Watch the current task, which gets a step's error: if the task fails, its `TaskGroup` cancels others."""
         if (task := asyncio.current_task()) is not None:
             task.add_done_callback(self._ended)
 
     def note_cancellation(self) -> None:
-        """Note that a failure has cancelled the current task. Its group passes the error on when the task has ended."""
+        """Watch the current task, which a failed step has cancelled: when it ends, outer task groups cancel more."""
         if (task := asyncio.current_task()) is not None:
             task.add_done_callback(lambda _: self._spread())
 
     @contextmanager
     def quietly(self) -> Iterator[None]:
-        """Surrounds a step or wait. A task that the worker ends need not be awaited, so asyncio must not warn of it."""
+        """Keep asyncio from warning of an unretrieved exception if `Suspended` or `Cancelled` ends this task."""
         try:
             yield
         except (Suspended, Cancelled):
@@ -198,7 +201,7 @@ class Branches:
             self._spread()
 
     def _spread(self, iterations: int = 0) -> None:
-        """Count a failure as spreading for some iterations of the loop. A timer could end too early on a busy host."""
+        """Raise `spreading_failures` by 1 for some loop iterations. A timer could end too early on a busy host."""
         if iterations == 0:
             self.spreading_failures += 1
         if iterations < SPREAD_ITERATIONS:
@@ -208,27 +211,27 @@ class Branches:
 
 
 class TaskCaller:
-    """A `Caller` that is a task."""
+    """Runs one step or wait in the asyncio task that has called it."""
 
     def __init__(self, branches: Branches) -> None:
         self._branches = branches
         self._cancellation: asyncio.CancelledError | None = None
 
     async def sleep(self, seconds: float) -> None:
-        """See `Caller`."""
+        """Pause the current task for this time."""
         await asyncio.sleep(seconds)
 
     async def let_others_begin(self) -> None:
-        """See `Caller`."""
+        """Yield to the event loop a few times, so that the handler's other tasks can reach their next steps."""
         for _ in range(2 * TURN_ITERATIONS):
             await asyncio.sleep(0)
 
     async def take_turn(self, position: Position) -> None:
-        """See `Caller`."""
+        """Wait until the handler's other tasks have replayed the outcomes that were stored before `position`."""
         await self._branches.turn(position)
 
     async def call(self, function: Callable[[], object]) -> Returned:
-        """See `Caller`. The function may be `async def`."""
+        """Call the function of a step, which may be `async def`, and return its result or its exception."""
         try:
             result = function()
             return Returned(await self._finish(result) if isawaitable(result) else result)
@@ -236,7 +239,7 @@ class TaskCaller:
             return Returned(error=error)
 
     async def _finish(self, result: Awaitable[Any]) -> Any:
-        """Await the result. A cancellation reaches the function, unless a step beside this one has caused it."""
+        """Await a step's function. Pass a cancellation on to it, unless the failure of a parallel step caused it."""
         running = asyncio.ensure_future(result)
         try:
             await asyncio.wait([running])
@@ -251,7 +254,7 @@ class TaskCaller:
         return await running
 
     async def wait(self, storing: Future[T]) -> T:
-        """See `Caller`. What a step has done must not be done again, so a first cancellation is put off."""
+        """Await a request that stores a step. A first cancellation is deferred, so that finished work is not lost."""
         # Shielded, because the request may have the steps of other jobs, too.
         stored = asyncio.wrap_future(storing)
         try:
@@ -268,12 +271,12 @@ class TaskCaller:
             self._branches.note_cancellation()
 
     def check(self) -> None:
-        """See `Caller`."""
+        """Raise the cancellation that was deferred until the step was stored, if there is one."""
         if self._cancellation is not None:
             raise self._cancellation
 
 
 async def sleep_to_the_end(seconds: float) -> None:
-    """Pause after a handler has ended, when there is nothing left to cancel."""
+    """Sleep, and swallow a cancellation. It is used after a handler has ended, when nothing is left to cancel."""
     with suppress(asyncio.CancelledError):
         await asyncio.sleep(seconds)

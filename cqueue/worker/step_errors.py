@@ -27,15 +27,15 @@ from cqueue.worker.outcomes import summary_of, text_of
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
-"""For all arguments and attributes of an error. The errors share the room of a job with the results of its steps."""
+"""The size limit of all arguments and attributes of one error. Errors count toward a job's limit for step results."""
 DEPTH_MAX: Final = 3
-"""Of errors within errors, such as causes."""
+"""How many levels of nested errors, such as causes, are stored."""
 _MAIN: Final = frozenset(("__main__", "__mp_main__"))
 """The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
 _NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
 
 OnMissing = Callable[[str], NoReturn]
-"""Is called with the name of an attribute that the handler reads, but that could not be stored."""
+"""A callback that raises when the handler reads an attribute that a stored error has lost. It gets the name."""
 
 
 class StoredError(Exception):
@@ -43,16 +43,15 @@ class StoredError(Exception):
 
 
 class ErrorRecord(Struct, omit_defaults=True):
-    """The JSON of an error; docs/api/jobs.md#errors-of-steps describes it for workers in other languages.
+    """The error of a step as it is stored in the job. docs/api/jobs.md#errors-of-steps describes the JSON.
 
-    missing: the attributes that could not be stored.
-
-    calls: how many calls of the step had ended with an error for the handler, including this one. before: the record of
-    the earlier calls, if their error had another class. tries: how often the function has failed since the last call,
-    if the step has retries left. seconds: after how long the handler cancelled the step.
-
-    after, number: place the error among the outcomes of parallel steps: the newest step at the time, and how many
-    errors the job had.
+    missing: the names of the attributes that could not be stored.
+    calls: how many calls of the step had raised an error in the handler, including this call.
+    before: the record of the earlier calls, if their error had another class.
+    tries: how often the function has failed within the current call, if the step has retries left.
+    seconds: if the handler cancelled the step, how long the handler had run by then.
+    after, number: the name of the newest stored step, and the number of the job's errors, when this error occurred.
+    They order the error among the outcomes of parallel steps.
     """
 
     kind: str = field(name="class")
@@ -68,11 +67,14 @@ class ErrorRecord(Struct, omit_defaults=True):
     number: int = 0
 
     def of_call(self, call: int) -> ErrorRecord:
-        """The record of a call of the step, counted from 1."""
+        """The record of the error that the n-th call of the step has raised, counted from 1."""
         return self.before.of_call(call) if self.before is not None and call <= self.before.calls else self
 
     def follow(self, earlier: ErrorRecord | None) -> None:
-        """Keep what is known of earlier calls: the last error of each run of one class, for up to `DEPTH_MAX` runs."""
+        """Link this record to the step's earlier errors, and keep up to `DEPTH_MAX` of them.
+
+        Of consecutive errors of the same class, only the last is kept.
+        """
         if earlier is not None and (earlier.tries or (earlier.kind == self.kind and not self.tries)):
             earlier = earlier.before
         self.before = oldest = earlier
@@ -83,7 +85,7 @@ class ErrorRecord(Struct, omit_defaults=True):
 
 
 def read_record(value: Any) -> ErrorRecord:
-    """The record in a stored value. Another consumer may have stored any JSON."""
+    """Parse the stored error of a step. Any other JSON, which another consumer may store, gets an unknown class."""
     try:
         return msgspec.convert(value, ErrorRecord)
     except msgspec.ValidationError:
@@ -91,10 +93,10 @@ def read_record(value: Any) -> ErrorRecord:
 
 
 def causes_of(error: BaseException) -> Iterator[BaseException]:
-    """An error, those of its group, and those that it was raised `from`, each once.
+    """Yield an error, the members of its exception group, and the errors that it was raised `from`, each once.
 
-    Not `__context__`: Python sets that for any error within an `except` block, such as that of the next step. Only
-    `asyncio.timeout` is known to mean the cause by it, up to Python 3.11.2.
+    `__context__` is not followed, because Python sets it for any error within an `except` block, such as the error of
+    the next step. The exception is `asyncio.timeout`, which has its cause there up to Python 3.11.2.
     """
     pending: list[BaseException | None] = [error]
     seen: set[int] = set()
@@ -126,7 +128,7 @@ def record_of(error: BaseException, depth: int = 0) -> ErrorRecord:
 
 
 def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callable[[Any], Any]) -> ErrorRecord:
-    """A record with as many of these values as fit, the smallest first."""
+    """Make a record of the class of `owner`, with as many `named` values as fit the size limit, smallest first."""
     record = ErrorRecord(_name_of(type(owner)))
     encoded: dict[str, bytes] = {}
     values = dict(named)
@@ -143,7 +145,7 @@ def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callabl
 
 
 def _attribute(value: Any, error: BaseException, depth: int) -> Any:
-    """The JSON of an attribute. Of an object such as a response, that has its public attributes, such as the status."""
+    """The JSON of an error's attribute. Of an object such as an HTTP response, only the public attributes are kept."""
     try:
         return _to_json(value, error, depth)
     except (TypeError, ValueError):
@@ -153,7 +155,7 @@ def _attribute(value: Any, error: BaseException, depth: int) -> Any:
 
 
 def _to_json(value: Any, error: BaseException, depth: int) -> Any:
-    """The JSON of a value within `error`, from which an equal value can be made. Raises if there is none."""
+    """Convert a value within `error` to JSON from which an equal value can be rebuilt. Raises if that is impossible."""
     kind = type(value)
     if value is None or kind in {str, int, bool} or (kind is float and math.isfinite(value)):
         return value
@@ -173,7 +175,7 @@ def _to_json(value: Any, error: BaseException, depth: int) -> Any:
 
 
 def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
-    """All attributes, also those in slots, such as `errno`. An empty slot reads as None, but must stay empty."""
+    """Yield an error's attributes, also those in slots, such as `errno`. Slots that read as None must stay unset."""
     yield from ((name, value) for name, value in vars(error).items() if name not in _NOT_STORED)
     kinds = [kind for kind in type(error).__mro__ if kind is not BaseExceptionGroup]  # its slots are its arguments
     slots = [name for kind in kinds for name, member in vars(kind).items() if isinstance(member, MemberDescriptorType)]
@@ -186,7 +188,7 @@ def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
 
 
 def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
-    """The error of a record, and why a handler may fail to recognize it; None: it is of the stored class."""
+    """Rebuild the exception from a record. Also returns why it may not have the stored class, or None if it has."""
     kinds = [kind for kind in _loaded_classes(record.kind) if issubclass(kind, Exception)]
     why = "its class is not loaded; define or import the class at the top of a module"
     if kinds:
@@ -220,7 +222,7 @@ def _instance_of(kind: type[Exception], record: ErrorRecord, on_missing: OnMissi
 
 
 def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> Any:
-    """The inverse of `_attribute`. error: whose attribute it is."""
+    """Rebuild an argument or attribute of an exception from its JSON. `error` is the exception that it belongs to."""
     match value:
         case {"$": "value", "class": name, "value": plain}:
             kind = _class_in_module(name)
@@ -240,7 +242,7 @@ def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> An
 
 
 class _StoredObject:
-    """Stands in for an attribute of an error that JSON cannot hold, and has those of its attributes that JSON can."""
+    """Replaces an object in a rebuilt error, such as an HTTP response, and has only the attributes that were stored."""
 
     def __init__(self, attributes: dict[str, Any], on_missing: OnMissing, *, is_true: bool) -> None:
         vars(self).update(attributes, _on_missing=on_missing, _is_true=is_true)
@@ -269,7 +271,7 @@ def _name_of(kind: type) -> str:
 
 
 def _class_in_module(name: str) -> type | None:
-    """The class with this name. `vars` is used because `getattr` lets some modules import others."""
+    """Find the loaded class named `module:qualname`, or None. Uses `vars`, because `getattr` may import modules."""
     module, _, path = name.partition(":")
     found: Any = sys.modules.get(module)
     for part in path.split("."):
@@ -278,7 +280,7 @@ def _class_in_module(name: str) -> type | None:
 
 
 def _loaded_classes(name: str) -> list[type]:
-    """The exception classes with this name, oldest first. A function makes its classes anew whenever it is called."""
+    """The loaded exception classes with this name, oldest first. A class within a function exists once per call."""
     if (found := _class_in_module(name)) is not None:
         return [found]
     kinds: list[type] = [Exception]

@@ -1,4 +1,7 @@
-"""The methods with which a handler runs steps and waits. `Context` has them; `cqueue.worker.steps` has their rules."""
+"""The methods of `Context` for steps (calls whose results are stored in the job), sleeps, waits and child jobs.
+
+`cqueue.worker.steps` implements them.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ T = TypeVar("T")
 
 
 class StepMethods:
-    """Runs steps."""
+    """Runs steps: calls whose results are stored in the job, so that later calls of the handler do not repeat them."""
 
     __slots__ = ()
     _retries: Retries | None = None
@@ -28,7 +31,10 @@ class StepMethods:
     def _own_steps(self) -> Steps: ...
 
     def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Call a function once in the life of the job: later calls of the handler get its stored result.
+        """Call a function, and store its result in the job. Later calls of the handler get the stored result.
+
+        The function runs again if it is interrupted before its result is stored, for example because the worker dies.
+        So give a call that must not happen twice an idempotency key. `name` must be unique within the job.
 
         Blocks until the queue has the result, and returns it as JSON: a tuple becomes a list, and a `Decimal` a string.
         `step_as` returns a given type. If the function raises and the handler goes on, later calls get that error.
@@ -40,21 +46,21 @@ class StepMethods:
         return self._step(name, partial(function, *args, **kwargs))
 
     def step_as(self, name: str, kind: type[T], function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like `step`, but convert the stored JSON to `kind`, at the first call and at later ones.
+        """Call a function and store its result, as `step` does, and return the result converted to the type `kind`.
 
         Raises:
-            Dead: the value does not fit `kind`. It stays stored.
+            Dead: the result does not fit `kind`. The result stays stored, so the function does not run again.
         """
         return self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind)
 
     async def step_async(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """`step` for handlers that are `async def`. The function may be `async def`, too."""
+        """Call a `def` or `async def` function and store its result, or return the stored result; see `step`."""
         return await self._step_async(name, partial(function, *args, **kwargs))
 
     async def step_as_async(
         self, name: str, kind: type[T], function: Callable[P, Awaitable[T] | T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """`step_as` for handlers that are `async def`."""
+        """Run a step in an `async def` handler, and return its stored result converted to `kind`; see `step_as`."""
         return self._own_steps().convert(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
 
     def _step(self, name: str, call: Callable[[], object]) -> Any:
@@ -67,7 +73,7 @@ class StepMethods:
 
 
 class RetryingSteps(StepMethods):
-    """Runs steps that have retries of their own; see `Context.retrying`."""
+    """Runs steps that are retried on their own, without using the job's attempts. `Context.retrying` returns it."""
 
     def __init__(self, steps: Steps, retries: Retries) -> None:
         self._steps, self._retries = steps, retries
@@ -77,7 +83,7 @@ class RetryingSteps(StepMethods):
 
 
 class StepAndWaitMethods(StepMethods):
-    """Runs steps, sleeps, and waits for answers and for children."""
+    """Lets a handler store steps, and pause its job for a time, for an answer from a client, or for child jobs."""
 
     __slots__ = ()
 
@@ -88,93 +94,97 @@ class StepAndWaitMethods(StepMethods):
         backoff: BackoffOptions | None = None,
         on: type[Exception] | tuple[type[Exception], ...] = Exception,
     ) -> StepMethods:
-        """Steps with retries of their own, such as `context.retrying(3, on=TimeoutError).step("charge", pay)`.
+        """Return an object whose steps are retried: `context.retrying(3, on=TimeoutError).step("charge", pay)`.
 
-        The function runs up to `max_attempts` times, and then the handler gets its error. During the backoff, the job
-        holds no worker. backoff: as for a job. on: the errors to retry; `Retry` always is retried, and `Dead` never.
+        max_attempts: how often the function of a step runs at most. After that, the handler gets its error.
+        backoff: the pauses between the tries, in the form of a job's `backoff`. A pausing job occupies no worker.
+        on: the exceptions to retry. `Retry` is always retried, and `Dead` never.
         """
         return RetryingSteps(self._own_steps(), Retries(max_attempts, backoff or {}, on))
 
     def sleep(self, name: str, duration: Seconds) -> None:
-        """Let the job wait without a worker: the handler ends here, and is called again after this time."""
+        """Pause the job for `duration`, in seconds or as a `timedelta`, without occupying a worker.
+
+        The handler ends here, and is later called again from the beginning. Then this call returns at once.
+        """
         steps = self._own_steps()
         complete(steps.wait([name], duration, steps.blocking, is_sleep=True))
 
     def sleep_until(self, name: str, time: datetime) -> None:
-        """Like `sleep`, until a time with a time zone. If the time has passed, the job goes on at once."""
+        """Pause the job until `time`, which needs a time zone; see `sleep`. A time in the past ends it at once."""
         self.sleep(name, _time_until(time))
 
     def wait_for(self, name: str, timeout: Seconds | None = None) -> Any:
-        """The next answer that the job gets under this name; None if it gets none in time.
+        """Pause the job until a client sends it an answer under this name. Returns that, or None after `timeout`.
 
-        Until then the job waits without a worker: the handler ends here, and is called again. timeout: 366 days by
-        default.
+        The waiting job occupies no worker: the handler ends here, and is later called again from the beginning.
+        `timeout` is in seconds or a `timedelta`; the default is 366 days.
         """
         answer = self.wait_for_any([name], timeout)
         return answer and answer[1]
 
     def wait_for_as(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:
-        """Like `wait_for`, but convert the answer to `kind`, as `step_as` does."""
+        """Wait for an answer, as `wait_for` does, and return it converted to `kind`, or None after `timeout`."""
         value = self.wait_for(name, timeout)
         return None if value is None else self._own_steps().convert(name, value, kind)
 
     def wait_for_any(self, names: Sequence[str], timeout: Seconds | None = None) -> tuple[str, Any] | None:
-        """Like `wait_for`, but return the name and the value of the first answer under any of these names."""
+        """Wait for the first answer under any of these names. Returns its name and value, or None after `timeout`."""
         steps = self._own_steps()
         return complete(steps.wait(_several(names), timeout, steps.blocking))
 
     async def sleep_async(self, name: str, duration: Seconds) -> None:
-        """`sleep` for handlers that are `async def`."""
+        """Pause the job of an `async def` handler for `duration`, without occupying a worker; see `sleep`."""
         steps = self._own_steps()
         with steps.branches.quietly():
             await steps.wait([name], duration, TaskCaller(steps.branches), is_sleep=True)
 
     async def sleep_until_async(self, name: str, time: datetime) -> None:
-        """`sleep_until` for handlers that are `async def`."""
+        """Pause the job of an `async def` handler until `time`, which needs a time zone; see `sleep_until`."""
         await self.sleep_async(name, _time_until(time))
 
     async def wait_for_async(self, name: str, timeout: Seconds | None = None) -> Any:  # noqa: ASYNC109 - of the job
-        """`wait_for` for handlers that are `async def`."""
+        """Pause the job until a client's answer under this name, and return it, or None after `timeout`."""
         answer = await self.wait_for_any_async([name], timeout)
         return answer and answer[1]
 
     async def wait_for_as_async(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:  # noqa: ASYNC109
-        """`wait_for_as` for handlers that are `async def`."""
+        """Pause the job until a client's answer, and return it converted to `kind`, or None after `timeout`."""
         value = await self.wait_for_async(name, timeout)
         return None if value is None else self._own_steps().convert(name, value, kind)
 
     async def wait_for_any_async(self, names: Sequence[str], timeout: Seconds | None = None) -> tuple[str, Any] | None:  # noqa: ASYNC109
-        """`wait_for_any` for handlers that are `async def`."""
+        """Await the first answer under any of these names. Returns its name and value, or None after `timeout`."""
         steps = self._own_steps()
         with steps.branches.quietly():
             return await steps.wait(_several(names), timeout, TaskCaller(steps.branches))
 
     def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
-        """Add up to 10,000 children once in the life of the job, and return their results in the same order.
+        """Add up to 10,000 child jobs, wait until all have ended, and return their results in the same order.
 
-        Until all have ended, the job waits without a worker: the handler ends here, and is called again. return_errors:
-        the list has a `ChildFailed` for each child without a result.
+        The waiting job occupies no worker: the handler ends here, and is later called again, which does not add the
+        children again. With `return_errors`, the list has a `ChildFailed` for each child without a result.
 
         Raises:
             ChildrenFailed: some children have ended without a result, and `return_errors` is false.
-            Dead: the queue has refused the children, or the job has another number of them under this name.
+            Dead: the queue has refused the children, or they differ from the children stored under this name.
         """
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
         return _results_of(complete(steps.gather(name, news, convert, steps.blocking)), return_errors=return_errors)
 
     async def gather_async(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
-        """`gather` for handlers that are `async def`."""
+        """Add child jobs from an `async def` handler, wait for all, and return their results; see `gather`."""
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
         returned = await _in_branch(steps, partial(steps.gather, name, news, convert))
         return _results_of(returned, return_errors=return_errors)
 
     def _children_of(self, _name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
-        """The JSON of each child, and the function that converts their outcomes."""
+        """Return the JSON of each child job, and the function that converts their results for the handler."""
         return encoded(jobs, CHILDREN_MAX), list
 
 
 async def _in_branch(steps: Steps, run: Callable[[TaskCaller], Awaitable[Returned]]) -> Returned:
-    """Run a step or a `gather` in this task. Other branches of the handler may run beside it."""
+    """Run a step or a `gather` in the current asyncio task, beside which other tasks of the handler may run."""
     with steps.branches.quietly():
         returned = await run(TaskCaller(steps.branches))
     if returned.error is not None:

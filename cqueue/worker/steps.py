@@ -1,12 +1,12 @@
-"""The rules of steps and waits, for one call of a handler: what the handler has seen, later calls see again.
+"""Stores the outcomes of a handler's steps and waits in its job, and replays them when the handler is called again.
 
     result    is stored before the handler gets it
     error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
     wait      has a number under its name; the n-th wait gets the n-th outcome
-    children  are stored under their name; that the handler has got their outcomes is the step `NAME#gathered`
+    children  are stored under their name; the step `NAME#gathered` records that the handler has got their outcomes
 
 `StepMethods` has the methods for handlers, and docs/steps.md is the guide. Steps may run side by side, in threads or
-tasks. packages/javascript/src/steps.ts has the same rules.
+tasks, called branches. packages/javascript/src/steps.ts has the same rules.
 """
 
 from __future__ import annotations
@@ -48,24 +48,30 @@ from cqueue.worker.wait_numbers import WaitCall, WaitNumbers
 
 STEPS_MAX: Final = 1_000
 NAME_CHARS_MAX: Final = 128
-"""Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest name of a step. Source: docs/api/jobs.md#report-on-a-job."""
 ASKED_S: Final = 1.0
-"""How long steps that run side by side have to ask for what a worker of version 0.5 has stored."""
+"""How long a new step waits for parallel branches to replay all steps that a worker of version 0.5 has stored."""
 CANCELLED_WITHIN_S: Final = 1.0
-"""How much later than the first time a handler may cancel a step again, before that step runs."""
+"""A step that the handler once cancelled waits this much longer for the same cancellation, and then runs again."""
 LOST_RACE_S: Final = 1.0
-"""How long a wait from an earlier call lets the handler read between two steps. It may have lost a race."""
+"""How long a wait that was already open lets other branches reach their next step before the job sleeps again.
+
+The wait may have lost a race against a step, and then must not suspend the handler.
+"""
 NAMED_MAX: Final = 10
-"""How many steps a message names."""
+"""How many names of steps an error or a log line lists at most."""
 
 T = TypeVar("T")
 
 _inside: Final[ContextVar[Steps | None]] = ContextVar("cqueue_steps", default=None)
-"""Set while the function of a step runs."""
+"""The `Steps` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""
 
 
 class NewStep(NamedTuple):
-    """What to store for a step, as JSON. error: `null` removes it. Beside a result, it is that of earlier calls."""
+    """The result or the error of a step, as JSON to be stored in the job.
+
+    An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
+    """
 
     name: str
     result: bytes | None = None
@@ -74,11 +80,11 @@ class NewStep(NamedTuple):
 
 
 class Host(Protocol):
-    """What steps need of the context of their handler."""
+    """The part of a handler's `Context` that steps use."""
 
     @property
     def reason(self) -> str | None:
-        """Why the handler must stop; None: it may go on."""
+        """Why the handler must stop, or None if it may go on."""
 
     def log(self, text: str) -> None:
         """Add a line to the log of the job."""
@@ -86,7 +92,7 @@ class Host(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Retries:
-    """The retries of one step; see `Context.retrying`."""
+    """The retry policy of a single step, as given to `Context.retrying`."""
 
     max_attempts: int
     backoff: BackoffOptions
@@ -104,7 +110,7 @@ class Retries:
             raise ValueError(f"backoff: expected the fields of a job's backoff, but got {self.backoff}") from error
 
     def pause_s(self, error: Exception, tries: int) -> float | None:
-        """How long to wait after the function has failed so many times; None: the handler gets the error."""
+        """The seconds until the next try, after `tries` failures. None means no retry: the handler gets the error."""
         if tries >= self.max_attempts or isinstance(error, Dead) or not isinstance(error, (self.on, Retry)):
             return None
         return error.in_seconds if isinstance(error, Retry) and error.in_seconds is not None else self._backoff_s(tries)
@@ -122,7 +128,7 @@ class Retries:
 
 
 class _Raised(NamedTuple):
-    """An error that the handler got from a step. flaw: why it may not be of the stored class; None: it is."""
+    """An error that a step has raised in the handler. `flaw` says why a rebuilt error may have the wrong class."""
 
     name: str
     error: BaseException
@@ -130,10 +136,11 @@ class _Raised(NamedTuple):
 
 
 class Steps:
-    """The steps that a job had when it was handed out, and those that it got since. job: None outside of a worker.
+    """Runs the steps and waits of one call of a handler: replays the outcomes that the job has, and stores new ones.
 
-    store: sends a step to the queue. Its future says whether the queue knows errors of steps. gather: see
-    `Gatherer.gather`.
+    job: the running job, or None outside of a worker.
+    store: sends a step to the queue. Its future says whether the queue can store errors of steps.
+    gather: adds and reads child jobs, as `Gatherer.gather` does.
     """
 
     # Mostly sets and dictionaries, as threads can change these at the same time.
@@ -152,22 +159,22 @@ class Steps:
         self._newest = next(reversed(self._stored), "")
         """The step that was stored last."""
         self._errors = {each.name: read_record(each.error) for each in errors}
-        """The last error of each step; under `errors_name` if the step has a result by now."""
+        """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
         self._begun_waits = {wait.names for wait in waits}
         self._backing_off = {name for name in self._errors if (name,) in self._begun_waits}
         is_own = job is not None and job.dead_letter_source is None  # dead letters may have another handler
         of_handler = [*(step.name for step in steps if not step.timed_out), *self._errors]
         self._unasked = dict.fromkeys(of_handler if is_own else ())
-        """The results, errors and answers that this call has not asked for."""
+        """The names of the stored results, errors and answers that this call of the handler has not asked for."""
         self._of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
         self._names = {*self._stored, *self._errors}
         """All names that count for `STEPS_MAX`."""
         self._asked: set[str] = set()
         """The steps that run, or have returned."""
         self._added: dict[str, bytes] = {}
-        """The results that this call has stored."""
+        """The JSON of the results that this call of the handler has stored, by the name of the step."""
         self._returned: dict[str, Any] = {}
-        """The same results as their functions returned them."""
+        """The results that this call of the handler has stored, as the objects that the functions returned."""
         self._failed: Counter[str] = Counter()
         """How many calls of each step have raised."""
         self._numbers = WaitNumbers()
@@ -175,9 +182,9 @@ class Steps:
         self._dealt_with: set[int] = set()
         """The ids of the errors in whose `except` blocks the handler has called a step or wait."""
         self._outcomes = 0
-        """Grows whenever a branch gets an outcome, after which it may begin another step."""
+        """Counts the outcomes of steps and waits. After each, a thread or task of the handler may begin a step."""
         self._unsent: dict[str, NewStep] = {}
-        """Errors that the handler may still end with."""
+        """Errors of steps that are not sent yet, because they are stored only if the handler goes on after them."""
         self._sent: list[Future[bool]] = []
         self._lock = threading.Lock()
         self._running: set[str] = set()
@@ -188,25 +195,25 @@ class Steps:
         self._left: Suspended | Cancelled | Dead | GivenBack | None = None
         """The exception that ends the attempt, even if the handler catches it."""
         self._replaying: set[Position] = set()
-        """The stored outcomes that wait for their turn."""
+        """The positions of stored outcomes that wait until the handler has got the outcomes stored before them."""
         self._reading: set[Position] = set()
-        """The stored outcomes of `gather` whose results are being read. Later outcomes wait for those."""
+        """The positions of `gather` calls whose children are being read. Outcomes stored later wait for them."""
         positions = [(self._indexes[step.name], 0) for step in steps if step.attempt and not step.has_children]
         self.blocking = BlockingCaller([*positions, *map(self._position_of, self._errors.values())])
         self.branches = Branches(lambda: host.reason)
         self.has_advanced = False
         """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
         self.may_retry = True
-        """False: a framework does not retry this job, although it has attempts left."""
+        """False if a framework will not let this job be retried, even if the job has attempts left."""
         self.why_no_wait: Callable[[], str | None] = lambda: None
-        """Says why the handler must not be left at this point; None: it may be."""
+        """Returns the reason why the job must not sleep or wait at this point, or None if it may."""
 
     # -- steps -------------------------------------------------------------------------------------
 
     async def step(
         self, name: str, function: Callable[[], object], retries: Retries | None, caller: Caller
     ) -> Returned:
-        """The stored outcome of a step, or else that of its function.
+        """Return the stored result or error of a step. If there is none, run the function, and store its outcome.
 
         Raises:
             Cancelled, Dead, Suspended: the attempt ends.
@@ -230,7 +237,7 @@ class Steps:
         return returned
 
     async def _replay(self, name: str, caller: Caller) -> Returned | None:
-        """What this call of a step gave the handler earlier; None: the function has to run."""
+        """Return the outcome that this call of a step had in an earlier run, or None if the function has to run."""
         if name in self._added:
             return Returned(msgspec.json.decode(self._added[name]))
         record = self._errors.get(name) or self._errors.get(errors_name(name))
@@ -278,10 +285,10 @@ class Steps:
     async def _run(
         self, name: str, function: Callable[[], object], retries: Retries | None, caller: Caller
     ) -> Returned:
-        """Call the function of a step, and again after each backoff."""
+        """Call the function of a step, and store its result. If a failure is to be retried, let the job sleep."""
         await self._check_new([name], caller)
         while True:
-            pause_s = None  # the queue knows when a backoff ends that has begun
+            pause_s = None  # if the backoff has begun earlier, the queue knows when it ends
             if name not in self._backing_off:
                 with self._adding(name):
                     returned = await self._call(name, function, caller)
@@ -307,7 +314,7 @@ class Steps:
             _inside.reset(token)
 
     async def _store_result(self, name: str, result: Any, caller: Caller) -> Any:
-        """Store a result; returns its value as later calls of the handler get it."""
+        """Store the result of a step, and return it decoded from JSON, as later calls of the handler will get it."""
         if iscoroutine(result):
             result.close()
             raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")
@@ -339,7 +346,7 @@ class Steps:
             raise self._left from error
 
     def check_converted(self, name: str, converted: Any) -> None:
-        """Check that JSON has not changed the value of a result which this call has stored.
+        """Check that a newly stored result, converted back from JSON, equals what the step's function returned.
 
         Raises:
             Dead: the handler would go on with another value than the function has returned. The result stays stored.
@@ -352,7 +359,7 @@ class Steps:
             raise self._left from None
 
     def check_plain(self, name: str) -> None:
-        """Check that JSON has not changed the type of a result which this call has stored.
+        """Check that a newly stored result has only plain JSON types, so that it comes back with the same types.
 
         Raises:
             Dead: the handler would get another type than it expects. The result stays stored.
@@ -367,7 +374,7 @@ class Steps:
     # -- errors of steps ---------------------------------------------------------------------------
 
     def _note_failure(self, name: str, error: Exception, retries: Retries | None) -> float | None:
-        """Note that the function of a step has raised. Returns the backoff; None: the handler gets the error."""
+        """Record that a step's function has raised. Returns the seconds until its retry, or None for no retry."""
         if self._host.reason is not None:  # The stop may have caused the error, so the next worker runs the step.
             raise Cancelled(self._host.reason) from error
         if error is self._left:
@@ -389,7 +396,7 @@ class Steps:
         self._outcomes += 1
 
     def _lacks(self, name: str, attribute: str) -> NoReturn:
-        """End the job, as its handler reads what a stored error does not have. A guess could take another branch."""
+        """Raise `Dead` as the handler reads an attribute that a stored error has lost. A guess could mislead it."""
         self._left = self._left or Dead(
             f"the handler reads the attribute {attribute} of the error of the step {name}, which could not be stored."
             " Read it within the step, and raise an error of your own"
@@ -404,7 +411,7 @@ class Steps:
             self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0)
 
     def _send_errors(self) -> list[Future[bool]]:
-        """Send the errors that the queue does not have. Returns the futures of all that are under way."""
+        """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
         with self._lock:
             unsent, self._unsent = self._unsent, {}
             self._sent = [*(sent for sent in self._sent if not _is_stored(sent)), *map(self._store, unsent.values())]
@@ -421,7 +428,9 @@ class Steps:
     async def gather(
         self, name: str, jobs: Sequence[bytes], convert: Callable[[list[Any]], list[Any]], caller: Caller
     ) -> Returned:
-        """The results of these children; if some have failed, `ChildrenFailed`. convert: gets all their outcomes.
+        """Add these child jobs once, and return their results, or `ChildrenFailed` as the error if some failed.
+
+        convert: gets the list of each child's result or `ChildFailed`, and returns the list for the handler.
 
         Raises:
             Cancelled, Dead, GivenBack, Suspended: the attempt ends.
@@ -443,7 +452,7 @@ class Steps:
         return Returned(error=error)
 
     async def _children(self, name: str, jobs: Sequence[bytes], caller: Caller) -> list[Child]:
-        """Add the children that the job lacks, and leave the handler unless all of them have ended."""
+        """Add the child jobs that are missing, and return all children. Suspends the job until all have ended."""
         step = self._stored.get(name)
         if name in self._asked or self._numbers.ended[name] or (step is not None and not step.has_children):
             raise Dead(f"the handler has two steps with the name {name}")
@@ -474,7 +483,7 @@ class Steps:
         return children or []
 
     def check_outside(self, what: str) -> None:
-        """Raise `Dead` within a step. What a step does besides its result is lost when the handler is called again."""
+        """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""
         if _inside.get() is self:
             self._left = self._left or Dead(
                 f"{what} is called within a step, which does not run again: call it after the step"
@@ -482,7 +491,7 @@ class Steps:
             raise self._left
 
     def _gathered_at(self, name: str) -> Position | None:
-        """The place of this step or of its error among the stored outcomes; None: the job has neither."""
+        """The position of a step's result or error in the order of stored outcomes; None if neither is stored."""
         if name in self._errors:
             return self._position_of(self._errors[name])
         return (self._indexes[name], 0) if name in self._stored else None
@@ -492,9 +501,10 @@ class Steps:
     async def wait(
         self, names: Sequence[str], duration: Seconds | None, caller: Caller, *, is_sleep: bool = False
     ) -> tuple[str, Any] | None:
-        """The name and the value of the first answer under these names; None: the time was over.
+        """Return the name and value of the first answer under these names, or None after the timeout.
 
-        duration: a negative one is over at once. Outside of a worker, every one is.
+        If the job has neither an answer nor a timeout yet, it is suspended. A negative `duration` is over at once, and
+        None means 366 days. Outside of a worker, every wait is over at once.
 
         Raises:
             Cancelled, Dead, Suspended: the attempt ends.
@@ -534,7 +544,7 @@ class Steps:
         return wait
 
     async def _leave(self, wait: Wait, caller: Caller) -> None:
-        """Leave the handler as soon as no step runs. The job then has the waits of all branches that have one."""
+        """Raise `Suspended` as soon as no step runs, with this wait and the waits of all parallel branches."""
         if self._job is None:
             return
         if why_not := self.why_no_wait():
@@ -564,7 +574,10 @@ class Steps:
 
     @contextmanager
     def _guarded(self, *names: str) -> Iterator[None]:
-        """Surrounds a step or a wait. What the worker raises in it ends the attempt, whatever the handler catches."""
+        """Surround a step or wait: check that it may begin, and remember any exception that must end the attempt.
+
+        `Cancelled`, `Dead`, `Suspended` and `GivenBack` end the attempt even if the handler catches them.
+        """
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
         self._dealt_with.add(id(sys.exception()))
@@ -585,11 +598,11 @@ class Steps:
             raise
 
     async def _check_new(self, names: Sequence[str], caller: Caller) -> None:
-        """Refuse a new step or wait if the job has too many, or if its program may have taken another branch."""
+        """Raise `Dead` if a new step is one too many, or if the handler has skipped steps that version 0.5 stored."""
         self._names.update(names)
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} is one too many: a job has up to {STEPS_MAX:,}")
-        # Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
+        # Version 0.5 stored no errors. So a step that looks new may have failed then, and must not run again.
         for _ in range(round(ASKED_S / POLL_S)):
             if not (unasked := [name for name in list(self._unasked) if name in self._of_old_workers]):
                 return
@@ -601,7 +614,7 @@ class Steps:
 
     @contextmanager
     def _adding(self, name: str) -> Iterator[None]:
-        """Surrounds a step that runs, until its outcome is stored or noted."""
+        """Count a step as running during the `with` block. Raises `Cancelled` if the handler has ended."""
         self._running.add(name)
         try:
             # `end` sets the flag first, and then looks at the running steps. So no step begins unnoticed.
@@ -617,16 +630,16 @@ class Steps:
     # -- the end of the attempt --------------------------------------------------------------------
 
     async def end(self, error: BaseException | None, sleep: Callable[[float], Awaitable[None]]) -> None:
-        """After the handler has ended, wait until the running steps are stored. error: with which it has ended.
+        """After the handler has ended, with `error` or with None, wait until its running steps are stored.
 
         Raises:
-            Cancelled, Dead, Suspended: this ends the attempt instead of what the handler has returned or raised.
+            Cancelled, Dead, Suspended: a step or wait has raised this. It overrides the handler's own outcome.
         """
         if self._is_over:  # a framework has called this within the handler
             return
         self._is_over = True
         await self._until(lambda: not self._running, sleep)
-        # Only a wait gives way to another error, such as that of a step beside it.
+        # Only `Suspended` is overridden by another error of the handler, such as the error of a parallel step.
         others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
         gives_way = isinstance(self._left, Suspended) and others is not None and not isinstance(others, Suspended)
         ending = error if self._left is None or gives_way else self._left
@@ -641,10 +654,10 @@ class Steps:
             raise ending
 
     def _passed_errors(self, ending: BaseException) -> set[str]:
-        """The steps whose errors have ended the attempt, so that they have to run again.
+        """The names of the steps whose errors have caused the exception `ending`, and which have to run again.
 
         Raises:
-            Dead: one of them is a stand-in, which the handler might have caught as the stored error.
+            Dead: such an error could not be rebuilt as its stored class, which the handler might have caught.
         """
         causes = {id(cause) for cause in causes_of(ending)}
         # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
@@ -661,7 +674,7 @@ class Steps:
         return {raised.name for raised in passed} & self._errors.keys()
 
     async def _until(self, is_done: Callable[[], bool], sleep: Callable[[float], Awaitable[None]]) -> None:
-        """Wait while the queue may still store something. A worker that stops sets its own limit to that."""
+        """Poll until `is_done`, or until the job is lost, cancelled or timed out. A stopping worker keeps waiting."""
         pause_s = POLL_S / 16
         while not is_done() and self._host.reason in {None, "stopping"}:
             await sleep(pause_s)
@@ -687,7 +700,7 @@ def _is_name(name: object) -> bool:
 
 
 def _numbered(name: str, number: int) -> str:
-    """The name of an outcome of a wait. Source: docs/api/jobs.md#steps."""
+    """The name under which the n-th wait for `name` stores its outcome. Source: docs/api/jobs.md#steps."""
     return name if number == 1 else f"{name}#{number}"
 
 

@@ -50,7 +50,7 @@ _BYTES: Final = "latin-1"
 _CONTINUES: Final = bytes(range(0x80, 0xC0))
 """The bytes that continue a character in UTF-8. Source: RFC 3629, section 3."""
 _STOPPED: Final = {code for number in signals.ENDING_SIGNALS for code in (-number, 128 + number)}
-"""Exit codes of a command, or of a shell around it, that was ended by a signal to stop."""
+"""The exit codes of a command, or of a shell around it, that a stop signal such as SIGTERM has ended."""
 _STOPPING_POLLS: Final = 50
 _STDOUT: Final = 1
 _STDERR: Final = 2
@@ -60,20 +60,22 @@ class Commands(Protocol):
     """Keeps track of running commands, so that each can be ended with all processes that it has started."""
 
     def starting(self) -> AbstractContextManager[Callable[[int], None]]:
-        """Surrounds the run of a command; yields the function that records its pid."""
+        """Return a context manager for the run of one command. It yields the function that records the pid."""
 
     def end_one(self, pid: int, kill_after_s: float) -> Iterator[None]:
-        """Ask a command to end, and kill it after `kill_after_s` seconds. Pause for `POLL_S` at each step."""
+        """Ask a command to end, and kill it after `kill_after_s`. The caller pauses for `POLL_S` at each yield."""
 
     def kill(self, pid: int) -> None:
         """Kill a command."""
 
 
 class Program:
-    """Runs a command for each job.
+    """The handler of `cqueue work`, which runs a command for each job.
 
-    kill_after_s: seconds between SIGTERM and SIGKILL, when the command must stop. variables: additional ones of its
-    environment. running: where running commands are recorded. stopping: set when the worker must stop.
+    kill_after_s: the seconds between SIGTERM and SIGKILL when the command must stop.
+    variables: additional environment variables for the command.
+    running: where running commands are recorded.
+    stopping: an event that is set when the worker must stop.
     """
 
     def __init__(
@@ -88,7 +90,7 @@ class Program:
         self._running, self._stopping = running, stopping
 
     async def run(self, job: Job, context: Context) -> Any:
-        """The handler.
+        """Run the command for a job, and return its stdout as the job's result.
 
         Raises:
             Cancelled: the command was ended because the worker is stopping.
@@ -134,7 +136,7 @@ class Program:
         )
 
     async def _is_stopping(self) -> bool:
-        """Whether the worker is stopping, too. It may learn of this slightly later than the command."""
+        """Whether the worker is stopping. Waits up to a second, as a signal may reach the command first."""
         for _ in range(_STOPPING_POLLS):
             if self._stopping.is_set():
                 break
@@ -167,7 +169,7 @@ class _CommandIO(asyncio.SubprocessProtocol):
     """The input and output of a command.
 
     Background processes may continue to write after the command has ended: their output is read, but not kept.
-    ended: the exit code of the command itself. output: stdout, with at most one byte more than the limit.
+    The future `ended` gets the command's exit code. `output` has stdout, up to one byte more than the size limit.
     """
 
     def __init__(self, payload: bytes) -> None:
@@ -226,7 +228,7 @@ class _CommandIO(asyncio.SubprocessProtocol):
 
 
 def _forward(piece: bytes) -> None:
-    """Forward stderr of the command to the worker's, as long as that is open."""
+    """Write a piece of a command's stderr to the worker's stderr, unless that is closed."""
     with suppress(OSError, ValueError):
         sys.stderr.buffer.write(piece)
         sys.stderr.flush()

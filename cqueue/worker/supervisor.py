@@ -1,4 +1,4 @@
-"""Runs `cqueue work` as two processes, so that commands never outlive their worker, whatever signal ends either.
+"""Runs `cqueue work` as a supervisor and a worker, so that no job's command survives when either process is killed.
 
 This module needs Unix; `cqueue.system.job_objects` takes its place on Windows.
 
@@ -7,9 +7,9 @@ the supervisor    has the pid that a shell, systemd or a container knows. It han
 the worker        its child, in a separate session, which signals to the process group and Ctrl-Z do not reach
 
 SIGTERM, SIGINT, SIGHUP      the worker stops; SIGHUP stays ignored if it was, as under nohup
-a second one, or SIGQUIT     the worker and its commands are killed
+a second signal, or SIGQUIT  the worker and its commands are killed
 the worker is killed         the supervisor sends SIGTERM to its commands, then SIGKILL
-the supervisor is killed     the worker does the same, and ends
+the supervisor is killed     the worker sends SIGTERM to its commands, then SIGKILL, and ends
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ log = logs.of(__name__)
 OVERTIME_S: Final = 15.0
 """After the grace period: time for the worker to end commands (`--kill-after`, at most 9 s), release jobs and exit."""
 REPORT_S: Final = 5.0
-"""Time for a worker without a supervisor to report its jobs."""
+"""How long a worker has to report its jobs after its supervisor has died and its commands were ended."""
 
 _STOP: Final = b"s"
 
 POLL_S: Final = 0.02
-"""Length of one pause in `end`, in seconds."""
+"""The pause between two checks whether the processes of a command have ended, in seconds."""
 KILLED_S_MAX: Final = 2.0
 """How long to wait after SIGKILL: a process that waits for a disk or a network file system may never end."""
 
@@ -49,10 +49,13 @@ _STARTING: Final = -1
 
 
 class Supervisor:
-    """Runs a worker in a child process, where `work` returns the exit code.
+    """Runs a worker in a child process, passes stop signals on to it, and ends the commands that it leaves behind.
 
-    stop: called there to stop it gracefully; may be called repeatedly, from any thread. running: its commands, which
-    have `grace_s` to finish when the worker stops, and when they must stop `kill_after_s` between SIGTERM and SIGKILL.
+    work: runs the worker in the child, and returns the exit code.
+    stop: stops the worker gracefully. It is called in the child, possibly several times and from any thread.
+    running: the record of the worker's running commands.
+    kill_after_s: the time between SIGTERM and SIGKILL for a command that must stop.
+    grace_s: how long commands may take to finish when the worker stops.
     """
 
     def __init__(
@@ -73,12 +76,12 @@ class Supervisor:
         """Run until the worker has ended.
 
         Returns:
-            Its exit code; if it was killed, 128 plus the number of the signal that killed it or requested this.
+            The worker's exit code; if it was killed, 128 plus the number of the signal that caused that.
         """
         stops = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT}
         if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
             stops.remove(signal.SIGHUP)
-        # If it were ignored, the kernel would discard exit codes. With its default action, macOS discards the signal.
+        # If SIGCHLD were ignored, the kernel would discard exit codes. With its default action, macOS discards it.
         signal.signal(signal.SIGCHLD, do_nothing)
         signals = {*stops, signal.SIGCHLD, signal.SIGALRM}
         signal.pthread_sigmask(signal.SIG_BLOCK, signals)
@@ -147,7 +150,7 @@ class Supervisor:
 
 
 def _reap(child: int) -> int | None:
-    """Reap all processes that have ended; returns the exit code of `child` once it has."""
+    """Reap all child processes that have ended. Returns the exit code of `child`, or None if it was not among them."""
     code = None
     with suppress(ChildProcessError):
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
@@ -157,15 +160,15 @@ def _reap(child: int) -> int | None:
 
 
 # -- sessions --------------------------------------------------------------------------------------
-# Each command has one, to find all processes that it started. The process group is not enough: `timeout`, and shells
-# with job control, put their children into separate groups. A process that started its own session, as daemons do, is
-# not included. Without /proc, as on macOS, only the process group can be found.
+# Each command has a Unix session, to find all processes that it started. The process group is not enough: `timeout`,
+# and shells with job control, put their children into separate groups. A process that started its own session, as
+# daemons do, is not included. Without /proc, as on macOS, only the process group can be found.
 
 
 class RunningSessions:
-    """The sessions to end together with this process, in memory shared with its forked children.
+    """Records the Unix session of each running command in shared memory, so that supervisor or worker can end it.
 
-    count_max: the capacity; further sessions run, but are not ended if this process is killed.
+    count_max: how many sessions are recorded. Further commands run, but are not ended if the worker is killed.
     """
 
     def __init__(self, count_max: int) -> None:
@@ -174,7 +177,7 @@ class RunningSessions:
 
     @contextmanager
     def starting(self) -> Iterator[Callable[[int], None]]:
-        """Keep a place for a session until it has ended, or may outlive this process; yields what records it."""
+        """Reserve an entry for a command during the `with` block, and yield the function that records its pid."""
         place = self._free.pop() if self._free else 0
         self._pids[place] = _STARTING
         try:
@@ -185,7 +188,7 @@ class RunningSessions:
                 self._free.append(place)
 
     def end_one(self, pid: int, kill_after_s: float) -> Iterator[None]:
-        """End the session of one command; see `end`."""
+        """Send SIGTERM to a command's session, and SIGKILL after `kill_after_s`. Pause for `POLL_S` at each yield."""
         return end(pid, kill_after_s)
 
     def kill(self, pid: int) -> None:
@@ -193,7 +196,7 @@ class RunningSessions:
         send(pid, signal.SIGKILL)
 
     def end(self, kill_after_s: float) -> None:
-        """End all recorded sessions; see `end`."""
+        """Send SIGTERM to all recorded sessions, and SIGKILL after `kill_after_s`; wait until they have ended."""
         known = self._pids[1:].tolist()
         found = {pid for pid in known if pid > 0}
         if _STARTING in known:
@@ -229,7 +232,7 @@ def send(session: int, *numbers: signal.Signals) -> None:
 
 
 def end(session: int, kill_after_s: float) -> Iterator[None]:
-    """Send SIGTERM, then SIGKILL after `kill_after_s` seconds. A generator: pause for `POLL_S` at each step."""
+    """Send SIGTERM to a session, and SIGKILL after `kill_after_s`. The caller pauses for `POLL_S` at each yield."""
     if kill_after_s and living(session):
         # A stopped process handles SIGTERM only after SIGCONT.
         send(session, signal.SIGTERM, signal.SIGCONT)

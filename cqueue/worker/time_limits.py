@@ -18,9 +18,9 @@ log = logs.of("cqueue.worker.engine")
 CLEANUP_S_MIN: Final = 0.5
 """Time for an event loop to cancel a task; a loop that needs longer is blocked."""
 HUNG_MAX: Final = 100
-"""The maximum number of hanging handlers in a process that cannot be replaced."""
+"""With this many hanging handlers, a worker process that no other process can replace ends with an error."""
 BLOCKED_S_MAX: Final = 30.0
-"""How long a hanging handler may block the event loop of such a process."""
+"""How long a hanging handler may block the handlers' event loop before an irreplaceable process ends with an error."""
 
 _Step = Callable[[Attempt, float], None]
 
@@ -35,9 +35,9 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
     handler has ended, or hangs.
 
     Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
-    holds for an event loop that a coroutine blocks. Until then the time of the other coroutines stands still.
+    holds for an event loop that a coroutine blocks. While it is blocked, the limits of other coroutines are paused.
 
-    The items are the running attempts that have, or had, a limit: when something happens to each next, and what.
+    The dict maps each running attempt that has a limit to its next deadline, and to the method to call then.
     """
 
     def __init__(self, engine: Engine, cleanup_s: float) -> None:
@@ -48,7 +48,7 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
         """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
 
     def begin(self, attempt: Attempt, over_s: float) -> None:
-        """Record that a handler starts, and when its limit passes; called in its thread."""
+        """Record that a handler starts, and that its time is up at `over_s`. Called in the handler's thread."""
         self[attempt] = over_s, self._stop
 
     def end(self, attempt: Attempt) -> None:
@@ -58,7 +58,7 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
             self._fail(attempt)
 
     def enforce(self, now_s: float, blocking: Attempt | None) -> None:
-        """Process all limits that have passed. blocking: the attempt that blocks the event loop.
+        """Act on all deadlines that have passed. `blocking` is the attempt that blocks the handlers' loop, if any.
 
         Raises:
             RuntimeError: too many handlers hang, or one blocks the others for too long.
@@ -99,7 +99,10 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
             raise RuntimeError(f"a handler of {attempt.job.type} blocks all coroutines: start this process again")
 
     def _fail(self, attempt: Attempt) -> None:
-        """End an attempt. A handler can have `timed_out`, which gets the job and the error, and must not block."""
+        """Fail an attempt that is over its time limit, and let another job start in place of its handler.
+
+        If the handler has a method `timed_out`, that is called with the job and the error. It must not block.
+        """
         self._failing.discard(attempt)
         if attempt.ending is None:
             ending = executors.timed_out(attempt)

@@ -18,10 +18,11 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, eq=False)
 class WaitCall:
-    """One wait.
+    """One call of `wait_for` or `sleep` by a handler.
 
-    numbers: of the outcome that it gets, under each of its names. outcomes: how many the handler had got at its call.
-    given_up: how many earlier waits for that outcome were given up.
+    numbers: for each name that it waits for, the number of the outcome that it gets, counted from 1.
+    outcomes: how many outcomes of steps and waits the handler had got before this call.
+    given_up: how many earlier waits for the same outcome the handler has abandoned.
     """
 
     numbers: dict[str, int]
@@ -30,7 +31,7 @@ class WaitCall:
 
 
 class WaitNumbers:
-    """ended: for each name, the number of the last wait that has returned."""
+    """Numbers a handler's waits under each name. `ended` has, for each name, the number of the last finished wait."""
 
     def __init__(self) -> None:
         self.ended: Counter[str] = Counter()
@@ -40,7 +41,11 @@ class WaitNumbers:
 
     @contextmanager
     def waiting(self, names: Iterable[str], outcomes: int, *, may_take_over: bool) -> Iterator[WaitCall]:
-        """Surrounds a wait, and gives it its numbers."""
+        """Keep a wait open during the `with` block, and yield it with its number under each of its names.
+
+        outcomes: how many outcomes of steps and waits the handler has got so far.
+        may_take_over: whether this wait may get the number of an open wait that the handler has abandoned.
+        """
         call = WaitCall({}, outcomes)
         with self._lock:
             for name in dict.fromkeys(names):
@@ -61,7 +66,7 @@ class WaitNumbers:
                 self._open.remove(call)
 
     def end(self, call: WaitCall, names: Iterable[str]) -> None:
-        """Note that a wait has got the outcomes of these names."""
+        """Record that a wait has used its outcome under each of these names, so the next wait gets the next one."""
         with self._lock:
             for name in names:
                 self.ended[name] = max(self.ended[name], call.numbers[name])

@@ -1,4 +1,4 @@
-"""The client of a worker. It warns if no node responds, and of queues in which no job will arrive."""
+"""The HTTP client of a worker. It logs a warning if no node responds, or if the name of a queue looks mistyped."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ log = logs.of(__name__)
 WARN_AFTER_S: Final = 1.5
 WARN_AGAIN_S: Final = 30.0
 SIMILARITY_MIN: Final = 0.8
-"""Of names of queues, as `difflib` measures it: `mails` and `mail` have 0.89."""
+"""From this `difflib` similarity on, a queue's name may be a typo of another. `mails` and `mail` have 0.89."""
 QUEUES_MAX: Final = 1_000
-"""Queues to compare with."""
+"""How many existing queues are listed at most in the search for a similar name."""
 _SERVER_FAULT: Final = 500
 
 T = TypeVar("T")
 
 
 class WatchedClient(AsyncClient):
-    """An `AsyncClient` that detects whether any node responds, from the first call of `expect`."""
+    """An `AsyncClient` that logs a warning while no node responds, and another when a node responds again."""
 
     _why = "no answer yet"
     _timer: asyncio.TimerHandle | None = None
@@ -45,16 +45,16 @@ class WatchedClient(AsyncClient):
         return self._policy.nodes
 
     def expect(self) -> None:
-        """Log a warning if no node responds soon, and then periodically."""
+        """Start a timer that logs a warning unless a node responds soon, and repeats it until a node does."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(WARN_AFTER_S, self._warn)
 
     async def run(self, call: Request[T]) -> T:
-        """See `AsyncClient.run`."""
+        """Send a request with the client's usual retries, and track whether any node responds."""
         return await drive(self._policy.attempts(call), self._send)
 
     async def close(self) -> None:
-        """See `AsyncClient.close`."""
+        """Stop the warnings, and close the connections."""
         if self._timer is not None:
             self._timer.cancel()
         await super().close()
@@ -93,7 +93,7 @@ class WatchedClient(AsyncClient):
             others = [other for other in known if re.sub("[0-9]+", "", other) != re.sub("[0-9]+", "", name)]
             if name not in known and (similar := get_close_matches(name, others, 1, SIMILARITY_MIN)):
                 try:
-                    await self.get_queue(name)  # the list has those of one cluster
+                    await self.get_queue(name)  # the list has only the queues of one cluster
                 except Refused:
                     log.warning("queue_without_jobs", queue=name, similar=similar[0])
                 except CqueueError:

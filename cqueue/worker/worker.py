@@ -49,9 +49,9 @@ GRACE_S_DEFAULT: Final = 20.0
 """With `CLEANUP_S_DEFAULT` a worker ends within 25 s of SIGTERM; Kubernetes kills it after 30 s."""
 CLEANUP_S_DEFAULT: Final = 2.0
 TYPES_MAX: Final = 10_000
-"""Job types with their own handlers. Source: docs/api/jobs.md#post-jobsdequeue."""
+"""The maximum number of job types that have their own handlers. Source: docs/api/jobs.md#post-jobsdequeue."""
 SIGNALS_MAX: Final = 4_096
-"""Signals to read at a time."""
+"""How many signal numbers one read from the signal socket returns at most."""
 
 H = TypeVar("H", bound=Handler)
 M = TypeVar("M", bound=Middleware)
@@ -62,20 +62,20 @@ class Worker:
     """Takes jobs from one or more queues and runs the handler registered for their type.
 
     Args:
-        nodes: addresses of the nodes, as for `Client`; so are `token`, `ca_file`, `cert_file` and `key_file`.
-        queues: one queue; or several, where each is used only while the ones before it are empty; or weights, such as
-            `{"urgent": 5, "mail": 1}`. Default: `default`.
+        nodes: addresses of the nodes. These, `token`, `ca_file`, `cert_file` and `key_file` work as in `Client`.
+        queues: the name of a queue; or a list, in which a queue is used only while all earlier queues are empty; or
+            names with weights, such as `{"urgent": 5, "mail": 1}`. The default is the queue `default`.
         queue: one queue; use either this or `queues`.
         tags: take only jobs that have all of these tags.
         concurrency: jobs to run at a time, per kind of handler (`def`, `async def`) and per process; 1 to 1,000.
         processes: worker processes, 1 to 256.
-        prefetch: jobs to hold in addition to the running ones, 0 to 10,000; None: as many as finish in 0.25 s.
+        prefetch: jobs to lease ahead of the running jobs, 0 to 10,000. By default, as many as finish in 0.25 s.
         lease_seconds: how long a job stays leased if its worker is killed, 1 to 86,400.
-        timeout_s: default time limit of a handler, in seconds; None: no limit.
+        timeout_s: default time limit of a handler, in seconds. With None, handlers have no time limit.
         grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
-        cleanup_s: how long they may take after they were asked to stop, 0 to 86,400 seconds.
-        max_jobs: replace a process after so many jobs; None: never.
-        max_memory_mib: replace a process that has so much resident memory when a job ends; None: never.
+        cleanup_s: how long handlers may take to end after they were asked to stop, 0 to 86,400 seconds.
+        max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
+        max_memory_mib: replace a process that has this much resident memory when a job ends. None sets no limit.
         consumer: consumer name under which jobs are leased; default: host, process id and a random part.
 
     Raises:
@@ -151,9 +151,11 @@ class Worker:
     @overload
     def job(self, *types: str, timeout_s: float | None = None) -> Callable[[H], H]: ...
     def job(self, *types: Any, timeout_s: float | None = None) -> Any:
-        """Register the decorated function as the handler of these job types; without types, of all other types.
+        """Register the decorated function as the handler of these job types. It is called with a job and a context.
 
-        timeout_s: time limit in seconds; None: the worker's `timeout_s`.
+        Without types, the function handles all types that have no handler of their own.
+
+        timeout_s: the handler's time limit in seconds. With None, the worker's `timeout_s` applies.
 
         Raises:
             TypeError: the function cannot be called with a job and a context.
@@ -172,7 +174,7 @@ class Worker:
         return add
 
     def register(self, name: str | None, entry: Entry) -> None:
-        """For a framework: add the handler of a job type; None stands for all other types."""
+        """For frameworks: add the handler of the job type `name`, or with None, of all types without a handler."""
         if name in self._entries:
             raise ValueError(f"{name or 'all other types'}: there is a handler already")
         if name is not None and None not in self._entries and len(self._entries) == TYPES_MAX:
@@ -180,17 +182,18 @@ class Worker:
         self._entries[name] = entry
 
     def middleware(self, middleware: M) -> M:
-        """Run this around every handler: a generator function with one `yield`, or a context manager factory.
+        """Register the decorated function as a middleware, which runs around every call of a handler.
 
-        The middleware added first is the outermost.
+        It gets the job and the context, and either has one `yield`, where the handler runs, or returns a context
+        manager. The middleware added first is the outermost.
         """
         self._middleware.append(around_of(middleware))
         return middleware
 
     def lifespan(self, lifespan: L) -> L:
-        """Run this around the jobs of each process, to open and close pools. It may be `async def`.
+        """Register a function that opens resources, such as pools, when a worker process starts, and closes them.
 
-        It is a generator function with one `yield`, or a function that returns a context manager.
+        The function has one `yield`, where the jobs run, or returns a context manager. It may be `async def`.
 
         Raises:
             ValueError: the worker has a lifespan already.
@@ -201,11 +204,13 @@ class Worker:
         return lifespan
 
     def describe(self) -> list[str]:
-        """One line for each kind of job that the worker runs."""
+        """Return one line of text for each job type that has a handler, to show to an operator."""
         return ["all other types" if name is None else name for name in self._entries]
 
     def run(self, *, until_empty: bool = False) -> None:
-        """Run jobs until SIGTERM, SIGINT or `stop`; with `until_empty`, until no job that it could take is QUEUED.
+        """Run jobs until SIGTERM, SIGINT or a call of `stop`.
+
+        With `until_empty`, the worker also ends when no job that it could take is QUEUED.
 
         After the first signal, running handlers have `grace_s` to finish; the second signal ends the worker at once.
         When this returns, the program's own signal handlers are in place again.
@@ -219,7 +224,7 @@ class Worker:
         self.check()
         raise_low_limit_of_open_files()
         plan, processes = self._plan(until_empty=until_empty), self.settings["processes"]
-        if not until_empty:  # it may be silent for long
+        if not until_empty:  # such a worker may log nothing else for a long time
             log.announce(
                 "worker_started",
                 queues=list(plan.options["queues"]),
@@ -241,7 +246,10 @@ class Worker:
             sys.exit(code)
 
     def check(self) -> None:
-        """For a framework: raise the `ValueError` or `Unusable` of `run` now, before the framework does anything."""
+        """Raise `ValueError` if there is no handler, or `Unusable` if the settings need to fork on Windows.
+
+        `run` checks this, too. A framework calls it earlier, before it prepares anything for the run.
+        """
         if not self._entries:
             raise ValueError("there is no handler: give a function to `Worker.job`")
         if self._has_children():
@@ -252,12 +260,19 @@ class Worker:
         return settings["processes"] > 1 or settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
 
     def stop(self) -> None:
-        """Stop the current run gracefully, or else the next one. May be called from any thread; needs `processes=1`."""
+        """Stop the worker gracefully, from any thread. If it is not running, its next `run` stops at once.
+
+        This works only if the worker forks no processes: with `processes=1`, and without `max_jobs` and
+        `max_memory_mib`. Send SIGTERM to stop any other worker.
+        """
         self._stop_asked.set()
         self._stop_engine()
 
     def add_queue(self, name: str) -> None:
-        """Take jobs of one more queue, from the next dequeue on. May be called from any thread; needs `processes=1`."""
+        """Also take jobs from this queue, from the next dequeue on. May be called from any thread.
+
+        During `run`, this works only with `processes=1`, and without `max_jobs` and `max_memory_mib`.
+        """
         queues = self.settings["queues"]
         if isinstance(queues, dict):
             queues[name] = 1
@@ -291,7 +306,7 @@ class Worker:
         return WatchedClient(*nodes, **self.connection.credentials, consumer=name, answer_s=answer_s)
 
     def _run_process(self, plan: Plan, retire: Callable[..., None] | None = None) -> None:
-        """Run the jobs of this process. retire: has another process replace this one; None: there are no others."""
+        """Run jobs in this process. `retire` asks the parent process for a replacement; None means no parent."""
         consumer = self.settings["consumer"]
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}"
         keeper = KeeperProcess(
@@ -318,14 +333,14 @@ class Worker:
             retire()
 
     def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> tuple[bool, bool]:
-        """Run one engine, in a thread of its own: this one may have an event loop, as in a notebook.
+        """Run an engine in a new thread, because the calling thread may have an event loop, as in a notebook.
 
         Returns:
-            Whether the process has a deadline to end, as after a signal. And whether it has reached `max_jobs` or
-            `max_memory_mib`.
+            Two flags: whether the process has to end by a deadline, as after a signal; and whether the process has
+                reached `max_jobs` or `max_memory_mib`.
         """
         calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        """What this thread runs until the engine has ended."""
+        """The functions that the calling thread runs while the engine runs; None says that the engine has ended."""
         in_main_thread = calls.put if plan.replace is not None and plan.concurrency == 1 else None
         plan = replace(plan, in_main_thread=in_main_thread)
         others = set(threading.enumerate())
@@ -357,11 +372,11 @@ class Worker:
     async def _run(
         self, plan: Plan, client: WatchedClient, keeper: KeeperProcess, numbers: socket.socket | None
     ) -> tuple[float | None, bool]:
-        """Run one engine. numbers: has the signals that arrive.
+        """Run an engine, and stop it when the number of a stop signal arrives on the socket `numbers`.
 
         Returns:
-            The deadline for handler threads that still run, if a signal arrived or handlers did not end; else None.
-            And whether the process is worn out.
+            The deadline for handler threads that still run, or None if no signal arrived and all handlers ended; and
+                whether the process has reached `max_jobs` or `max_memory_mib`.
         """
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         loop.set_default_executor(BlockingCalls())
@@ -401,7 +416,7 @@ class Worker:
 
 def _check_handler(handler: Handler) -> None:
     function = getattr(handler, "__func__", handler)
-    # Of other objects, and with a signature that was set, only a call shows what they take.
+    # For other callables, and for functions with `__signature__`, only a call shows which arguments they take.
     if type(function) is not FunctionType or hasattr(function, "__signature__"):
         return
     try:
@@ -412,6 +427,6 @@ def _check_handler(handler: Handler) -> None:
 
 
 def _with_time_limit(entry: Entry, default_s: float | None) -> Entry:
-    """The entry with the time limit of its attempts. A job in a batch gets the time in which it waits on top."""
+    """Copy a handler's entry with its own or the default time limit, plus the time its jobs may wait for a batch."""
     limit_s = entry.timeout_s or default_s
     return replace(entry, timeout_s=limit_s and limit_s + (entry.batching.wait_s if entry.batching else 0))

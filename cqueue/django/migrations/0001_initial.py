@@ -1,4 +1,4 @@
-"""Creates the table of tasks that wait for the relay, and its position."""
+"""Creates the outbox table, in which tasks wait to be moved to the queue, and the table of the relay's progress."""
 
 from __future__ import annotations
 

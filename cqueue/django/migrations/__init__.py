@@ -1,1 +1,1 @@
-"""Create the tables of the outbox."""
+"""The migrations that create the outbox tables, in which tasks wait until they are moved to the queue."""

@@ -1,1 +1,1 @@
-"""Commands of `manage.py`, by the names of the modules."""
+"""The commands that cqueue adds to `manage.py`. Django names each command after its module."""

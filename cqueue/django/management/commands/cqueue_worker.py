@@ -37,15 +37,15 @@ from cqueue.worker.worker import CONCURRENCY_DEFAULT, GRACE_S_DEFAULT, Worker
 log = logs.of(__name__)
 
 QUEUES_MAX: Final = 64
-"""Queues of a worker. Source: docs/api/jobs.md#post-jobsdequeue."""
+"""The maximum number of queues that one worker takes jobs from. Source: docs/api/jobs.md#post-jobsdequeue."""
 RESTART_S: Final = 1.0
-"""Before a relay that has died is replaced."""
+"""The pause before the relay, which moves tasks from the outbox table to the queue, is restarted after it has died."""
 LOOK_S: Final = 5.0
-"""Between searches for new queues, if the settings name none."""
+"""The pause between two searches for new queues. The worker searches only if no setting or option names its queues."""
 
 
 class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its own
-    """The command."""
+    """The management command that runs a worker for Django's tasks."""
 
     help = "Run tasks from cqueue until Ctrl-C or SIGTERM."
 
@@ -107,7 +107,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             note += " Restarts when code has changed." if is_reloading else ""
             self.stdout.write(f"Running tasks of {', '.join(queues)} from {', '.join(nodes)}.{note} Stop with Ctrl-C.")
         for connection in connections.all(initialized_only=True):
-            # The worker starts processes, which must not share it. A transaction is that of a test, which goes on.
+            # Forked processes must not share a connection. An open transaction belongs to a test, so it stays open.
             if not connection.in_atomic_block:
                 connection.close()
         if backend.outbox_database is not None and not options["until_empty"]:
@@ -127,7 +127,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
     def _queues(
         self, backend: Backend, named: Sequence[str] | None, excluded: Sequence[str]
     ) -> tuple[Sequence[str] | Mapping[str, int], bool]:
-        """The queues of the nodes to take tasks from, and whether to look for more."""
+        """Return the cqueue queues to take tasks from, and whether the worker has to search for new queues later."""
         is_looking = not (named or backend.queues)
         if named:
             pairs = [text.partition("/") for text in named if text.partition("/")[0] not in excluded]
@@ -160,7 +160,7 @@ def _backend(name: str) -> Backend:
 
 
 def _run(backend: Backend, worker: Worker, *, until_empty: bool) -> None:
-    """Run tasks. Until there are none, also those that are stored in a database."""
+    """Run the worker. With `until_empty` and an outbox, also move and run the outbox's tasks until none is left."""
     if not until_empty or backend.outbox_database is None:
         worker.run(until_empty=until_empty)
         return
@@ -173,11 +173,11 @@ def _run(backend: Backend, worker: Worker, *, until_empty: bool) -> None:
 
 
 def _start_relay(backend: Backend, database: str) -> None:
-    """Move stored tasks in a process of its own, which may be killed at any moment: it dies with this one.
+    """Start the relay, which moves tasks from the outbox table to the queue, in a child that dies with this process.
 
-    Windows cannot fork, so a thread moves the tasks there.
+    The relay may safely be killed at any moment. Windows cannot fork, so the relay is a thread there.
     """
-    from cqueue.django import outbox  # noqa: PLC0415 - as above
+    from cqueue.django import outbox  # noqa: PLC0415 - only with the option `outbox`
 
     relay = partial(outbox.relay, backend.client, database)
     if system.IS_UNIX:
@@ -203,7 +203,7 @@ def _keep_up_in_thread(body: Callable[[], int]) -> NoReturn:
 
 
 def _look(backend: Backend, worker: Worker, known: set[str]) -> None:
-    """Add queues to a worker as the first tasks are enqueued there."""
+    """Search periodically for new queues with tasks of this project, and add them to the worker."""
     pause = threading.Event()
     while len(known) < QUEUES_MAX and not pause.wait(LOOK_S):
         with suppress(CqueueError):  # no node answers, which the worker logs
@@ -215,7 +215,7 @@ def _look(backend: Backend, worker: Worker, known: set[str]) -> None:
 def _show_log_of_tasks() -> None:
     """Print the lines that Django logs for each task, unless the settings say where they go.
 
-    Those that Django has by default drop them if `DEBUG` is off, and mail the failures to the admins.
+    Django's default log handlers drop these lines if `DEBUG` is off, and only mail the failures to the admins.
     """
     logger: logging.Logger = signals.logger
     record = logger.makeRecord(logger.name, logging.ERROR, "", 0, "", (), None)
@@ -235,7 +235,7 @@ def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
 
 
 def find_queues(backend: Backend, known: Container[str]) -> list[str]:
-    """Other queues in which a task of this project waits first. Those of other programs stay untouched."""
+    """Find queues that are not `known` and whose first QUEUED job is a task of this project, not of another program."""
     found: list[str] = []
     for queue in backend.client.iter_queues():
         if queue.name in known or not queue.jobs["QUEUED"] or not queue.name.startswith(backend.job_queue("")):
@@ -253,17 +253,17 @@ def find_queues(backend: Backend, known: Container[str]) -> list[str]:
 # worker gracefully after a change. If the new code has an error, the worker starts after the next change.
 
 CHANGED: Final = 3
-"""Exit code of a child that stopped because of a change."""
+"""The exit code with which the worker's process asks for a restart, because the code has changed."""
 POLL_S: Final = 1.0
 
 
 def is_child() -> bool:
-    """Whether this process was started by `supervise`."""
+    """Whether this process is the worker that the reloader (`supervise`) has started, and not the reloader itself."""
     return os.environ.get(autoreload.DJANGO_AUTORELOAD_ENV) == "true"
 
 
 def run_until_changed(run: Callable[[], None], stop: Callable[[], None]) -> None:
-    """Call `run`, and `stop` in another thread when code has changed. Then exit with `CHANGED`."""
+    """Call `run`. If a source file changes meanwhile, call `stop` from another thread, and exit with `CHANGED`."""
     changed = threading.Event()
 
     def watch() -> None:
@@ -280,7 +280,10 @@ def run_until_changed(run: Callable[[], None], stop: Callable[[], None]) -> None
 
 
 def supervise() -> int:
-    """Run this command in child processes, one after the other, until one of them is done; returns its exit code."""
+    """Run this command in a child, and restart it after code changes until it exits with 0 or a stop signal comes.
+
+    Returns the exit code of the last child.
+    """
     stops: list[int] = []
     child: subprocess.Popen[bytes] | None = None
 
