@@ -106,6 +106,7 @@ class _RawJobs(Struct):
     jobs: tuple[RawJob, ...]
     next: str | None = None
     gone: tuple[int, ...] = ()
+    unfinished: int = 0
 
 
 class _RawSchedule(Schedule, frozen=True):
@@ -198,7 +199,7 @@ def _value_of(raw: Raw) -> Any:
 
 read_job: Final = reader_of(Job, RawJob, _job_of)
 read_jobs: Final = reader_of(Jobs, _RawJobs, lambda raw: Jobs(list(jobs_of(raw.jobs))))
-read_page: Final = reader_of(Page, _RawJobs, lambda raw: Page(jobs_of(raw.jobs), raw.next, raw.gone))
+read_page: Final = reader_of(Page, _RawJobs, lambda raw: Page(jobs_of(raw.jobs), raw.next, raw.gone, raw.unfinished))
 read_schedule: Final = reader_of(Schedule, _RawSchedule, _schedule_of)
 read_schedules: Final = reader_of(
     SchedulePage, _RawSchedules, lambda raw: SchedulePage(tuple(map(_schedule_of, raw.schedules)), raw.next)

@@ -92,3 +92,12 @@ def test_an_undecodable_payload_does_not_affect_other_schedules(cqueue_queue: Lo
     odd, other = q.iter_schedules()
     assert (bytes(odd.job["payload"]), odd.job["queue"], other.job["payload"]) == (b"1e400", "odd", 1)
     assert bytes(q.set_schedule("c", every_seconds=60, job={"payload": odd.job["payload"]}).job["payload"]) == b"1e400"
+
+
+def test_a_page_of_children_still_says_how_many_are_unfinished(q: LocalQueue) -> None:
+    """Otherwise their parent would go on before they have ended."""
+    q.enqueue()
+    parent = q.dequeue()
+    assert parent is not None
+    q.progress(parent, enqueue=[{"payload": msgspec.Raw(b"1e400")}], children="parts")
+    assert q.children(parent, "parts").unfinished == 1
