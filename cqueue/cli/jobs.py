@@ -448,7 +448,7 @@ cancel = _for_selected(
 )
 redrive = _for_selected(
     "redrive",
-    """Start jobs again, with all their attempts, that ended without success.
+    """Restart jobs that ended without success, with all their attempts.
 
     Dead letters return to their queue. Select jobs by ID (- reads IDs from stdin) or with options; with options, prints
     how many jobs matched. Without --status, these are the dead jobs and the dead letters.

@@ -58,9 +58,9 @@ class Settings(TypedDict, total=False):
     require_lease_token: bool
     """Whether reports on a job need its `lease_token`."""
     lease_seconds: WholeSeconds
-    """How long jobs are leased that have no `lease_seconds` of their own."""
+    """The length of a lease, for jobs without their own `lease_seconds`."""
     max_attempts: int
-    """How often jobs may be handed out that have no `max_attempts` of their own."""
+    """The number of attempts, for jobs without their own `max_attempts`."""
     backoff: BackoffOptions
     """The wait after a failed attempt, for jobs without their own."""
     priorities: Mapping[str, int]
@@ -84,7 +84,7 @@ class Settings(TypedDict, total=False):
     key_rate_burst: int
     """`rate_burst` for each `limit_key`."""
     fairness_weights: Mapping[str, int]
-    """Jobs per turn, by `fairness_key`; 1 for other keys."""
+    """The share of each `fairness_key` in the jobs that are handed out; 1 for other keys."""
     ageing_seconds: Seconds
     """The priority of a waiting job improves by one per this many seconds. 0: never."""
     push_url: str
@@ -100,7 +100,7 @@ class Settings(TypedDict, total=False):
     expires_in_seconds: Seconds
     """How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit."""
     wait_seconds: Seconds
-    """How long a dequeue waits that does not say so; the client always does."""
+    """How long a dequeue without a `wait` waits for a job. The clients always send `wait`."""
     accept_late_conclude: bool
     """Whether a job can be concluded after its lease, until it is handed out again."""
     dead_letter_queue: str

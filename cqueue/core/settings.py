@@ -39,15 +39,11 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     require_lease_token: Annotated[bool, about("Whether reports on a job need its `lease_token`.")] = False
     lease_ms: Annotated[
         Amount,
-        about(
-            "How long jobs are leased that have no `lease_seconds` of their own.", limits.LEASE_MS_MAX // 1000, low=1
-        ),
+        about("The length of a lease, for jobs without their own `lease_seconds`.", limits.LEASE_MS_MAX // 1000, low=1),
     ] = limits.LEASE_MS_DEFAULT
     max_attempts: Annotated[
         Amount,
-        about(
-            "How often jobs may be handed out that have no `max_attempts` of their own.", limits.ATTEMPTS_MAX_MAX, low=1
-        ),
+        about("The number of attempts, for jobs without their own `max_attempts`.", limits.ATTEMPTS_MAX_MAX, low=1),
     ] = limits.ATTEMPTS_MAX_DEFAULT
     backoff: Annotated[Backoff, about("The wait after a failed attempt, for jobs without their own.")] = BACKOFF_DEFAULT
     priorities: Annotated[dict[str, Amount], about("Priorities by job type, for jobs without their own.")] = field(
@@ -68,7 +64,9 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     key_max_in_progress: Annotated[Amount, about("`max_in_progress` for each `limit_key`.")] = 0
     key_rate_milli: Annotated[Amount, about("`rate_per_second` for each `limit_key`.", RATE_MAX)] = 0
     key_rate_burst: Annotated[Burst, about("`rate_burst` for each `limit_key`.", RATE_MAX)] = 0
-    fairness_weights: Annotated[dict[str, Weight], about("Jobs per turn, by `fairness_key`; 1 for other keys.")] = {}
+    fairness_weights: Annotated[
+        dict[str, Weight], about("The share of each `fairness_key` in the jobs that are handed out; 1 for other keys.")
+    ] = {}
     ageing_ms: Annotated[
         Amount, about("The priority of a waiting job improves by one per this many seconds. 0: never.", 86_400)
     ] = 0
@@ -88,7 +86,9 @@ class QueueSettings(Struct, array_like=True, frozen=True):
             limits.DELAY_MS_MAX // 1000,
         ),
     ] = 0
-    wait_ms: Annotated[Amount, about("How long a dequeue waits that does not say so; the client always does.", 60)] = 0
+    wait_ms: Annotated[
+        Amount, about("How long a dequeue without a `wait` waits for a job. The clients always send `wait`.", 60)
+    ] = 0
     accept_late_conclude: Annotated[
         bool, about("Whether a job can be concluded after its lease, until it is handed out again.")
     ] = False

@@ -141,7 +141,7 @@ def memory_file() -> int:
 def shared_file(directory: str | None) -> tuple[IO[bytes], str]:
     """Create a temporary file, and return it with a path by which other processes of this user can open it.
 
-    On Linux the file has no name, and disappears with the processes that have it open (proc_pid_fd(5)). On macOS the
+    On Linux the file has no name, and disappears with the processes that have it open (proc(5)). On macOS the
     file has a name until it is closed, so a process that is killed leaves the file behind.
     """
     import tempfile  # noqa: PLC0415 - as above
@@ -159,7 +159,7 @@ def shared_file(directory: str | None) -> tuple[IO[bytes], str]:
 def path_of(descriptor: int) -> str:
     """The path of an open file, followed by " (deleted)" if the file has no name any more.
 
-    Source: proc_pid_fd(5); `F_GETPATH` in fcntl(2) of macOS.
+    Source: proc(5); `F_GETPATH` in fcntl(2) of macOS.
     """
     try:
         return os.readlink(f"/proc/self/fd/{descriptor}")  # noqa: PTH115 - called often

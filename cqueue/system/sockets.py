@@ -133,7 +133,7 @@ def bound_privately(listener: socket.socket) -> Iterator[str]:
     """Bind a Unix socket for this process and its forks; yields the path to which they connect.
 
     On Linux the socket's file is deleted at once, and the forks connect through a descriptor of the file
-    (proc_pid_fd(5)). So nothing is left behind, however the process ends. On macOS the file stays in a folder of this
+    (proc(5)). So nothing is left behind, however the process ends. On macOS the file stays in a folder of this
     user until the `with` statement ends, so a process that is killed leaves that folder behind.
 
     Raises:

@@ -88,13 +88,13 @@ export interface BackoffBody {
   jitter?: number;
 }
 
-/** The members of the new cluster, which must include this node; empty: this node alone. */
+/** The members of the new cluster, which must include this node. An empty list means this node alone. */
 export interface BootstrapBody {
   force: true;
   members?: string[];
 }
 
-/** The figures of the minute or half hour that begins at `at`. */
+/** The job counts and durations of the minute or half hour that begins at `at`. */
 export interface BucketAnswer {
   /** how many */
   enqueued: number;
@@ -124,10 +124,12 @@ export interface Change {
 }
 
 /**
- * One change of a job.
+ * One entry in the history of a job.
  *
- * event: what happened, such as `hand_out`. index: the log entry that made the change. attempt, lease_token,
- * consumer: of the hand-out that it belongs to. error: what the consumer reported.
+ * event: what happened, such as `hand_out`.
+ * index: the index of the log entry that made the change.
+ * attempt, lease_token, consumer: identify the attempt that the change belongs to.
+ * error: the error text that the consumer reported.
  */
 export interface ChangeAnswer {
   /** what happened */
@@ -210,14 +212,14 @@ export interface ClusterAnswer {
   last_term: number;
 }
 
-/** A node of another cluster. same_file: whether it had the same file when it was last connected. */
+/** A node of another cluster. same_file: whether it had this node's `--clusters` file when it was last connected. */
 export interface ClusterNodeAnswer {
   url: string;
   connected: boolean;
   same_file: boolean;
 }
 
-/** All clusters. cluster: that of this node; null: it answers alone. */
+/** All clusters. `cluster` names the cluster of the answering node, and is null if it runs without `--clusters`. */
 export interface ClustersAnswer {
   cluster: string | null;
   clusters: OneAnswer[];
@@ -252,9 +254,10 @@ export interface ConcludeManyBody {
 }
 
 /**
- * A consumer; name null: all that give no name. since: when it got the first of the jobs that it holds.
+ * The activity of one consumer. The entry whose `name` is null stands for all consumers without a name.
  *
- * waits_in: queues in which it waits for a job now.
+ * since: when the consumer got the oldest of the jobs that it holds.
+ * waits_in: the queues in which the consumer is waiting for a job.
  */
 export interface ConsumerAnswer {
   name: string | null;
@@ -272,12 +275,17 @@ export interface ConsumerAnswer {
   waits_in?: string[];
 }
 
-/** The consumers: those that have held a job for the longest time first, then those that wait for one. */
+/** The consumers, beginning with the one that has held a job longest. Consumers that wait for a job follow. */
 export interface ConsumersAnswer {
   consumers: ConsumerAnswer[];
 }
 
-/** What another cluster copies of a queue. settings: in an internal format. is_pushed: it has a push target. */
+/**
+ * The settings of a queue, for another cluster to copy.
+ *
+ * settings: the settings in an internal format.
+ * is_pushed: whether the queue has a push target.
+ */
 export interface CopyAnswer {
   settings: string;
   is_pushed: boolean;
@@ -290,7 +298,7 @@ export interface CountAnswer {
   next: string | null;
 }
 
-/** A cluster that a status is about. problem: why its queues are missing from the status. */
+/** A cluster that a status report covers. If its queues are missing from the report, `problem` says why. */
 export interface CoveredClusterAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   name: string;
@@ -391,9 +399,10 @@ export interface EnqueueBody {
 }
 
 /**
- * An enqueued job.
+ * The result of enqueueing one job.
  *
- * duplicate: nothing was added, as this job held the `unique_key`; replaced: it got the new payload and delay.
+ * duplicate: no job was added, because the existing job `id` held the `unique_key`.
+ * replaced: that existing job got the new payload and delay.
  */
 export interface EnqueuedAnswer {
   /** a job's id */
@@ -454,9 +463,12 @@ export interface EventAnswer {
 /**
  * Explains why a job is not running.
  *
- * reasons: such as `queue_paused`. until: when the reason ends by itself. ahead: how many jobs are handed out
- * before it. waits_for: the jobs that block it. unset_limit: the shared limit that it names, but that does not
- * exist: it limits nothing. children: how its children stand, if it has any.
+ * reasons: codes such as `queue_paused`.
+ * until: when the reason ends by itself.
+ * ahead: how many jobs will be handed out before this job.
+ * waits_for: the ids of the jobs that block this job.
+ * unset_limit: a shared limit that the job names, but that does not exist and so limits nothing.
+ * children: the numbers of the job's children by outcome, if it has children.
  */
 export interface ExplanationAnswer {
   /** a job's id */
@@ -539,10 +551,11 @@ export interface FailManyBody {
 }
 
 /**
- * The jobs whose last attempt failed with an error.
+ * The jobs whose latest attempt failed with one particular error.
  *
- * dead: those that are DEAD; dead_letters: those in a dead-letter queue. minutes: how many failed last in each minute
- * of the last hour. is_all: whether there are no older ones.
+ * dead, dead_letters: how many of these jobs are DEAD, and how many are in a dead-letter queue.
+ * minutes: for each minute of the last hour, how many of these jobs had their latest failure in that minute.
+ * is_all: false if the node ran out of time before it had examined the older jobs.
  */
 export interface FailedNowAnswer {
   tags?: Record<string, number>;
@@ -588,10 +601,12 @@ export interface FailingAnswer {
 }
 
 /**
- * Failed attempts of one type whose errors differ only in ids, numbers and other values.
+ * A group of failed attempts of one job type, whose errors differ only in ids, numbers and other values.
  *
- * error: the line that names the newest one. dead: how many left their job dead. jobs: ids of the newest ones. now: if
- * requested.
+ * error: the main line of the newest error.
+ * dead: how many of the attempts left their job dead.
+ * jobs: the ids of the jobs that failed most recently.
+ * now: the jobs whose latest attempt has this error, if the request asked for them.
  */
 export interface FailureAnswer {
   /** of a group of failures */
@@ -613,7 +628,7 @@ export interface FailureAnswer {
   now?: FailedNowAnswer;
 }
 
-/** One page of failures. next: the cursor of the next page; null: this is the last one. */
+/** One page of failures. `next` is the cursor of the next page, or null on the last page. */
 export interface FailuresAnswer {
   failures: FailureAnswer[];
   next: string | null;
@@ -675,9 +690,9 @@ export interface FilteredAnswer {
 }
 
 /**
- * Jobs that are connected as dependents or children, by ascending id.
+ * The jobs that are connected to the job `id` as dependencies or children, by ascending id.
  *
- * id: of the job that was asked for. complete: there are no further jobs.
+ * `complete` is false if there are more connected jobs than `jobs` lists.
  */
 export interface GraphAnswer {
   /** a job's id */
@@ -785,7 +800,7 @@ export interface JobsAnswer {
   jobs: JobAnswer[];
 }
 
-/** The latest job of a schedule. slot_at: the slot that it is for, unless it was started by hand. */
+/** The latest job of a schedule. `slot_at` is its scheduled time, which a job started by hand lacks. */
 export interface LastAnswer {
   /** a job's id */
   id: number;
@@ -794,10 +809,10 @@ export interface LastAnswer {
 }
 
 /**
- * The unfinished jobs in the queues of a dequeue.
+ * The numbers of unfinished jobs in the queues that a dequeue would take jobs from.
  *
- * ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
- * queues. The other numbers are those of all jobs in the queues.
+ * `ready` counts the QUEUED jobs that match the dequeue's types and tags, even if a limit holds them back. `paused`
+ * counts such jobs in paused queues. The other fields count jobs whatever their types and tags.
  */
 export interface LeftAnswer {
   /** how many */
@@ -813,10 +828,11 @@ export interface LeftAnswer {
 }
 
 /**
- * A limit that jobs of several queues share, in units.
+ * A concurrency and rate limit that jobs of several queues share. Each job uses `limit_weight` units of it.
  *
- * in_use: units of the jobs in progress. waiting_until: when its rate allows the next unit; null: now. unset: only
- * in lists: jobs name this limit, but it does not exist, and so limits nothing.
+ * in_use: the units that jobs in progress use.
+ * waiting_until: when the rate allows the next unit, or null if it does so now.
+ * unset: jobs name this limit, but it does not exist and so limits nothing. Only lists show such limits.
  */
 export interface LimitAnswer {
   /** of a limit that jobs of several queues share */
@@ -844,7 +860,7 @@ export interface LimitBody {
   rate_burst?: number;
 }
 
-/** One page of shared limits by name. next: the cursor of the next page; null: this is the last one. */
+/** One page of shared limits by name. `next` is the cursor of the next page, or null on the last page. */
 export interface LimitsAnswer {
   limits: LimitAnswer[];
   next: string | null;
@@ -859,7 +875,7 @@ export interface LineAnswer {
   text: string;
 }
 
-/** The newest lines of a job's log, oldest first. forgotten: how many older ones are no longer kept. */
+/** The newest lines of a job's log, oldest first. `forgotten` counts older lines that are no longer kept. */
 export interface LogAnswer {
   lines: LineAnswer[];
   /** how many */
@@ -885,7 +901,7 @@ export interface MemberDigest {
   digest: string;
 }
 
-/** A limit of the cluster or node of which at least 80 % are used. When all is used, requests are refused. */
+/** A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused. */
 export interface NearLimitAnswer {
   /** which limit; docs/operations.md lists them */
   limit: string;
@@ -898,9 +914,11 @@ export interface NearLimitAnswer {
 }
 
 /**
- * One job of a graph. depends_on: the jobs that it depends on, also those that are no longer kept.
+ * One job in a graph of related jobs.
  *
- * parent_id: the job whose child it is. children: how its own children stand, if it has any.
+ * depends_on: the ids of the jobs that this job depends on, including deleted jobs.
+ * parent_id: for a child job, the id of the job that spawned it.
+ * children: the numbers of this job's own children by outcome, if it has children.
  */
 export interface NodeAnswer {
   /** a job's id */
@@ -935,7 +953,12 @@ export interface NothingManyBody {
   after?: number;
 }
 
-/** A cluster. problem: why it cannot serve; null: it can. nodes: none for the cluster of this node. */
+/**
+ * The state of one of several clusters.
+ *
+ * problem: why the cluster cannot serve requests, or null if it can.
+ * nodes: the cluster's nodes. The list is empty for the cluster of the answering node.
+ */
 export interface OneAnswer {
   name: string;
   number: number;
@@ -943,17 +966,18 @@ export interface OneAnswer {
   nodes: ClusterNodeAnswer[];
 }
 
-/** The members and the leader after a change. */
+/** The members and the leader after a change of membership or leadership. */
 export interface Ordered {
   members: string[];
   leader: string | null;
 }
 
 /**
- * One page of jobs. next: the cursor of the next page; null: this is the last one.
+ * One page of jobs. `next` is the cursor of the next page, or null on the last page.
  *
- * gone: in a list of parents, the ids of all that are no longer kept; in a list of children, those that would be on
- * this page. unfinished: in a list of children, how many of them all are still to end.
+ * gone: the ids of deleted jobs. A list of parents names all deleted parents; a list of children names the deleted
+ *     children that would be on this page.
+ * unfinished: in a list of children, how many children on all pages have not ended yet.
  */
 export interface PageAnswer {
   jobs: JobAnswer[];
@@ -1063,7 +1087,7 @@ export interface PurgeQueueBody {
   force?: boolean;
 }
 
-/** The state of a queue's push target: whether it takes jobs, or what stops it. until: when jobs are sent again. */
+/** Whether the URL that a queue pushes its jobs to accepts them. `until` is when paused pushes resume. */
 export interface PushAnswer {
   state: "backing_off" | "failing" | "refused" | "taking";
   /** RFC 3339 */
@@ -1075,11 +1099,15 @@ export interface PushAnswer {
 }
 
 /**
- * A queue.
+ * A queue with its settings and statistics.
  *
- * jobs: their number by status. depth: waiting jobs: QUEUED, SCHEDULED and BLOCKED. totals: counters of events,
- * since the queue exists; rates: the same per second, over the last minute or two. oldest_created_at: when its oldest
- * QUEUED job was created; oldest_age_seconds: how long one has been QUEUED. push: the state of its push target.
+ * jobs: the number of jobs by status.
+ * depth: the number of waiting jobs, which are QUEUED, SCHEDULED or BLOCKED.
+ * totals: event counters since the queue was created.
+ * rates: those events per second, over the last minute or two.
+ * oldest_created_at: when the oldest QUEUED job was created.
+ * oldest_age_seconds: how long the longest-waiting job has been QUEUED.
+ * push: the state of the URL that the queue pushes its jobs to.
  */
 export interface QueueAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
@@ -1105,9 +1133,9 @@ export interface QueueBody {
   paused?: boolean;
   /** Whether reports on a job need its `lease_token`. */
   require_lease_token?: boolean;
-  /** How long jobs are leased that have no `lease_seconds` of their own. */
+  /** The length of a lease, for jobs without their own `lease_seconds`. */
   lease_seconds?: number;
-  /** How often jobs may be handed out that have no `max_attempts` of their own. */
+  /** The number of attempts, for jobs without their own `max_attempts`. */
   max_attempts?: number;
   backoff?: BackoffBody;
   /** Priorities by job type, for jobs without their own. */
@@ -1130,7 +1158,7 @@ export interface QueueBody {
   key_rate_per_second?: number;
   /** `rate_burst` for each `limit_key`. */
   key_rate_burst?: number;
-  /** Jobs per turn, by `fairness_key`; 1 for other keys. */
+  /** The share of each `fairness_key` in the jobs that are handed out; 1 for other keys. */
   fairness_weights?: Record<string, number>;
   /** The priority of a waiting job improves by one per this many seconds. 0: never. */
   ageing_seconds?: number;
@@ -1146,7 +1174,7 @@ export interface QueueBody {
   delay_seconds?: number;
   /** How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit. */
   expires_in_seconds?: number;
-  /** How long a dequeue waits that does not say so; the client always does. */
+  /** How long a dequeue without a `wait` waits for a job. The clients always send `wait`. */
   wait_seconds?: number;
   /** Whether a job can be concluded after its lease, until it is handed out again. */
   accept_late_conclude?: boolean;
@@ -1156,7 +1184,7 @@ export interface QueueBody {
   labels?: Record<string, string | null>;
 }
 
-/** One page of queues by name. next: the cursor of the next page; null: this is the last one. */
+/** One page of queues by name. `next` is the cursor of the next page, or null on the last page. */
 export interface QueuesAnswer {
   queues: QueueAnswer[];
   next: string | null;
@@ -1262,7 +1290,11 @@ export interface ResultsAnswer {
   results: ResultAnswer[];
 }
 
-/** A schedule. next: the upcoming slots: ten, or one in a list; none while it is paused. */
+/**
+ * A schedule, which enqueues a job at recurring times.
+ *
+ * `next` has the next ten times, or only one in a list of schedules. It is empty while the schedule is paused.
+ */
 export interface ScheduleAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   name: string;
@@ -1298,7 +1330,7 @@ export interface ScheduleBody {
   overlap?: "start" | "skip" | "replace";
 }
 
-/** One page of schedules by name. next: the cursor of the next page; null: this is the last one. */
+/** One page of schedules by name. `next` is the cursor of the next page, or null on the last page. */
 export interface SchedulesAnswer {
   schedules: ScheduleAnswer[];
   next: string | null;
@@ -1330,9 +1362,9 @@ export interface SeriesAnswer {
 export interface SettingsAnswer {
   /** Whether reports on a job need its `lease_token`. */
   require_lease_token: boolean;
-  /** How long jobs are leased that have no `lease_seconds` of their own. */
+  /** The length of a lease, for jobs without their own `lease_seconds`. */
   lease_seconds: number;
-  /** How often jobs may be handed out that have no `max_attempts` of their own. */
+  /** The number of attempts, for jobs without their own `max_attempts`. */
   max_attempts: number;
   backoff: BackoffAnswer;
   /** Priorities by job type, for jobs without their own. */
@@ -1355,7 +1387,7 @@ export interface SettingsAnswer {
   key_rate_per_second: number;
   /** `rate_burst` for each `limit_key`. */
   key_rate_burst: number;
-  /** Jobs per turn, by `fairness_key`; 1 for other keys. */
+  /** The share of each `fairness_key` in the jobs that are handed out; 1 for other keys. */
   fairness_weights: Record<string, number>;
   /** The priority of a waiting job improves by one per this many seconds. 0: never. */
   ageing_seconds: number;
@@ -1369,7 +1401,7 @@ export interface SettingsAnswer {
   delay_seconds: number;
   /** How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit. */
   expires_in_seconds: number;
-  /** How long a dequeue waits that does not say so; the client always does. */
+  /** How long a dequeue without a `wait` waits for a job. The clients always send `wait`. */
   wait_seconds: number;
   /** Whether a job can be concluded after its lease, until it is handed out again. */
   accept_late_conclude: boolean;
@@ -1380,9 +1412,9 @@ export interface SettingsAnswer {
 }
 
 /**
- * A slot for which no job was enqueued, because it was missed, or an earlier job was unfinished.
+ * A scheduled time that got no job, because the time was missed or an earlier job was unfinished.
  *
- * duplicate: that job had the unique key; otherwise it was the last one of the schedule.
+ * If `duplicate` is true, the earlier job held the unique key. Otherwise it was the schedule's previous job.
  */
 export interface SkippedAnswer {
   /** the slot of its schedule that it is for (RFC 3339) */
@@ -1394,8 +1426,9 @@ export interface SkippedAnswer {
 /**
  * Numbers of jobs, by status, and by queue and status.
  *
- * totals: counters of events, summed over the existing queues. oldest_created_at: when the oldest QUEUED job was
- * created. oldest_ready_at: since when a job has been QUEUED; a delay or backoff before that does not count.
+ * totals: event counters, summed over the existing queues.
+ * oldest_created_at: when the oldest QUEUED job was created.
+ * oldest_ready_at: since when the longest-waiting job has been QUEUED; an earlier delay or backoff does not count.
  */
 export interface StatsAnswer {
   /** by status */
@@ -1412,11 +1445,14 @@ export interface StatsAnswer {
 }
 
 /**
- * Queues that fail, the worst first, and others that need attention.
+ * The queues that are failing, the worst first, and other queues that need attention.
  *
- * total: number of all queues. limits: those that are reached or near, the fullest first. refused: the code
- * with which a limit has refused a request in the last ten seconds. clusters: with several, those that the report is
- * about. dead_letters: the waiting ones in the first of them. is_partial: there may be more dead jobs than counted.
+ * total: the number of all queues.
+ * limits: the capacity limits that are reached or nearly reached, the fullest first.
+ * refused: the error code, if a limit has refused a request in the last ten seconds.
+ * clusters: the clusters that the report covers, if there are several.
+ * dead_letters: how many jobs wait in dead-letter queues; with several clusters, only in the first cluster.
+ * is_partial: the node did not examine all jobs, so there may be more dead jobs than reported.
  */
 export interface StatusAnswer {
   failing: FailingAnswer[];
@@ -1432,7 +1468,7 @@ export interface StatusAnswer {
   is_partial?: boolean;
 }
 
-/** A named value that a job keeps, so that its next consumer goes on from there. */
+/** A named checkpoint stored with a job, from which the job's next consumer continues. */
 export interface StepAnswer {
   /** the name of a step, from its second outcome on with `#` and a number */
   name: string;
@@ -1455,7 +1491,7 @@ export interface StepBody {
   value: Json;
 }
 
-/** The error of a step, after which the consumer went on. */
+/** An error that one step of a job raised, and after which the consumer continued the job. */
 export interface StepErrorAnswer {
   /** the name of a step */
   name: string;
@@ -1482,9 +1518,9 @@ export interface StepErrorBody {
 }
 
 /**
- * How the children of a job stand. Those that are no longer kept count only for `total`.
+ * The numbers of a job's children, by outcome. Deleted children count only toward `total`.
  *
- * first_failed: the ids of the first ten that have failed.
+ * `first_failed` has the ids of the first ten failed children.
  */
 export interface TallyAnswer {
   /** how many */
@@ -1590,7 +1626,7 @@ export interface TimesAnswer {
   p95: number;
 }
 
-/** The member that becomes leader; null: any other member that can. */
+/** The member that is to become the leader. With null, any other member that is able to lead is chosen. */
 export interface TransferBody {
   to?: string | null;
 }
@@ -1616,12 +1652,12 @@ export interface Verdict {
   members: MemberDigest[];
 }
 
-/** wait: seconds that the nodes have to compute their digests; may be fractional. */
+/** A request to compare the members' states. wait: seconds they have to compute their digests; may be fractional. */
 export interface VerifyBody {
   wait?: number;
 }
 
-/** A sleep, or a wait for an answer, that has begun and not ended. */
+/** A job's current sleep, or its current wait for an answer from outside. */
 export interface WaitAnswer {
   names: string[];
   /** RFC 3339 */
@@ -1691,7 +1727,7 @@ export interface Routes {
     body: BootstrapBody;
     answer: Ordered;
   };
-  /** Adds a running node. */
+  /** Adds a running node to the cluster as a member. */
   "POST /cluster/members": {
     parameters: Record<string, never>;
     body: AddBody;
@@ -1703,7 +1739,7 @@ export interface Routes {
     body: undefined;
     answer: Ordered;
   };
-  /** Moves leadership. */
+  /** Transfers the leadership to another member. */
   "POST /cluster/transfer": {
     parameters: Record<string, never>;
     body: TransferBody;
@@ -2057,7 +2093,7 @@ export interface Routes {
     body: NothingBody;
     answer: QueueAnswer;
   };
-  /** Whether this node can serve. */
+  /** Whether this node is ready to serve requests. */
   "GET /readyz": {
     parameters: Record<string, never>;
     body: undefined;

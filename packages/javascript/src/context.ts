@@ -171,7 +171,7 @@ export class Context<Jobs = Undeclared> {
   }
 
   /**
-   * Add up to 10,000 children once in the life of the job, and give their results in the same order. Until all have
+   * Add up to 10,000 children, each of them once, and give their results in the same order. Until all have
    * ended, the job waits without a worker: the handler goes no further, and is called again.
    *
    * Throws `ChildrenFailed` if some have ended without a result. returnErrors: the list has a `ChildFailed` for those.
