@@ -108,7 +108,7 @@ def _snapshots(nodes: list[Server], slices: int, slice_s: float) -> list[Figure]
     while_made = max((found for found in rounds if found.while_made), default=_Round())
     otherwise = max((found for found in rounds if not found.while_made), default=_Round())
     return [
-        scale.at_most("longest round while a snapshot was made", while_made.ms, "ms", STALL_MS_MAX),
+        scale.at_most("longest iteration while a snapshot was made", while_made.ms, "ms", STALL_MS_MAX),
         Figure("CPU time of it", while_made.cpu_ms, "ms"),
         Figure("longest other round", otherwise.ms, "ms"),
         Figure("CPU time of it", otherwise.cpu_ms, "ms"),

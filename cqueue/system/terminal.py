@@ -30,6 +30,11 @@ def use_utf8() -> None:
                 stream.reconfigure(encoding=encoding, errors=stream.errors)
 
 
+def utf8_variables() -> dict[str, str]:
+    """The variables that make a child in Python use UTF-8 for its pipes. Only Windows has another default."""
+    return {"PYTHONIOENCODING": "utf-8"} if sys.platform == "win32" else {}
+
+
 def is_closed_pipe(error: OSError) -> bool:
     """Whether a write has failed because the reader of a pipe has left. Windows may report that as EINVAL."""
     if sys.platform == "win32" and error.errno == errno.EINVAL and error.filename is None:

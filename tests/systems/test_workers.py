@@ -76,3 +76,6 @@ def test_commands_read_and_write_utf8(machine: Machine, client: Client) -> None:
     assert client.dequeue().payload == TEXT
     job_id = machine.cqueue("enqueue", "-", stdin=json.dumps(TEXT, ensure_ascii=False)).strip()
     assert TEXT in machine.cqueue("show", job_id)
+    echo = "import json, sys; print(json.load(sys.stdin).upper())"
+    machine.cqueue("work", "--until-empty", "--", sys.executable, "-c", echo)
+    assert client.result(int(job_id)).strip() == TEXT.upper()

@@ -416,7 +416,10 @@ def store_result(trial: Record, name: str, result: Step) -> None:
 
 
 def store_error(state: State, job: Record, trial: Record, error: StepError) -> Step | None:
-    """Store a step's error in `trial`, replacing its previous error. An error without a value only removes that one."""
+    """Replace the stored error of a step, or remove it if the new error has no value.
+
+    trial: the draft of `job` that receives the change.
+    """
     if error.value is None:
         steps.put(trial, error.name, None)
         return None

@@ -11,7 +11,16 @@ export function identify(kind: abstract new (...args: never[]) => Error, name: s
   const mark = Symbol.for(`cqueue.${name}`);
   Object.defineProperties(kind.prototype, {
     [mark]: { value: true },
-    name: { value: name, writable: true, configurable: true },
+    // The errors of a program's subclass have the name of that subclass, unless the program sets another name.
+    name: {
+      configurable: true,
+      get(this: Error) {
+        return classNameOf(this.constructor);
+      },
+      set(this: Error, value: string) {
+        Object.defineProperty(this, "name", { value, writable: true, enumerable: true, configurable: true });
+      },
+    },
   });
   Object.defineProperties(kind, {
     [NAME]: { value: name },
