@@ -24,6 +24,8 @@ CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
 
 _OK: Final = 200
+_WAIT_S_MAX: Final = 1_000_000
+"""A socket accepts no infinite time limit."""
 _ARRIVED_S: Final = 0.05
 """How long to wait for a response after the request could not be sent to its end."""
 
@@ -44,7 +46,7 @@ class Connection:
         self.responses.begin()
         try:
             if answer_s != self._answer_s:
-                self.socket.settimeout(answer_s)
+                self.socket.settimeout(min(answer_s, _WAIT_S_MAX))
                 self._answer_s = answer_s
             for start in range(0, len(data), PIECE_BYTES):
                 self.socket.sendall(data[start : start + PIECE_BYTES])

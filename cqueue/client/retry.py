@@ -30,7 +30,7 @@ from cqueue import logs
 from cqueue.addresses import NODE_VARIABLE
 from cqueue.client.connections import call_after_fork
 from cqueue.client.request import Request, RetryMode, Seconds, seconds_of
-from cqueue.client.sessions import KEY, Session
+from cqueue.client.sessions import KEY, Session, quoted
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 # -- errors -----------------------------------------------------------------------------------------
@@ -404,7 +404,7 @@ class RetryPolicy:
         if consumer is not None:
             headers["Consumer-Id"] = consumer
         if call.key is not None:
-            headers[KEY] = f'"{call.key}"'
+            headers[KEY] = quoted(call.key)
         return headers
 
 

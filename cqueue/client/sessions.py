@@ -10,6 +10,7 @@ the sessions of its callers apart, and does not mind gaps in their numbers.
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections import deque
 from typing import Final
@@ -22,6 +23,17 @@ IDLE_S_MAX: Final = 5.0
 serverless platforms, and its copies must not send the same keys."""
 IDLE_SESSIONS_MAX: Final = 1_000
 """The most idle sessions to keep. Beyond this number, the session that was idle longest is dropped."""
+
+
+def quoted(key: object) -> str:
+    """A caller's own key as the value of `Idempotency-Key`, which is a string of RFC 8941, 3.3.3."""
+    escaped = str(key).replace("\\", "\\\\").replace('"', '\\"')
+    return f'"{escaped}"'
+
+
+def unquoted(value: str) -> str:
+    """The key in a value of `Idempotency-Key`."""
+    return re.sub(r"\\(.)", r"\1", value[1:-1])
 
 
 class Session:

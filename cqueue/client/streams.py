@@ -38,7 +38,7 @@ from cqueue.client.retry import (
     Send,
     SendOutcome,
 )
-from cqueue.client.sessions import AWAITED, KEY
+from cqueue.client.sessions import AWAITED, KEY, unquoted
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
@@ -274,7 +274,7 @@ class StreamProtocol:
         verb = send.target.rpartition("/")[2]
         message = _Message(verb, self._last_id, Raw(send.body or b"{}"))
         if KEY in send.headers:
-            message.key = send.headers[KEY].strip('"')
+            message.key = unquoted(send.headers[KEY])
         if AWAITED in send.headers and self._takes_awaited:
             message.awaited = int(send.headers[AWAITED])
         self.answers[self._last_id] = None

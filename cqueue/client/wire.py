@@ -77,7 +77,9 @@ def encode_request(request: Send, address: Address) -> bytes:
     if body is not None or method not in _WITHOUT_BODY:
         own += f"Content-Length: {len(body or b'')}\r\n"
     login = "" if "Authorization" in headers else address.login
-    return f"{method} {target} HTTP/1.1\r\n{address.lines}{login}{own}\r\n".encode() + (body or b"")
+    head = f"{method} {target} HTTP/1.1\r\n{address.lines}{login}{own}\r\n"
+    # The node refuses a header with a surrogate. An error of the encoding would show the token.
+    return head.encode(errors="surrogatepass") + (body or b"")
 
 
 class Responses:

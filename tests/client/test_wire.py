@@ -13,9 +13,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from cqueue import Client
 from cqueue.client import async_http, blocking_http, wire
 from cqueue.client.connections import Tls
 from cqueue.client.retry import Lost, Response, Send, SendOutcome
+from cqueue.testing import LocalQueue
 
 OK = b"HTTP/1.1 200 OK\r\n"
 WHOLE = OK + b"Content-Length: 2\r\n\r\n{}"
@@ -157,3 +159,10 @@ def test_a_name_and_a_password_in_the_address_are_for_a_proxy() -> None:
     lines = wire.encode_request(request, address).split(b"\r\n")
     assert address[:3] == ("::1", 443, True)
     assert {b"Host: [::1]", b"Authorization: Basic YW5uOnNlQGNyZXQ="} <= set(lines)
+
+
+@pytest.mark.parametrize("key", ["DOMAIN\\user-17", '{"order":17}'])
+def test_a_key_may_have_quotes_and_backslashes(cqueue_queue: LocalQueue, key: str) -> None:
+    """It is the same key over HTTP and on a stream."""
+    with Client(cqueue_queue.address) as client, client.stream(credit=0) as stream:
+        assert client.enqueue(key=key).id == stream.enqueue(key=key).id
