@@ -94,10 +94,10 @@ def test_an_undecodable_payload_does_not_affect_other_schedules(cqueue_queue: Lo
     assert bytes(q.set_schedule("c", every_seconds=60, job={"payload": odd.job["payload"]}).job["payload"]) == b"1e400"
 
 
-def test_a_page_of_children_still_says_how_many_are_unfinished(q: LocalQueue) -> None:
+def test_a_page_of_children_still_says_how_many_are_unfinished(cqueue_queue: LocalQueue) -> None:
     """Otherwise their parent would go on before they have ended."""
-    q.enqueue()
-    parent = q.dequeue()
+    cqueue_queue.enqueue()
+    parent = cqueue_queue.dequeue()
     assert parent is not None
-    q.progress(parent, enqueue=[{"payload": msgspec.Raw(b"1e400")}], children="parts")
-    assert q.children(parent, "parts").unfinished == 1
+    cqueue_queue.progress(parent, enqueue=[{"payload": msgspec.Raw(b"1e400")}], children="parts")
+    assert cqueue_queue.children(parent, "parts").unfinished == 1
