@@ -261,3 +261,30 @@ def test_handlers_that_wake_at_the_same_time_can_stop_their_worker(run: Run) -> 
         const handle = async () => { await pause(20); await worker.stop(); return "stopped"; };
         show(await outcomesOf([handle, handle, handle], worker));
     """) == [["stopped"] * 3]
+
+
+def test_steps_that_come_after_the_end_of_their_handler_release_a_lock(run: Run) -> None:
+    """Another job waits for the same lock."""
+    [(failed, other)] = run("""
+        let last = Promise.resolve();
+        const locked = (act) => { const own = last.then(act); last = own.catch(() => pause(20)); return own; };
+        show(await outcomesOf([
+          (context) => Promise.all(["a", "b", "c"].map((name) => locked(() => context.step(name, fail(name))))),
+          () => pause(1).then(() => locked(() => "done")),
+        ]));
+    """)
+    assert (failed.splitlines()[0], other) == ("Error: a", "done")
+
+
+def test_a_handler_cannot_confuse_its_worker(run: Run) -> None:
+    """Neither by changing its job, nor by a step from a timer of an earlier step, nor by an async `retryIf`."""
+    [(changed, later, refused)] = run("""
+        show(await outcomesOf([
+          (context, job) => (job.id = "its own"),
+          (context) => new Promise((resolve) => {
+            context.step("a", () => void setTimeout(() => resolve(context.step("b", () => "later"))));
+          }),
+          (context) => context.step("a", fail("step"), { maxAttempts: 2, retryIf: async () => false }),
+        ]));
+    """)
+    assert (changed, later, "retryIf: expected a function that is not async" in refused) == ("its own", "later", True)

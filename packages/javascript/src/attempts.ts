@@ -4,9 +4,15 @@ import type { Context } from "./context.js";
 import { Cancelled, Dead } from "./errors.js";
 import type { Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
+import { causesOf } from "./step-errors.js";
+
+/** What names a job in a report. */
+export type Lease = Pick<Job, "id" | "lease_token">;
 
 /** A job that the worker has leased. */
 export class Attempt {
+  /** A copy, because a handler may change its job. */
+  readonly lease: Lease;
   /** When its lease was last extended. */
   extendedMs: number;
   isExtending = false;
@@ -29,6 +35,7 @@ export class Attempt {
     readonly takenMs: number,
   ) {
     this.extendedMs = takenMs;
+    this.lease = { id: job.id, lease_token: job.lease_token! };
   }
 }
 
@@ -53,6 +60,7 @@ export function leavable(attempt: Attempt, call: () => unknown): () => Promise<u
 
 /** Whether an error comes from an aborted signal. axios has a name of its own, and other libraries wrap the reason. */
 export function isAbort(error: unknown): boolean {
-  const { name, cause } = Object(error) as Partial<Error>;
-  return name === "AbortError" || name === "CanceledError" || (cause instanceof Cancelled && !(error instanceof Dead));
+  const { name } = Object(error) as Partial<Error>;
+  const isCaused = [...causesOf(error)].some((cause) => cause instanceof Cancelled);
+  return name === "AbortError" || name === "CanceledError" || (isCaused && !(error instanceof Dead));
 }

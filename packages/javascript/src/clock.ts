@@ -3,6 +3,7 @@
  * must batches, retries and leases. Fake timers replace the globals, and some the exports of `node:timers`, so the
  * functions are taken from their module once, when the package loads.
  */
+import { setMaxListeners } from "node:events";
 import { performance } from "node:perf_hooks";
 import * as timers from "node:timers";
 
@@ -32,6 +33,17 @@ export function sleep(ms: number, { signal, ref = true }: { signal?: AbortSignal
     if (!ref) timer.unref();
     signal?.addEventListener("abort", end);
   });
+}
+
+/** A controller whose signal any number of requests and waits may use at a time, without a warning of Node.js. */
+export function sharedController(): AbortController {
+  const controller = new AbortController();
+  try {
+    setMaxListeners(0, controller.signal);
+  } catch {
+    // In a test with jsdom, the signal is not one of Node.js, and has no limit.
+  }
+  return controller;
 }
 
 /** The fake timers of Sinon, on which Jest and Vitest build, may be there first. Their clock keeps the originals. */

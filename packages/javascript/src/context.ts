@@ -14,6 +14,7 @@ import {
   wholeBetween,
 } from "./checks.js";
 import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
+import { sharedController } from "./clock.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
@@ -40,7 +41,11 @@ export interface Host extends StepHost {
 
 const UNITS = { days: 86_400, hours: 3_600, minutes: 60, seconds: 1 };
 const WAIT_OPTIONS = new Set(["timeoutSeconds", "parse"]);
-const STEP_RULES = { maxAttempts: wholeBetween(1, Infinity), backoff: OBJECT, retryIf: FUNCTION, parse: FUNCTION };
+const PREDICATE: Rule = {
+  expected: "a function that is not async",
+  fits: (value) => FUNCTION.fits(value) && !types.isAsyncFunction(value),
+};
+const STEP_RULES = { maxAttempts: wholeBetween(1, Infinity), backoff: OBJECT, retryIf: PREDICATE, parse: FUNCTION };
 const BACKOFF_RULES: Record<string, Rule> = {
   kind: { expected: "fixed, linear or exponential", fits: (kind) => /^(fixed|linear|exponential)$/.test(String(kind)) },
   seconds: between(0, SECONDS_MAX),
@@ -79,7 +84,7 @@ export class Context<Jobs = Undeclared> {
   /** Aborted when the handler has to stop. Pass it to `fetch` and others. */
   get signal(): AbortSignal {
     // Made on demand: few handlers use it.
-    this.#controller ??= new AbortController();
+    this.#controller ??= sharedController();
     if (this.#reason) this.#controller.abort(new Cancelled(this.#reason));
     return this.#controller.signal;
   }

@@ -1,5 +1,6 @@
 /** `Reports`: sends what a worker has to say about its jobs, in few requests, also to nodes of older versions. */
 import type { DequeueBody, ResultAnswer, WaitBody } from "./api.js";
+import type { Lease } from "./attempts.js";
 import { Batcher } from "./batcher.js";
 import type { Client } from "./client.js";
 import { now, sleep } from "./clock.js";
@@ -47,12 +48,12 @@ export class Reports {
   }
 
   /** Send a report on a job that the worker keeps, for a few seconds. */
-  send(job: Job, verb: "extend" | "progress", fields: object): Promise<ResultAnswer> {
+  send(job: Lease, verb: "extend" | "progress", fields: object): Promise<ResultAnswer> {
     return this.#batcher.add(groupOf(job, verb, fields), jsonOf(job, fields));
   }
 
   /** Send the outcome of an attempt until a node has taken or refused it. Conclusions take the next jobs, too. */
-  async deliver(job: Job, verb: "conclude" | "fail" | "release", fields: object): Promise<ResultAnswer> {
+  async deliver(job: Lease, verb: "conclude" | "fail" | "release", fields: object): Promise<ResultAnswer> {
     const json = jsonOf(job, fields);
     const group = groupOf(job, verb, fields);
     // An outcome that has failed leaves the group of the new ones, so that it cannot hold them up.
@@ -101,11 +102,11 @@ export class Reports {
 }
 
 /** Reports share a request if they have the same verb, cluster and version. */
-function groupOf({ id }: Job, verb: string, fields: object): string {
+function groupOf({ id }: Lease, verb: string, fields: object): string {
   return `${verb} ${Math.floor(id / IDS_EACH)} ${isNewer(fields) ? NEWER : "any"}`;
 }
 
-function jsonOf({ id, lease_token }: Job, fields: object): string {
+function jsonOf({ id, lease_token }: Lease, fields: object): string {
   return encode({ id, lease_token, ...fields });
 }
 

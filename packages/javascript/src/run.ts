@@ -1,11 +1,10 @@
 /** `Run`: one call of `worker.run`. It takes jobs, calls their handlers, keeps their leases, and stops. */
 import { AsyncResource } from "node:async_hooks";
-import { setMaxListeners } from "node:events";
 import type { DequeueBody, LeftAnswer, ProgressBody, WaitBody } from "./api.js";
 import { Attempt, hasExpired, isAbort, leavable } from "./attempts.js";
 import { gather } from "./children.js";
 import type { Client } from "./client.js";
-import { clearInterval, clearTimeout, now, setInterval, setTimeout, sleep } from "./clock.js";
+import { clearInterval, clearTimeout, now, setInterval, setTimeout, sharedController, sleep } from "./clock.js";
 import { Context, type Host } from "./context.js";
 import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
 import { Cancelled, CqueueError, Dead, Refused, Retry } from "./errors.js";
@@ -84,7 +83,7 @@ export class Run {
   #turnMs: number | undefined;
   readonly #stopping = new AbortController();
   /** Ends reports that no node has taken. */
-  readonly #closing = new AbortController();
+  readonly #closing = sharedController();
   /** What waits for a change. */
   readonly #waiters = new Set<() => void>();
   #watchedMs = 0;
@@ -99,11 +98,6 @@ export class Run {
     this.#plan = plan;
     this.#client = plan.client;
     const { signal } = this.#closing;
-    try {
-      setMaxListeners(0, signal); // each request under way listens
-    } catch {
-      // In a test with jsdom, the signal is not one of Node.js, and has no limit.
-    }
     this.#reports = new Reports(plan.client, signal, {
       log: (event, fields) => this.#log(event, fields),
       takes: () => this.#takes(),
@@ -374,7 +368,7 @@ export class Run {
     try {
       const reported = this.#tellProgress(attempt);
       if (reported) await reported; // a job that has ended takes no progress
-      const { code } = await this.#reports.deliver(attempt.job, verb, fields); // takes the next jobs, too
+      const { code } = await this.#reports.deliver(attempt.lease, verb, fields); // takes the next jobs, too
       if (code && verb !== "release") this.#log("job_not_settled", { id: attempt.job.id, code });
     } catch (error) {
       if (this.#closing.signal.aborted) return;
@@ -408,7 +402,7 @@ export class Run {
     attempt.isConcluding = true;
     try {
       await this.#insist(attempt.job, "conclude_failed", (signal) =>
-        this.#client.bring(attempt.job, "conclude", fields, jobs, signal),
+        this.#client.bring(attempt.lease, "conclude", fields, jobs, signal),
       );
     } catch (error) {
       throw error instanceof Cancelled
@@ -461,7 +455,7 @@ export class Run {
   /** Send a report on a job that the worker keeps. Returns whether the queue has answered. */
   async #tell(attempt: Attempt, verb: "extend" | "progress", fields: object): Promise<boolean> {
     try {
-      const { code, cancel_requested } = await this.#reports.send(attempt.job, verb, fields);
+      const { code, cancel_requested } = await this.#reports.send(attempt.lease, verb, fields);
       if (code) this.#lose(attempt, code);
       else if (cancel_requested) attempt.context.stop("cancelled");
       return true;
@@ -486,10 +480,10 @@ export class Run {
     while (attempt && !attempt.hasEnded) {
       try {
         const { code, cancel_requested } = await this.#reports
-          .send(attempt.job, "progress", report)
+          .send(attempt.lease, "progress", report)
           .catch((error: unknown) => {
             if (codeOf(error) !== NOT_UPGRADED) throw error;
-            return this.#reports.send(attempt.job, "progress", { steps: report.steps });
+            return this.#reports.send(attempt.lease, "progress", { steps: report.steps });
           });
         if (cancel_requested) attempt.context.stop("cancelled");
         if (!code || code === "step_exists") return !code;

@@ -72,8 +72,8 @@ const ASKED_MS = 1_000;
 const LOST_RACE_MS = 1_000;
 const NAMED_MAX = 10; // in a message
 
-/** Set while the function of a step runs. */
-const inside = new AsyncLocalStorage<Steps>();
+/** Has `steps` while the function of a step runs. A timer that the function has set keeps the store for longer. */
+const inside = new AsyncLocalStorage<{ steps: Steps | undefined }>();
 
 export class Steps {
   readonly #job: Job;
@@ -114,6 +114,8 @@ export class Steps {
   #isAnswered = false;
   /** Whether the handler has ended or was left, so that no step may begin. */
   #isOver = false;
+  /** Whether the handler was left for a wait. Then no branch goes on, not even with an error. */
+  #isWaiting = false;
   /** The error that ends the attempt, even if the handler catches it. */
   #left: Error | undefined;
   /** Whether a result was stored, so that the queue no longer counts the earlier attempts. */
@@ -164,7 +166,9 @@ export class Steps {
       await this.#checkNew([name]);
       const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
       if (!isBackingOff && (await this.#storeErrors())) {
-        const outcome = await inside.run(this, outcomeOf, act);
+        const running: { steps: Steps | undefined } = { steps: this };
+        const outcome = await inside.run(running, outcomeOf, act);
+        running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
         else if (await this.#storeResult(name, outcome.result ?? null))
           return JSON.parse(encode(outcome.result)) as Json;
@@ -414,8 +418,10 @@ export class Steps {
       if (this.#running === 0 && !this.#isOver) await this.#storeErrors();
     } while (!this.#isOver && (this.#running + this.#replays.length + this.#unsent.size > 0 || !isQuiet()));
     if (!this.#isOver && this.#left) throw this.#left;
-    if (!this.#isOver) this.#host.release(this.#job, this.#isAnswered ? [] : this.#waits);
-    this.#isOver = true;
+    if (!this.#isOver) {
+      this.#isOver = this.#isWaiting = true;
+      this.#host.release(this.#job, this.#isAnswered ? [] : this.#waits);
+    }
     return new Promise(() => {});
   }
 
@@ -423,7 +429,7 @@ export class Steps {
 
   /** Make the job DEAD within a step. What a step does besides its result is lost when the handler is called again. */
   checkOutside(what: string): void {
-    if (inside.getStore() === this)
+    if (inside.getStore()?.steps === this)
       this.die(`${what} is called within a step, which does not run again: call it after the step`);
   }
 
@@ -434,9 +440,9 @@ export class Steps {
 
   /** For a step or wait that comes too late. Without the pause, a loop that catches all would block the process. */
   async #refuse(): Promise<never> {
-    if (this.#isOver) return new Promise(() => {});
+    if (this.#isWaiting) return new Promise(() => {});
     await sleep(POLL_MS, { ref: false });
-    throw this.#left;
+    throw this.#left ?? new Cancelled("the handler has ended");
   }
 
   #begin(names: readonly string[]): void {
@@ -445,7 +451,7 @@ export class Steps {
     }
     if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
     if (this.#left) throw this.#left;
-    if (inside.getStore() === this) this.die(`the step ${names[0]} is within another step`);
+    if (inside.getStore()?.steps === this) this.die(`the step ${names[0]} is within another step`);
   }
 
   /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
