@@ -33,6 +33,7 @@ export type Take = Omit<api.DequeueBody, "count"> & { consumer?: string } & Call
 export type Report<Body> = Omit<Body, "next"> & CallOptions;
 
 type Lease = { lease_token?: number | undefined; log?: unknown };
+type Besides = { count?: number; report?: object; again?: Call["again"] };
 type Settled = { results: api.ResultAnswer[]; next: Job[] };
 
 const WAIT_SECONDS_MAX = 60;
@@ -312,14 +313,13 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     return this.#policy.run({ again: "with key", ...options, method, target, ...sent });
   }
 
-  /** report: on the job that is settled with the same request. */
-  #take(target: string, take: Take, { count, report }: { count?: number; report?: object } = {}): Promise<Answer> {
+  /** report: on the job that is settled with the same request. again: when that report may be repeated. */
+  #take(target: string, take: Take, { count, report, again = "always" }: Besides = {}): Promise<Answer> {
     const [options, { consumer, wait = 0, ...which }] = split(take);
     if ("count" in which && count === undefined) throw new TypeError("count: only dequeueMany takes several jobs");
     const how = checked("options", { ...options, consumer }, TAKE_RULES);
     const takes = { ...which, count, wait };
     const body = report ? { ...report, next: takes } : takes;
-    const again = how.key === undefined ? "always" : "with key"; // without a key, lost jobs return to the queue
     return this.#send("POST", target, body, { ...how, again, takes, waitSeconds: Number(wait) || 0 });
   }
 
@@ -339,7 +339,8 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
       check("next", next, OBJECT);
       const target = `/jobs/${idOf(job)}/${verb}`;
       const report = { ...leaseOf(job), ...broughtBy(job, verb), ...fields };
-      const { value, text } = await this.#take(target, { ...how, ...next }, { report });
+      const again = againOf(verb, [report]);
+      const { value, text } = await this.#take(target, { ...how, ...next }, { report, again });
       const found = (value as { next: api.JobAnswer | null }).next;
       return found && new Job(found, () => membersOf(text).get("next")!);
     };

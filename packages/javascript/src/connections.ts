@@ -103,8 +103,11 @@ export class Connections {
         response.on("data", (part: Buffer) => parts.push(part));
         response.on("error", lose);
         response.on("end", () => {
+          const text = Buffer.concat(parts).toString();
+          const reply = { status: response.statusCode!, headers: response.headers, text };
+          if (isCutOff(reply)) return lose(new Error("the connection ended within the answer"));
           end();
-          resolve({ status: response.statusCode!, headers: response.headers, text: Buffer.concat(parts).toString() });
+          resolve(reply);
         });
       });
       request.end(body);
@@ -114,5 +117,17 @@ export class Connections {
   /** Close all connections. */
   close(): void {
     for (const agent of Object.values(this.#agents)) agent.destroy();
+  }
+}
+
+/** An answer without a length ends with its connection, so only its JSON shows whether all of it has arrived. */
+function isCutOff({ status, headers, text }: Reply): boolean {
+  const hasLength = status === 204 || "content-length" in headers || "transfer-encoding" in headers;
+  if (hasLength || !headers["content-type"]?.includes("json")) return false;
+  try {
+    JSON.parse(text);
+    return false;
+  } catch {
+    return true;
   }
 }

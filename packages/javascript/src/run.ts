@@ -351,7 +351,7 @@ export class Run {
     const { id, type, attempt: number } = attempt.job;
     const error = shortened(text);
     if (!attempt.hasEnded) this.#log("job_failed", { id, type, attempt: number, error });
-    void this.#end(attempt, "fail", { error, ...fields });
+    void this.#end(attempt, "fail", { ...(error && { error }), ...fields });
   }
 
   /** Report the outcome of an attempt, unless it has one or its lease is lost; and begin the next one. */
@@ -383,7 +383,7 @@ export class Run {
         const what = verb === "conclude" ? "the result" : "the release";
         return this.#fail(attempt, `${what} was refused: ${messageOf(error)}`, { retryable: false });
       }
-      const { error: text } = fields as { error: string };
+      const { error: text = "" } = fields as { error?: string };
       if (text.length > SHORT_ERROR_CHARS) {
         attempt.hasEnded = false;
         return this.#end(attempt, "fail", { ...fields, error: shortened(text, SHORT_ERROR_CHARS) });
