@@ -11,11 +11,11 @@ from uuid import uuid4
 import pytest
 
 from cqueue import Client
-from cqueue.client.job_fields import Attribute, JobOptions
-from cqueue.client.models import Enqueued, Swept
+from cqueue.client.job_fields import Attribute
+from cqueue.client.models import Swept
 from cqueue.core import limits
 from cqueue.error_lines import failure_id
-from cqueue.errors import Refused, Unavailable
+from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
 from cqueue.web.routes import job_queries, jobs
 from tests.cluster.fixtures import StartNode
@@ -73,21 +73,6 @@ def test_parents_and_graph_show_the_dependencies_of_a_job(client: Client) -> Non
     graph = client.graph(first.id)
     assert graph.complete
     assert [(node.id, node.depends_on) for node in graph.jobs] == [(first.id, ()), (second.id, (first.id,))]
-
-
-def test_batches_are_enqueued_dequeued_and_settled_in_one_request(client: Client) -> None:
-    """Each job has its own outcome."""
-    added = client.enqueue_many([{"payload": 1, "unique_key": "k"}, {"payload": 2}, {"unique_key": "k"}])
-    assert [one.duplicate for one in added] == [False, False, True]
-    first, second = client.dequeue_many(10)
-    outcomes = client.conclude_many(
-        [{"id": first.id, "lease_token": first.lease_token, "result": None}, second, {"id": 99}]
-    )
-    assert [(one.status, one.code) for one in outcomes] == [
-        ("CONCLUDED", None),
-        ("CONCLUDED", None),
-        (None, "not_found"),
-    ]
 
 
 def test_a_failed_job_is_retried_or_dead(client: Client) -> None:
@@ -159,16 +144,6 @@ def test_lines_are_added_to_the_log_of_a_job(client: Client) -> None:
     assert [(line.attempt, line.text) for line in log.lines] == [(1, "one"), (1, "two"), (1, "three")]
     assert log.lines[0].at.tzinfo is UTC
     assert log.forgotten == 0
-
-
-def test_a_duplicate_may_replace_the_payload_of_a_waiting_job(client: Client) -> None:
-    """For one job and several."""
-    options: JobOptions = {"unique_key": "page-7", "unique_replace": True, "unique_max_wait_seconds": 60}
-    added = client.enqueue(1, **options, delay_seconds=30)
-    assert client.enqueue(2, **options) == Enqueued(added.id, duplicate=True, replaced=True)
-    assert client.get(added).payload == 2
-    news = client.enqueue_many([{}, {"payload": 3, **options}, {"unique_key": "page-7"}])
-    assert [(one.duplicate, one.replaced) for one in news] == [(False, False), (True, True), (True, False)]
 
 
 def test_jobs_with_an_order_key_are_handed_out_one_at_a_time(client: Client) -> None:
@@ -343,14 +318,6 @@ def test_a_misspelt_field_is_refused_by_name(client: Client) -> None:
         client.enqueue(quuee="mail")  # type: ignore[call-arg]
     assert (caught.value.code, caught.value.pointer) == ("invalid_field", "/quuee")
     assert caught.value.request_id
-
-
-def test_an_unreachable_node_raises_unavailable(node: Node) -> None:
-    """The client retries for `timeout_s`, and nothing was done."""
-    node.kill()
-    with Client(f"{node.host}:{node.port}", timeout_s=0.3) as client, pytest.raises(Unavailable) as caught:
-        client.enqueue()
-    assert caught.value.code == "unreachable"
 
 
 def test_a_client_reconnects_after_a_restart_of_the_node(node: Node) -> None:

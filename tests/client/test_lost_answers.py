@@ -12,11 +12,8 @@ import pytest
 from cqueue import AsyncClient, Client, Job, OutcomeUnknown
 from cqueue.client import async_http, blocking_http, jobs
 from cqueue.client.retry import Lost, Response
-from cqueue.client.wire import Responses
 from cqueue.testing import LocalQueue
-from tests.client.test_retry import BROKEN, Drive
-
-Take = Callable[[Client], Job | None]
+from tests.client.test_retry import Drive
 
 
 def once(function: Any, instead: Callable[[Any], Any]) -> Any:
@@ -38,22 +35,6 @@ def given_one_job(q: LocalQueue) -> Job:
     assert held is not None
     q.enqueue(max_attempts=1)
     return held
-
-
-@pytest.mark.parametrize("verb", ["dequeue", "conclude_and_next", "fail_and_next"])
-def test_a_dequeue_whose_answer_is_lost_gets_the_job_again(
-    cqueue_queue: LocalQueue, monkeypatch: pytest.MonkeyPatch, verb: str
-) -> None:
-    """It is the first attempt still."""
-    held = given_one_job(cqueue_queue)
-    monkeypatch.setattr(Responses, "reply", once(Responses.reply, lambda _: BROKEN))
-
-    with Client(cqueue_queue.address) as client:
-        job = client.dequeue() if verb == "dequeue" else getattr(client, verb)(held)
-
-    assert job is not None
-    assert (job.attempt, job.status) == (1, "IN_PROGRESS")
-    assert cqueue_queue.get(job).lease_token == job.lease_token
 
 
 def test_a_time_limit_of_the_callers_thread_returns_the_job(

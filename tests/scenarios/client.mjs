@@ -1,5 +1,6 @@
 // Does with the client for Node.js what client.py does with that for Python.
 import { AsyncLocalStorage } from "node:async_hooks";
+import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, CqueueError, Dead, Retry, Worker } from "cqueue-client";
@@ -25,6 +26,11 @@ async function call() {
     },
     make_worker: (settings) => void new Worker(undefined, camelKeys(settings)),
     together: (...calls) => Promise.all(calls.map((each) => outcomeOf(...each))),
+    async iter_jobs(which) {
+      const jobs = [];
+      for await (const job of client.iterJobs(which)) jobs.push(job);
+      return jobs;
+    },
     delete_queue: (name) => client.call("DELETE /queues/{name}", { name }),
     delete_schedule: (name) => client.call("DELETE /schedules/{name}", { name }),
     run_schedule: (name) => client.call("POST /schedules/{name}/run", { name }),
@@ -35,12 +41,20 @@ async function call() {
       known[target] = result;
       return { result: plain(result) ?? null };
     } catch (error) {
-      if (error instanceof CqueueError) return { error: error.name, code: error.code };
+      if (error instanceof CqueueError) return { error: error.name, code: error.code, message: error.message };
       return { error: "invalid", argument: snake(error.message.split(":")[0]).replace(/(?<!lease)_seconds$/, "_s") };
     }
   }
   for await (const line of createInterface(process.stdin))
     console.log(JSON.stringify(await outcomeOf(...JSON.parse(line))));
+}
+
+const nested = (depth) => (depth > 1 ? [nested(depth - 1)] : []);
+
+async function perform(list, job, context) {
+  let result;
+  for (const [[action, value]] of list.map(Object.entries)) result = await actions[action](value, job, context);
+  return result;
 }
 
 const actions = {
@@ -51,6 +65,28 @@ const actions = {
     console.log(context.reason);
     context.check();
   },
+  wait_for_go: () => once(process.stdin.resume(), "data").then(() => void process.stdin.pause()),
+  catch: (list, job, context) => perform(list, job, context).catch(() => "caught"),
+  each: async (list, job, context) => {
+    const results = [];
+    for (const action of list) results.push(await perform([action], job, context));
+    return results;
+  },
+  many_steps: async (count, job, context) => {
+    for (let at = 0; at < count; at++) await context.step(`row ${at}`, () => 0);
+  },
+  step_of: ([name, list, maxAttempts, seconds], job, context) =>
+    context.step(name, () => perform(list, job, context), maxAttempts && { maxAttempts, backoff: { seconds } }),
+  sleep_until: ([name, time], job, context) => context.sleepUntil(name, new Date(time)),
+  wait_for_any: async ([names, timeoutSeconds], job, context) => {
+    const answer = await context.waitForAny(names, { timeoutSeconds });
+    return answer && [answer.name, answer.value];
+  },
+  log_if_last: (_, job, context) => context.log(context.isLastAttempt ? "last" : "not last"),
+  log_long: ([lines, chars], job, context) => context.log(Array(lines).fill("x".repeat(chars)).join("\n")),
+  note_long: (chars, job, context) => context.progress(1, "x".repeat(chars)),
+  throw_long: (chars) => Promise.reject(new Error(`${"x".repeat(chars)}\ud800 the end`)),
+  nested,
   say: (text) => console.log(text),
   log: (text, job, context) => context.log(text),
   progress: (values, job, context) => context.progress(...values),
@@ -83,7 +119,7 @@ const actions = {
 };
 
 async function work(nodes, settings, types) {
-  const { untilEmpty, middleware = [], ...others } = camelKeys(settings);
+  const { untilEmpty, middleware = [], limits = {}, ...others } = camelKeys(settings);
   const worker = new Worker(nodes, others);
   for (const name of middleware) {
     worker.middleware(async (job, context, next) => {
@@ -91,18 +127,16 @@ async function work(nodes, settings, types) {
       try {
         await next();
       } catch (error) {
-        throw error instanceof TypeError ? new Dead(`${name} has caught ${error.message}`) : error;
+        if (!(error instanceof TypeError)) throw error;
+        if (name !== "lenient") throw new Dead(`${name} has caught ${error.message}`);
       } finally {
         console.log(`${name}:after`);
       }
     });
   }
-  for (const [type, steps] of Object.entries(types)) {
-    worker.job(type, async (job, context) => {
-      let result;
-      for (const [[action, value]] of steps.map(Object.entries)) result = await actions[action](value, job, context);
-      return result;
-    });
+  for (const [type, list] of Object.entries(types)) {
+    const names = type === "*" ? [] : [type];
+    worker.job(...names, (job, context) => perform(list, job, context), { timeoutSeconds: limits[type] });
   }
   await worker.run({ untilEmpty });
 }

@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from datetime import datetime
+from functools import partial
 from threading import Barrier
 from typing import Any, Final
 
@@ -38,7 +40,7 @@ def resolve(value: Any, known: dict[str, Any]) -> Any:
 
 def plain(value: Any) -> Any:
     """A result as JSON, with the text of a job's payload."""
-    if isinstance(value, list):
+    if isinstance(value, list | Iterator):
         return [plain(each) for each in value]
     made = msgspec.to_builtins(value)
     return {**made, "payload_json": value.payload_json.decode()} if isinstance(value, Job) else made
@@ -56,7 +58,7 @@ class Caller:
         try:
             self._known[target] = result = self._call(name, arguments)
         except CqueueError as error:
-            return {"error": type(error).__name__, "code": error.code}
+            return {"error": type(error).__name__, "code": error.code, "message": str(error)}
         except (TypeError, ValueError) as error:
             return {"error": "invalid", "argument": str(error).partition(":")[0]}
         return {"result": plain(result)}
@@ -127,10 +129,42 @@ def fail(error: Exception, *, when: bool = True) -> None:
         raise error
 
 
+def caught(actions: list[dict[str, Any]], job: Job, context: Context) -> Any:
+    """The result of these actions, or "caught" if one of them raises."""
+    try:
+        return perform(actions, job, context)
+    except Exception:  # noqa: BLE001 - as many programs do
+        return "caught"
+
+
+def step_of(value: list[Any], job: Job, context: Context) -> Any:
+    """Run a step. value: its name, its actions, and perhaps its attempts and the seconds between them."""
+    name, actions, *retries = value
+    steps = context.retrying(retries[0], backoff={"seconds": retries[1]}) if retries else context
+    return steps.step(name, perform, actions, job, context)
+
+
+def nested(depth: int) -> list[Any]:
+    """So many lists within each other."""
+    return [nested(depth - 1)] if depth > 1 else []
+
+
 ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "pause": lambda value, _job, _context: time.sleep(value),
     "block": lambda value, _job, _context: time.sleep(value),
     "wait_for_stop": lambda _value, _job, context: wait_for_stop(context),
+    "wait_for_go": lambda _value, _job, _context: sys.stdin.readline(),
+    "catch": caught,
+    "many_steps": lambda value, _job, context: [context.step(f"row {at}", int) for at in range(value)],
+    "each": lambda value, job, context: [perform([action], job, context) for action in value],
+    "step_of": step_of,
+    "sleep_until": lambda value, _job, context: context.sleep_until(value[0], datetime.fromisoformat(value[1])),
+    "wait_for_any": lambda value, _job, context: context.wait_for_any(*value),
+    "log_if_last": lambda _value, _job, context: context.log("last" if context.is_last_attempt else "not last"),
+    "log_long": lambda value, _job, context: context.log("\n".join(["x" * value[1]] * value[0])),
+    "note_long": lambda value, _job, context: context.progress(1, "x" * value),
+    "throw_long": lambda value, _job, _context: fail(ValueError("x" * value + "\ud800 the end")),
+    "nested": lambda value, _job, _context: nested(value),
     "say": lambda value, _job, _context: say(value),
     "log": lambda value, _job, context: context.log(value),
     "progress": lambda value, _job, context: context.progress(*value),
@@ -154,27 +188,24 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
 """What a handler can do. It returns what the last one does."""
 
 
-def handler_of(actions: list[dict[str, Any]]) -> Callable[[Job, Context], Any]:
-    """A handler that does this."""
-
-    def run(job: Job, context: Context) -> Any:
-        result = None
-        for [(action, value)] in (each.items() for each in actions):
-            result = ACTIONS[action](value, job, context)
-        return result
-
-    return run
+def perform(actions: list[dict[str, Any]], job: Job, context: Context) -> Any:
+    """Do these actions, and return the result of the last one."""
+    result = None
+    for [(action, value)] in (each.items() for each in actions):
+        result = ACTIONS[action](value, job, context)
+    return result
 
 
 def middleware_of(name: str) -> Callable[[Job, Context], Iterator[None]]:
-    """Middleware that prints when it begins and ends, and makes the job of a `TypeError` dead."""
+    """Middleware that prints when it begins and ends, and makes the job of a `TypeError` dead, unless it is lenient."""
 
     def around(_job: Job, _context: Context) -> Iterator[None]:
         say(f"{name}:before")
         try:
             yield
         except TypeError as error:
-            raise Dead(f"{name} has caught {error}") from None
+            if name != "lenient":
+                raise Dead(f"{name} has caught {error}") from None
         finally:
             say(f"{name}:after")
 
@@ -184,11 +215,13 @@ def middleware_of(name: str) -> Callable[[Job, Context], Iterator[None]]:
 def work(nodes: str, settings: dict[str, Any], types: dict[str, list[dict[str, Any]]]) -> None:
     """Run a worker."""
     until_empty, middleware = settings.pop("until_empty"), settings.pop("middleware", [])
+    limits = settings.pop("limits", {})
     worker = Worker(nodes, **settings)
     for name in middleware:
         worker.middleware(middleware_of(name))
     for name, actions in types.items():
-        worker.job(name)(handler_of(actions))
+        names = [] if name == "*" else [name]
+        worker.job(*names, timeout_s=limits.get(name))(partial(perform, actions))
     worker.run(until_empty=until_empty)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ssl import SSLContext
 from threading import Lock, Thread
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -16,15 +17,19 @@ class LossyServer(ThreadingHTTPServer):
     """Passes requests on to a node.
 
     losing: how many of the next answers to lose. refusals: its own answers to the requests after those, each with a
-    `status` and perhaps `headers`. bytes_max: larger bodies are refused. login: the `Authorization` that it requires.
-    blocked: requests with these bytes are refused. paths: of all requests.
+    `status` and perhaps `headers`; or with `raw`, the text that it sends before it hangs up; or with `silent`, to wait
+    until the client hangs up. bytes_max: larger bodies are refused. login: the `Authorization` that it requires.
+    blocked: requests with these bytes are refused. paths: of all requests. tls: makes it a server of HTTPS.
     """
 
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, node: str, bytes_max: int | None = None) -> None:
+    def __init__(self, node: str, bytes_max: int | None = None, tls: SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
+        self._scheme = "https" if tls else "http"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.node = urlsplit(node).netloc
         self.losing, self.bytes_max = 0, bytes_max
         self.refusals: list[dict[str, Any]] = []
@@ -37,7 +42,7 @@ class LossyServer(ThreadingHTTPServer):
     @property
     def url(self) -> str:
         """Its address."""
-        return f"http://127.0.0.1:{self.server_port}"
+        return f"{self._scheme}://127.0.0.1:{self.server_port}"
 
     def refusal_of(self, body: bytes, login: str | None) -> dict[str, Any] | None:
         """The server's own answer to a request; None: the request is passed on."""
@@ -70,8 +75,7 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.paths.append(self.path)
         if refusal := self.server.refusal_of(body, self.headers.get("Authorization")):
-            headers = {"Content-Type": "text/html", **refusal.get("headers", {})}
-            self._answer(refusal["status"], list(headers.items()), b"<h1>A page of the proxy</h1>")
+            self._refuse(refusal)
             return
         if self.server.login is not None:
             del self.headers["Authorization"]
@@ -84,6 +88,16 @@ class _Handler(BaseHTTPRequestHandler):
             self.close_connection = True
         else:
             self._answer(answer.status, answer.getheaders(), content)
+
+    def _refuse(self, refusal: dict[str, Any]) -> None:
+        if "silent" in refusal:
+            self.rfile.read()
+        elif "raw" in refusal:
+            self.wfile.write(refusal["raw"].encode())
+            self.close_connection = True
+        else:
+            headers = {"Content-Type": "text/html", **refusal.get("headers", {})}
+            self._answer(refusal["status"], list(headers.items()), b"<h1>A page of the proxy</h1>")
 
     def _answer(self, status: int, headers: list[tuple[str, str]], content: bytes) -> None:
         self.send_response_only(status)

@@ -2,7 +2,9 @@
 # options; or one of these:
 #
 #     work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
-#           with `until_empty: false` until `stop`. With `fails`, it ends with an error
+#           with `until_empty: false` until `stop`. With `fails`, it ends with an error. The type "*" stands for all
+#           others, and `limits` has the time limits of single types
+#     go: let the handler go on that is in `wait_for_go`
 #     stop: send it SIGTERM, and compare what its handlers have printed
 #     insist: send it SIGTERM until it has ended with an error
 #     hear: wait until its handlers have printed these lines
@@ -16,7 +18,9 @@
 #     send: an HTTP request of the test itself
 #
 # as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
+# `{like: pattern}` stands for a text in which this regular expression is found, or for a list in whose JSON it is.
 # eventually: repeat the call until it gives that. $queue is a queue of the scenario's own.
+# With `tls`, the server of `lossy` has HTTPS. $certificates is the folder of the files, and $nodes the address.
 # A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
 
 # -- calls
@@ -141,7 +145,97 @@
   steps:
     - {dequeue: [{queue: $queue, wait: 1.5}], gives: null}
 
+- name: Each job in a report on many has its own outcome
+  steps:
+    - {fill: 2}
+    - {dequeue_many: [2, {queue: $queue}], as: jobs}
+    - {extend_many: [$jobs, {lease_seconds: 600}], gives: [{status: IN_PROGRESS}, {status: IN_PROGRESS}]}
+    - {release_many: [$jobs], gives: [{status: QUEUED}, {status: QUEUED}]}
+    - {dequeue: [{queue: $queue}], as: first}
+    - {dequeue: [{queue: $queue}], as: second}
+    - {fail_many: [[$first], {error: full, retryable: false}], gives: [{status: DEAD}]}
+    - {conclude_many: [[$first, $second, {id: 999999999}]], gives: [{code: lease_lost}, {status: CONCLUDED, code: null}, {status: null, code: not_found}]}
+
+- name: The result of a job may be missing or false, and the error of a failed job says why
+  steps:
+    - {fill: 3}
+    - {dequeue: [{queue: $queue}], as: none}
+    - {conclude_and_next: [$none, {next: {queue: $queue}}], as: zero}
+    - {conclude_and_next: [$zero, {result: 0, next: {queue: $queue}}], as: dead}
+    - {fail: [$dead, {error: no such customer}]}
+    - {result: [$none], gives: null}
+    - {result: [$zero], gives: 0}
+    - {result: [$dead], raises: {error: JobFailed, message: {like: 'job \d+ is DEAD: no such customer'}}}
+
+- name: A duplicate may replace the payload of a waiting job
+  steps:
+    - {enqueue: [1, {queue: $queue, unique_key: page, unique_replace: true, unique_max_wait_seconds: 3600, delay_seconds: 600}], as: added}
+    - {enqueue: [2, {queue: $queue, unique_key: page, unique_replace: true}], gives: {duplicate: true, replaced: true}}
+    - {get: [$added], gives: {payload: 2}}
+    - enqueue_many: [[{queue: $queue}, {queue: $queue, payload: 3, unique_key: page, unique_replace: true}, {queue: $queue, unique_key: page}]]
+      gives: [{duplicate: false, replaced: false}, {duplicate: true, replaced: true}, {duplicate: true, replaced: false}]
+
+- name: A released job may be the next one, and the end of a lease counts as an attempt
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: slow}, {queue: $queue, type: fast, max_attempts: 1}]]}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {release_and_next: [$job, {next: {queue: $queue}}], as: job, gives: {type: slow, attempt: 1}}
+    - {release_and_next: [$job, {next: {queue: $queue, types: [fast]}}], as: job, gives: {type: fast}}
+    - {end_lease: [$job, {in_seconds: 20}], gives: {status: IN_PROGRESS}}
+    - {end_lease: [$job], gives: {status: DEAD, attempt: 1}}
+
+- name: A dequeue without a wait does not use the wait of its queue
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"wait_seconds": 60}']}
+    - {dequeue: [{queue: $queue}], gives: null}
+    - {dequeue_many: [2, {queue: $queue}], gives: []}
+    - {fill: 1}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {conclude_and_next: [$job, {next: {queue: $queue}}], gives: null}
+
+- name: A list of jobs goes on over its pages
+  steps:
+    - {enqueue_many: [[{queue: $queue & more, type: a}, {queue: $queue & more, type: b}, {queue: $queue & more, type: c}, {queue: $queue & more, type: a}]]}
+    - {iter_jobs: [{queue: $queue & more, type: [a, c], limit: 1}], gives: [{type: a}, {type: c}, {type: a}]}
+
+- name: A consumer lets a job wait for an answer, and an operator starts the job again from that step
+  steps:
+    - {fill: 1}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {release: [$job, {wait_for: approval}], gives: {status: SCHEDULED, waiting_for: approval, attempt: 0}}
+    - {answer: [$job, approval, true], gives: {status: QUEUED}}
+    - {answer: [$job, approval, true], gives: {status: QUEUED}}
+    - {dequeue: [{queue: $queue}], as: job, gives: {attempt: 1, steps: [{name: approval, value: true, attempt: 0}]}}
+    - {fail: [$job]}
+    - {redrive: [$job, {from_step: bill}], raises: {error: Refused, code: step_not_found}}
+    - {redrive: [$job, {from_step: approval}], gives: {status: QUEUED, steps: []}}
+
+- name: An invalid address is refused before any request
+  steps:
+    - {open: ["ftp://localhost", {}], raises: {error: invalid}}
+    - {open: ["http://localhost/path", {}], raises: {error: invalid}}
+    - {open: ["http://localhost?b", {}], raises: {error: invalid}}
+    - {open: ["http://", {}], raises: {error: invalid}}
+    - {open: ["", {}], raises: {error: invalid}}
+
 # -- enqueues at the same time
+
+- name: Enqueues at the same time keep their own keys and dependencies
+  steps:
+    - {together: [12, enqueue, [1, {queue: $queue, unique_key: a}]], beside: [[enqueue, [1, {queue: $queue, depends_on: [{position: 0}]}]]], gives: {done: 12, invalid_field: 1}}
+    - {together: [6, enqueue, [1, {queue: $queue}]], beside: [[enqueue, [2, {queue: $queue, key: $queue}]]], gives: {done: 7}}
+    - {enqueue: [2, {queue: $queue, key: $queue}]}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 8}}
+
+- name: Without keys, enqueues at the same time are not repeated, and each gets the error
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {lose: 1000}
+    - {together: [12, enqueue, [1, {queue: $queue}]], gives: {no_answer: 12}}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 12}}
+    - {proxy: {login: Basic unknown}}
+    - {together: [12, enqueue, [1, {queue: $queue}]], gives: {http_401: 12}}
 
 - name: Enqueues at the same time fill a queue as far as it has room
   settings: {timeout_s: 0.2}
@@ -178,7 +272,7 @@
   nodes: [lossy]
   settings: {keys: false}
   steps:
-    - {proxy: {refusals: [{status: 408}, {status: 503, headers: {Retry-After: "0"}}]}}
+    - {proxy: {refusals: [{status: 408}, {status: 425, headers: {Retry-After: "Wed, 21 Oct 2026 07:28:00 GMT"}}, {status: 503, headers: {Retry-After: "0"}}]}}
     - {enqueue: [1, {queue: $queue}]}
 
 - name: An error of a proxy leaves the outcome unknown
@@ -192,7 +286,9 @@
 - name: A refusal of a proxy is raised
   nodes: [lossy]
   steps:
-    - {proxy: {refusals: [{status: 403}, {status: 413}]}}
+    - {proxy: {refusals: [{status: 301, headers: {Location: /elsewhere}}, {status: 400}, {status: 403}, {status: 413}]}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_301}}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_400}}
     - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_403}}
     - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_413}}
 
@@ -224,6 +320,35 @@
     - {proxy: {login: Basic YW5uOnNlQGNyZXQ=}}
     - {enqueue: [1, {queue: $queue}]}
 
+- name: A client checks the certificate of the server, and shows its own certificate and its token
+  nodes: [lossy]
+  tls: true
+  steps:
+    - {proxy: {login: Bearer secret}}
+    - {open: [$nodes, {ca_file: $certificates/other.pem, timeout_s: 0.1}]}
+    - {enqueue: [1, {queue: $queue}], raises: {error: Unavailable, code: unreachable}}
+    - {open: [$nodes, {ca_file: $certificates/ca.pem, token: secret, timeout_s: 0.1}]}
+    - {enqueue: [2, {queue: $queue}], raises: {code: {like: unreachable|no_answer}}}
+    - {open: [$nodes, {ca_file: $certificates/ca.pem, cert_file: $certificates/client.pem, key_file: $certificates/client.key, token: secret, consumer: one}]}
+    - {enqueue_many: [[{queue: $queue, payload: 3}, {queue: $queue, payload: 4}]]}
+    - {dequeue: [{queue: $queue}], gives: {payload: 3, consumer: one}}
+    - {dequeue: [{queue: $queue, consumer: two}], gives: {payload: 4, consumer: two}}
+
+- name: An answer that a proxy has cut off leaves the outcome unknown
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - proxy:
+        refusals:
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":1"}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n{\"id\":1"}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n"}
+          - {raw: "HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{\"id\":1}"}
+    - &cut {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: no_answer}}
+    - *cut
+    - *cut
+    - {enqueue: [1, {queue: $queue}], gives: {id: 1}}
+
 # -- nodes that fail
 
 - name: A node that cannot be reached is skipped
@@ -231,6 +356,29 @@
   steps:
     - {enqueue: [1, {queue: $queue}]}
     - {dequeue: [{queue: $queue}], gives: {payload: 1}}
+
+- name: A node that is silent is skipped
+  nodes: [lossy, node]
+  settings: {answer_s: 1}
+  steps:
+    - {proxy: {refusals: [{silent: true}]}}
+    - {enqueue: [1, {queue: $queue}]}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1}}
+
+- name: Without keys a report is repeated only if a second one does no harm
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {fill: 2}
+    - {dequeue: [{queue: $queue}], as: first}
+    - {dequeue: [{queue: $queue}], as: second}
+    - {lose: 5}
+    - {progress: [$first, {log: [once]}], raises: {error: OutcomeUnknown}}
+    - {extend: [$first.id, {lease_seconds: 600}], raises: {error: OutcomeUnknown}}
+    - {fail: [$second], raises: {error: OutcomeUnknown}}
+    - {redrive: [$second], raises: {error: OutcomeUnknown}}
+    - {conclude: [$first], gives: {status: CONCLUDED}}
+    - {log: [$first], gives: {lines: [{text: once}]}}
 
 - name: Without any node nothing was done
   nodes: [closed]
@@ -260,7 +408,14 @@
     - {dequeue: [{queue: $queue}], as: job, gives: {attempt: 1}}
     - {enqueue: [2, {queue: $queue, max_attempts: 1}]}
     - {lose: 1}
-    - {conclude_and_next: [$job, {next: {queue: $queue}}], gives: {payload: 2, attempt: 1}}
+    - {conclude_and_next: [$job, {next: {queue: $queue}}], as: job, gives: {payload: 2, attempt: 1}}
+    - {fill: 3}
+    - {lose: 1}
+    - {fail_and_next: [$job, {next: {queue: $queue}}], as: job, gives: {status: IN_PROGRESS, attempt: 1}}
+    - {lose: 1}
+    - {conclude_and_next: [$job, {key: $queue, next: {queue: $queue}}], as: job, gives: {attempt: 1}}
+    - {conclude: [$job], gives: {status: CONCLUDED}}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1, in_progress: 0}}
 
 - name: A report whose answer is lost takes effect once
   nodes: [lossy]
@@ -331,6 +486,166 @@
     - {get: [$twice], gives: {status: DEAD, attempt: 1}}
     - {get: [$later], gives: {status: SCHEDULED, errors: [{error: later}]}}
     - {get: [$echo], gives: {status: CONCLUDED}}
+
+- name: Every value of JSON is a result, and a result that a node refuses fails only its own job
+  steps:
+    - enqueue_many:
+        - - {queue: $queue, payload: 0}
+          - {queue: $queue, payload: ""}
+          - {queue: $queue, type: nested}
+          - {queue: $queue, payload: []}
+          - {queue: $queue, type: text, payload: 1048576}
+          - {queue: $queue, type: half}
+          - {queue: $queue, type: other, payload: "\0ü"}
+    - {enqueue_many: [[&large {queue: $queue-large, type: text, payload: 250000}, *large, *large, *large, *large]]}
+    - work: {queues: [$queue, $queue-large], concurrency: 12}
+      types: {"*": [{echo: true}], nested: [{nested: 200}], text: [{text: true}], half: [{return: "\ud800"}]}
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: CONCLUDED, result: 0}
+        - {status: CONCLUDED, result: ""}
+        - &refused {status: DEAD, errors: [{error: {like: "^the result was refused: "}}]}
+        - {status: CONCLUDED, result: []}
+        - *refused
+        - *refused
+        - {status: CONCLUDED, result: "\0ü"}
+    - {send: [GET, "/jobs/count?status=CONCLUDED&queue=$queue-large", ''], gives: {matched: 5}}
+
+- name: What a handler reports is cut to what a node accepts, or refused within the handler
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"backoff": {"seconds": 3600}}']}
+    - {enqueue: [1, {queue: $queue, type: lines}], as: lines}
+    - {enqueue: [1, {queue: $queue, type: error}], as: error}
+    - {enqueue_many: [[{queue: $queue, type: note}, {queue: $queue, type: time}, {queue: $queue, type: silent, max_attempts: 2}, {queue: $queue, type: excused}]]}
+    - work: {queues: $queue, middleware: [lenient]}
+      types:
+        lines: [{log_long: [250, 1001]}, {log: last}]
+        error: [{log: ""}, {log: "half \ud800"}, {progress: [50, "half \ud800"]}, {throw_long: 70000}]
+        note: [{note_long: 1025}]
+        time: [{later: -1}]
+        silent: [{retry: ""}]
+        excused: [{throw: odd}]
+    - {log: [$error], gives: {lines: [{text: ""}, {text: {like: "^half .$"}}]}}
+    - {log: [$lines], gives: {lines: {like: '^\[(\{[^}]*"text": "x{1000}"[^}]*\}, ){199}\{[^}]*"text": "last"[^}]*\}\]$'}}}
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: CONCLUDED}
+        - {status: SCHEDULED, progress: {percent: 50, note: {like: "^half .$"}}, errors: [{error: {like: '^(?=.{65536}$).*x. the end'}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "note: expected"}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "in_?[sS]econds: expected"}}]}
+        - {status: DEAD, errors: [{event: retry_now, error: null}, {event: give_up, error: null}]}
+        - {status: CONCLUDED, attempt: 1, result: null}
+
+- name: A worker whose queue has an invalid name ends with an error
+  steps:
+    - {work: {queues: /}, types: {echo: []}, fails: true}
+
+- name: A handler that hangs gives up its place and its order key at the time limit of its type
+  steps:
+    - {enqueue: [1, {queue: $queue, type: hangs, order_key: k, max_attempts: 1}], as: first}
+    - {enqueue: [2, {queue: $queue, type: next, order_key: k}], as: second}
+    - work: {queues: $queue, concurrency: 1, prefetch: 0, timeout_s: 3600, limits: {hangs: 0.05}, cleanup_s: 0, until_empty: false}
+      types: {hangs: [{pause: 3600}], next: [{pause: 0.1}, {echo: true}]}
+    - {result: [$second], gives: 2}
+    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.05 s}]}}
+
+- name: What a handler does after a cancel is kept, and what it does after the end of its lease is not
+  steps:
+    - work: {queues: $queue, concurrency: 1, prefetch: 0, lease_seconds: 3600, until_empty: false}
+      types:
+        deaf: [{say: began}, {catch: [{report_for_ever: true}]}, {log: cleaned up}, {return: late}]
+        steps: [{step_of: [work, [{say: began}, {catch: [{report_for_ever: true}]}]]}, {step: [more, 1]}]
+        slow: [{step_of: [work, [{say: began}, {wait_for_go: true}, {return: mine}]]}]
+        late: [{say: began}, {wait_for_go: true}, {return: late}]
+    - {enqueue: [1, {queue: $queue, type: deaf}], as: deaf}
+    - {hear: [began]}
+    - {cancel: [$deaf]}
+    - {wait: [$deaf], gives: {status: CANCELLED, result: late, errors: []}}
+    - {log: [$deaf], gives: {lines: [{text: cleaned up}]}}
+    - {enqueue: [1, {queue: $queue, type: steps}], as: steps}
+    - {hear: [began]}
+    - {cancel: [$steps]}
+    - {wait: [$steps], gives: {status: CANCELLED, steps: [{name: work, value: caught}]}}
+    - {enqueue: [1, {queue: $queue, type: late, max_attempts: 1}], as: late}
+    - {hear: [began]}
+    - {end_lease: [$late.id]}
+    - {go: true}
+    - {enqueue: [1, {queue: $queue, type: slow, max_attempts: 1}], as: lost}
+    - {hear: [began]}
+    - {end_lease: [$lost.id]}
+    - {go: true}
+    - {enqueue: [1, {queue: $queue, type: slow, max_attempts: 1}], as: answered}
+    - {hear: [began]}
+    - {get: [$late], gives: {status: DEAD, result: null}}
+    - {get: [$lost], gives: {status: DEAD, result: null, steps: []}}
+    - {answer: [$answered, work, theirs]}
+    - {go: true}
+    - {wait: [$answered], gives: {status: CONCLUDED, result: theirs, errors: []}}
+
+- name: A worker that is stopped stores the running steps, and returns a job whose handler catches the stop
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: steps}, {queue: $queue, type: catches}, {queue: $queue, type: steps}]]}
+    - work: {queues: $queue, concurrency: 2, prefetch: 0, grace_s: 0, cleanup_s: 600, until_empty: false}
+      types:
+        steps: [{step_of: [work, [{say: began}, {catch: [{report_for_ever: true}]}]]}, {step: [more, 1]}]
+        catches: [{say: began}, {catch: [{report_for_ever: true}]}, {catch: [{step: [more, 1]}]}, {dead: some have failed}]
+    - {hear: [began, began]}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1, in_progress: 2}}
+    - {stop: []}
+    - iter_jobs: [{queue: $queue}]
+      gives: [{status: QUEUED, attempt: 0, steps: [{name: work}]}, &unharmed {status: QUEUED, attempt: 0, steps: []}, *unharmed]
+
+- name: A mistake with steps is not retried, even if the handler catches it
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: twice}, {queue: $queue, type: within}, {queue: $queue, type: circle}, {queue: $queue, type: large, payload: 1048576}, {queue: $queue, type: many}]]}
+    - work: {queues: $queue}
+      types:
+        twice: [{step: [row, 1]}, {catch: [{step: [row, 2]}]}]
+        within: [{catch: [{step_of: [outer, [{step: [inner, 1]}]]}]}]
+        circle: [{catch: [{step_of: [page, [{circle: true}]]}]}]
+        large: [{catch: [{step_of: [page, [{text: true}]]}]}]
+        many: [{catch: [{many_steps: 1001}]}]
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: DEAD, errors: [{error: {like: two steps with the name row}}]}
+        - {status: DEAD, errors: [{error: {like: the step inner is within another step}}]}
+        - {status: DEAD, errors: [{error: {like: the result of the step page cannot be stored}}]}
+        - {status: DEAD, errors: [{error: {like: the step page was refused}}]}
+        - {status: DEAD, errors: [{error: {like: the step row 1000 is one too many}}]}
+
+- name: Answers, times and retries decide where a job with steps goes on
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead", "backoff": {"seconds": 0}}']}
+    - {enqueue: [1, {queue: $queue, type: answered}], as: answered}
+    - {answer: [$answered, charge, 3]}
+    - {answer: [$answered, withdrawn, 1]}
+    - {answer: [$answered, paid, 2]}
+    - {answer: [$answered, unused, 1]}
+    - {enqueue: [1, {queue: $queue, type: until}], as: until}
+    - {enqueue: [1, {queue: $queue, type: backoff}], as: backoff}
+    - {enqueue: [1, {queue: $queue, type: patient}], as: patient}
+    - {enqueue: [1, {queue: $queue, type: last, max_attempts: 1}], as: last}
+    - work: {queues: $queue}
+      types:
+        answered: [{each: [{step: [charge, 4]}, {wait_for_any: [[paid, withdrawn]]}, {wait_for: [paid]}, {wait_for_any: [[paid, withdrawn], 0]}]}]
+        until: [{sleep_until: [past, "2020-01-01T00:00:00Z"]}, {return: on time}]
+        backoff: [{step_of: [call, [{throw: odd}], 2, 3600]}]
+        patient: [{each: [{catch: [{step_of: [down, [{say: down}, {throw: odd}], 3, 0]}]}, {catch: [{step_of: [fatal, [{say: fatal}, {dead: never}], 3, 0]}]}]}]
+        last: [{log_if_last: true}, {step: [charge, 3]}, {dead: undo it}]
+    - {get: [$answered], gives: {result: [3, [withdrawn, 1], 2, null]}}
+    - {log: [$answered], gives: {lines: [{text: "the handler did not ask for these stored steps: unused"}]}}
+    - {get: [$until], gives: {result: on time}}
+    - {get: [$backoff], gives: {status: SCHEDULED, waiting_for: call, attempt: 0}}
+    - {get: [$patient], gives: {result: [caught, caught], attempt: 1}}
+    - {hear: [down, down, down, fatal]}
+    - {enqueue: [1, {queue: $queue-dead, type: again, max_attempts: 2, backoff: {seconds: 0}}], as: again}
+    - work: {queues: $queue-dead}
+      types:
+        last: [{step: [refund, 3]}]
+        again: [{log_if_last: true}, {throw: odd}, {step: [one, 1]}, {log_if_last: true}]
+    - {get: [$last], gives: {status: CONCLUDED, steps: [{name: charge}, {name: refund}]}}
+    - {log: [$last], gives: {lines: [{text: last}, {text: charge}, {text: refund}]}}
+    - {log: [$again], gives: {lines: [{text: not last}, {text: last}, {text: one}, {text: not last}]}}
 
 - name: A worker takes jobs by the order of its queues and by tags
   steps:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import signal
+import ssl
 import subprocess
 import sys
 from collections import Counter
@@ -13,6 +14,7 @@ from contextlib import ExitStack, closing
 from functools import cache
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 import pytest
@@ -22,6 +24,7 @@ import yaml
 from tests.cluster.harness import HOST, START_S, Node, Ports, environment
 from tests.cluster.served import leader_of
 from tests.javascript.package import installed
+from tests.raft.authority import Authority
 from tests.scenarios.lossy import LossyServer
 from tests.support import eventually
 
@@ -40,11 +43,25 @@ pytestmark = pytest.mark.cluster
 
 def matches(value: Any, wanted: Any) -> bool:
     """Whether a value has at least what is wanted. Fields that are false may be missing."""
+    if isinstance(wanted, dict) and "like" in wanted:
+        return bool(re.search(wanted["like"], value if isinstance(value, str) else json.dumps(value), re.DOTALL))
     if isinstance(wanted, dict) and isinstance(value, dict):
         return all(matches(value.get(name, each and None), each) for name, each in wanted.items())
     if isinstance(wanted, list) and isinstance(value, list):
         return len(value) == len(wanted) and all(map(matches, value, wanted))
     return bool(value == wanted)
+
+
+def tls_in(folder: Path) -> ssl.SSLContext:
+    """The context of a server that requires a certificate. Writes ca.pem, other.pem, client.pem and client.key."""
+    authority = Authority(folder)
+    Authority(folder, "other")
+    authority.given_files("client", name="client")
+    files = authority.given_files("127.0.0.1")
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.path)
+    tls.load_cert_chain(files.cert, files.key)
+    tls.verify_mode = ssl.CERT_REQUIRED
+    return tls
 
 
 class Driver:
@@ -90,7 +107,8 @@ class Scenario:
         self._driver, self._nodes, self._cleanup = driver, list(nodes), cleanup
         self._known: dict[str, Any] = {}
         self._queue = f"{driver.client}-{next(_NUMBERS)}"
-        self._lossy = LossyServer(nodes[0].url)
+        self._folder = cleanup.enter_context(TemporaryDirectory()) if "tls" in scenario else ""
+        self._lossy = LossyServer(nodes[0].url, tls=tls_in(Path(self._folder)) if self._folder else None)
         cleanup.callback(self._lossy.server_close)
         cleanup.callback(self._lossy.shutdown)
         closed = cleanup.enter_context(closing(Ports()))
@@ -104,7 +122,8 @@ class Scenario:
     def run(self, step: dict[str, Any]) -> None:
         """Do one step, and compare its outcome."""
         name = next(iter(step.keys() - STEP_KEYS))
-        step = json.loads(json.dumps(step).replace("$queue", self._queue))
+        text = json.dumps(step).replace("$queue", self._queue).replace("$nodes", self._address)
+        step = json.loads(text.replace("$certificates", self._folder))
         given = step[name]
         match name:
             case "lose":
@@ -128,7 +147,7 @@ class Scenario:
             case "concluded":
                 path = f"/jobs/count?status=CONCLUDED&queue={self._queue}"
                 eventually(lambda: self._nodes[0].call("GET", path).body["matched"] >= given, within_s=START_S)
-            case "work" | "stop" | "insist" | "hear":
+            case "work" | "stop" | "insist" | "hear" | "go":
                 self._steer_worker(name, given, step)
             case _:
                 self._check_call(name, given, step)
@@ -148,6 +167,8 @@ class Scenario:
                 assert eventually(self._signal_again, within_s=START_S, ignoring=subprocess.TimeoutExpired)
             case "hear":
                 assert [self._worker.stdout.readline().strip() for _ in given] == given
+            case "go":
+                print(file=self._worker.stdin, flush=True)
 
     def _signal_again(self) -> int:
         self._worker.terminate()

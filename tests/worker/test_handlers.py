@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -20,7 +20,6 @@ from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from cqueue.web.schemas import settle
 from cqueue.worker.outcomes import ERROR_CHARS_MAX, GivenBack, Suspended
-from cqueue.worker.reporter import REPORT_BYTES_MAX
 
 BODY_BYTES_MAX = 1024 * 1024
 """What a node takes by default."""
@@ -45,9 +44,9 @@ def done(q: LocalQueue, handler: Callable[[Job, Context], Any], **options: Any) 
     return q.get(added.id)
 
 
-@pytest.mark.parametrize("result", [None, 0, "", [], {"a": [1, None, 2**70]}, "\u0000ü"])
-def test_the_return_value_of_a_handler_is_the_result(q: LocalQueue, result: Any) -> None:
-    """None is no result."""
+def test_the_return_value_of_a_handler_is_the_result(q: LocalQueue) -> None:
+    """Whole numbers of any size stay exact. tests/scenarios has the values that every language has."""
+    result = {"a": [1, None, 2**70]}
     job = done(q, lambda _job, _context: result)
     assert (job.status, job.result, job.attempt) == ("CONCLUDED", result, 1)
 
@@ -197,12 +196,6 @@ def test_retry_refuses_an_invalid_time(in_seconds: float) -> None:
         Retry(in_seconds=in_seconds)
 
 
-def test_dead_prevents_further_attempts(q: LocalQueue) -> None:
-    """Although the job has attempts left."""
-    job = done(q, raises(Dead("no such address")))
-    assert (job.status, job.attempt, job.errors[0].error) == ("DEAD", 1, "no such address")
-
-
 def test_a_job_that_is_given_back_waits_for_other_workers(q: LocalQueue) -> None:
     """No attempt counts."""
     job = done(q, raises(GivenBack(5)), max_attempts=1)
@@ -281,15 +274,6 @@ def test_a_result_that_is_nested_too_deeply_is_found_in_its_batch(q: LocalQueue)
     assert {job.payload for job in q.list_jobs(status="CONCLUDED").jobs} == {0, 1, 2, 3, 4, 6, 7}
 
 
-def test_large_results_are_reported_in_separate_requests(q: LocalQueue) -> None:
-    """Together they would exceed the limit of a node."""
-    worker = Worker(q.address, concurrency=4)
-    worker.job()(lambda _job, _context: "x" * (REPORT_BYTES_MAX - 1000))
-    q.enqueue_many([{} for _ in range(8)])
-    worker.run(until_empty=True)
-    assert q.stats().jobs["CONCLUDED"] == 8
-
-
 def test_a_worker_takes_only_types_that_have_a_handler(q: LocalQueue) -> None:
     """A handler without a type gets all other types."""
     q.enqueue_many([{"type": "a"}, {"type": "b"}, {"type": "c"}])
@@ -303,21 +287,6 @@ def test_a_worker_takes_only_types_that_have_a_handler(q: LocalQueue) -> None:
     q.enqueue(type="a")
     every.run(until_empty=True)
     assert [job.result for job in q.list_jobs().jobs][2:] == ["other c", "a"]
-
-
-def test_a_worker_takes_jobs_by_order_of_its_queues_and_by_tags(q: LocalQueue) -> None:
-    """Like a dequeue."""
-    ran = []
-    worker = Worker(q.address, queues=["urgent", "mail"], tags={"shop": "north"}, concurrency=1)
-    worker.job()(lambda job, _context: ran.append(job.payload))
-    q.enqueue_many(
-        [
-            {"queue": queue, "payload": payload, "tags": {"shop": shop}}
-            for queue, payload, shop in (("mail", 3, "north"), ("urgent", 1, "north"), ("mail", 0, "south"))
-        ]
-    )
-    worker.run(until_empty=True)
-    assert ran == [1, 3]
 
 
 def test_middleware_runs_around_every_handler(q: LocalQueue) -> None:
@@ -365,21 +334,6 @@ def test_middleware_runs_around_every_handler(q: LocalQueue) -> None:
         ("begin", 2, None),
         ("dead", "not found: two"),
     ]
-
-
-def test_an_exception_suppressed_by_middleware_does_not_fail_the_attempt(q: LocalQueue) -> None:
-    """The job is concluded."""
-    worker = Worker(q.address)
-
-    @worker.middleware
-    def lenient(_job: Job, _context: Context) -> Iterator[None]:
-        with suppress(ZeroDivisionError):
-            yield
-
-    worker.job()(raises(ZeroDivisionError()))
-    added = q.enqueue()
-    worker.run(until_empty=True)
-    assert (q.get(added.id).status, q.get(added.id).result) == ("CONCLUDED", None)
 
 
 def test_concurrency_limits_running_handlers(q: LocalQueue) -> None:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
-import pytest
 from msgspec import UNSET, Meta, UnsetType
 
-from cqueue import Cancelled, Context, Worker
+from cqueue import Context, Worker
 from cqueue.client.models import Job
 from cqueue.core import limits
 from cqueue.testing import LocalQueue
@@ -20,6 +19,9 @@ from cqueue.worker.outcomes import ERROR_CHARS_MAX_BEFORE
 from cqueue.worker.reporter import REPORT_BYTES_MAX
 from tests.worker.running import eventually, running
 from tests.worker.test_taking import requests_of
+
+if TYPE_CHECKING:
+    import pytest
 
 PATIENCE_S = 60
 
@@ -92,28 +94,6 @@ def test_long_logs_are_cut_as_the_queue_does(q: LocalQueue) -> None:
         assert lines == ["x" * limits.LOG_LINE_CHARS_MAX] * (limits.LOG_LINES_MAX - 1)
         assert last == "last"
     assert 4 * limits.LOG_LINES_MAX * limits.LOG_LINE_CHARS_MAX > REPORT_BYTES_MAX
-
-
-@pytest.mark.usefixtures("still_clock")
-def test_a_cancelled_handler_can_still_log(q: LocalQueue) -> None:
-    """Other than `progress`, `log` raises nothing then."""
-    begun = threading.Event()
-    worker = Worker(q.address, lease_seconds=3)
-
-    @worker.job()
-    def handler(_job: Job, context: Context) -> None:
-        begun.set()
-        context.cancelled.wait(PATIENCE_S)
-        with pytest.raises(Cancelled):
-            context.progress(1)
-        context.log("cleaned up")
-
-    added = q.enqueue()
-    with running(worker):
-        begun.wait(PATIENCE_S)
-        q.cancel(added)
-        eventually(lambda: q.get(added).is_finished)
-    assert lines_of(q, added.id) == ["cleaned up"]
 
 
 def test_an_older_node_gets_no_log_and_shorter_errors(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -134,25 +134,6 @@ def test_a_cancelled_async_handler_gets_an_exception(q: LocalQueue) -> None:
     assert seen == ["cancelled"]
 
 
-def test_reporting_progress_reveals_a_cancellation(q: LocalQueue) -> None:
-    """Before the lease is next extended."""
-    begun = threading.Event()
-    worker = Worker(q.address, lease_seconds=3600)
-
-    @worker.job()
-    def handler(_job: Job, context: Context) -> None:
-        begun.set()
-        while True:
-            context.progress(1)
-            context.cancelled.wait(0.01)
-
-    added = q.enqueue()
-    with running(worker):
-        begun.wait(PATIENCE_S)
-        q.cancel(added.id)
-        eventually(lambda: q.get(added.id).status == "CANCELLED")
-
-
 @pytest.mark.usefixtures("still_clock")
 def test_a_job_cancelled_while_prefetched_does_not_start(q: LocalQueue) -> None:
     """The worker releases it."""

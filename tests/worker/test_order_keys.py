@@ -44,16 +44,3 @@ def test_only_the_key_of_a_late_handler_waits_for_it(q: LocalQueue, max_attempts
         eventually(lambda: q.get(2).status == "CONCLUDED")
     assert handler.calls == ["begins 1", "other 3", "ends 1", *["begins 1"] * (max_attempts - 1), "other 2"]
     assert q.get(1).errors[0].error == "timed out after 0.05 s"
-
-
-def test_a_handler_that_hangs_frees_its_key_after_the_time_to_clean_up(q: LocalQueue) -> None:
-    """Otherwise one call that never returns would stop the jobs of a key for good."""
-    worker = Worker(q.address, concurrency=1, cleanup_s=0)
-    handler = LateHandler(worker)
-    q.enqueue(type="late", order_key="ann", max_attempts=1)
-    q.enqueue(type="other", order_key="ann")
-    with running(worker):
-        eventually(lambda: q.get(2).status == "CONCLUDED")
-        calls = list(handler.calls)
-        handler.may_end.set()
-    assert (calls, q.get(1).status) == (["begins 1", "other 2"], "DEAD")

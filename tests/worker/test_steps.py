@@ -140,18 +140,6 @@ def test_a_retry_goes_on_after_the_last_step(q: LocalQueue) -> None:
     assert seen == [[1, {"2": "three"}], None] * 2
 
 
-def test_an_answer_may_come_before_the_job_waits_for_it(q: LocalQueue) -> None:
-    """It takes the place of a step, too: an operator can go on with a job whose step always fails."""
-    added = q.enqueue()
-    q.answer(added.id, "approval", {"by": "Ada"})
-    q.answer(added.id, "charge", 3)
-    effects = Effects()
-    worker = worker_of(q, lambda _, context: [context.wait_for("approval"), context.step("charge", effects.add, "pay")])
-    worker.run(until_empty=True)
-    assert q.get(added.id).result == [{"by": "Ada"}, 3]
-    assert effects == []
-
-
 def test_an_answer_during_a_step_is_what_the_next_attempt_gets(q: LocalQueue) -> None:
     """The first value stays, no attempt is lost, and the handler sees no error."""
     errors: list[Exception] = []
@@ -340,29 +328,6 @@ def test_a_job_waits_even_if_its_handler_catches_everything(q: LocalQueue, *, is
     assert (job.status, job.waiting_for) == ("SCHEDULED", "approval")
 
 
-def test_steps_can_be_added_and_removed_while_a_job_sleeps(q: LocalQueue) -> None:
-    """The log of the job names those that were not asked for, and the answers that were not used."""
-    effects = Effects()
-
-    def old(_job: Job, context: Context) -> None:
-        context.step("count", effects.add, "count")
-        context.step("charge", effects.add, "charge")
-        context.sleep("night", 3600)
-
-    def new(_job: Job, context: Context) -> None:
-        context.step("check", effects.add, "check")
-        context.step("charge", effects.add, "charge")
-
-    job = run(q, old)
-    q.answer(job.id, "unused", 1)
-    q.advance(3600)
-    worker_of(q, new).run(until_empty=True)
-    assert (q.get(job.id).status, effects) == ("CONCLUDED", ["count", "charge", "check"])
-    assert [line.text for line in q.log(job.id).lines] == [
-        "the handler did not ask for these stored steps: count, unused"
-    ]
-
-
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_job_waits_for_the_first_of_several_names(q: LocalQueue, *, is_async: bool) -> None:
     """A later answer under another name does not change the outcome, and can be waited for."""
@@ -461,24 +426,6 @@ def test_the_step_that_won_a_race_wins_it_again(q: LocalQueue) -> None:
     assert (run(q, handler).status, winners) == ("CONCLUDED", ["fast", "fast"])
 
 
-def test_another_handler_can_undo_the_steps_of_a_dead_letter(q: LocalQueue) -> None:
-    """It need not ask for them."""
-    effects = Effects()
-
-    def order(_job: Job, context: Context) -> None:
-        context.step("charge", effects.add, "charge", 3)
-        raise Dead
-
-    def undo(job: Job, context: Context) -> None:
-        (charge,) = job.steps
-        context.step("refund", effects.add, f"refund {charge.value}")
-
-    q.configure_queue("default", dead_letter_queue="failed")
-    job = run(q, order)
-    worker_of(q, undo, queues="failed").run(until_empty=True)
-    assert (q.get(job.id).status, effects) == ("CONCLUDED", ["charge", "refund 3"])
-
-
 @pytest.mark.parametrize("is_async", [False, True])
 def test_steps_can_run_side_by_side(q: LocalQueue, *, is_async: bool) -> None:
     """Those that have ended do not run again. A handler that waits beside them is left when they are done."""
@@ -515,33 +462,11 @@ def test_steps_can_run_side_by_side(q: LocalQueue, *, is_async: bool) -> None:
     assert sorted(effects) == ["1", "1", "2", "3"]
 
 
-@pytest.mark.parametrize(
-    ("handler", "error"),
-    [
-        (lambda context: [context.step("row", int, "1"), context.step("row", int, "2")], "two steps with the name row"),
-        (lambda context: context.step("outer", context.step, "inner", int), "the step inner is within another step"),
-        (lambda context: context.step("nap", asyncio.sleep, 0), "await `step_async` instead"),
-        (lambda context: context.step("page", object), "the result of the step page cannot be stored: TypeError"),
-        (lambda context: context.step("page", str, "x" * limits.STEPS_BYTES_MAX), "the step page was refused: "),
-    ],
-)
-def test_a_mistake_with_steps_is_not_retried(q: LocalQueue, handler: Callable[[Context], Any], error: str) -> None:
+def test_a_coroutine_in_a_blocking_step_is_not_retried(q: LocalQueue) -> None:
     """It would only do the same again."""
-    job = run(q, lambda _, context: handler(context))
+    job = run(q, lambda _, context: context.step("nap", asyncio.sleep, 0))
     assert job.status == "DEAD"
-    assert error in (job.errors[0].error or "")
-
-
-def test_a_job_has_a_limited_number_of_steps(q: LocalQueue) -> None:
-    """The handler ends before the one that is too many does its work."""
-    effects = Effects()
-
-    def handler(_job: Job, context: Context) -> None:
-        for number in range(limits.STEPS_MAX + 1):
-            context.step(f"row {number}", effects.append, str(number))
-
-    assert run(q, handler).status == "DEAD"
-    assert len(effects) == limits.STEPS_MAX
+    assert "await `step_async` instead" in (job.errors[0].error or "")
 
 
 def test_a_job_that_has_no_room_for_its_wait_fails(q: LocalQueue) -> None:
