@@ -255,7 +255,7 @@ class _Terminal:
 
     def _welcome(self, leader: _Node) -> None:
         first = self._nodes[0].settings.port
-        cqueue = "cqueue" if which("cqueue") else sys.argv[0]
+        cqueue = "cqueue" if which("cqueue") else f"{sys.executable} -m cqueue"
         self._echo(
             f"\n{len(self._nodes)} nodes, one queue. Any node takes any call:\n"
             f"  curl -X PUT localhost:{first}/jobs/enqueue\n"
