@@ -276,6 +276,17 @@ def test_steps_that_come_after_the_end_of_their_handler_release_a_lock(run: Run)
     assert (failed.splitlines()[0], other) == ("Error: a", "done")
 
 
+def test_even_the_first_step_does_not_run_after_the_end_of_its_handler(run: Run) -> None:
+    """Its result could not be stored, so the next attempt would repeat its work."""
+    assert run("""
+        let context;
+        await outcomesOf([(own) => { context = own; throw new Error("another branch"); }]);
+        const alive = setInterval(() => {}, 1_000);
+        show(await context.step("charge", () => show("charged")).catch((error) => error.name));
+        clearInterval(alive);
+    """) == ["AbortError"]
+
+
 def test_a_handler_cannot_confuse_its_worker(run: Run) -> None:
     """Neither by changing its job, nor by a step from a timer of an earlier step, nor by an async `retryIf`."""
     [(changed, later, refused)] = run("""

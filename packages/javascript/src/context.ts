@@ -71,6 +71,10 @@ export class Context<Jobs = Undeclared> {
   #lines: string[] = [];
   #steps: Steps | undefined;
   #floating: Floating | undefined;
+  /** Whether the handler has returned or thrown. A branch that it has left behind may still call a step. */
+  #hasEnded = false;
+  /** Whether the attempt has ended. */
+  #isClosed = false;
   /** Whether the handler was left because the job sleeps or waits. Middleware reads this after `next`. */
   isWaiting = false;
   /** @internal For the worker: the JSON of the jobs that `enqueueNext` has got. */
@@ -247,7 +251,9 @@ export class Context<Jobs = Undeclared> {
   }
 
   get #ownSteps(): Steps {
-    return (this.#steps ??= new Steps(this.#job, this.#host, this));
+    this.#steps ??= new Steps(this.#job, this.#host, this);
+    if (this.#hasEnded) this.#steps.refuseMore();
+    return this.#steps;
   }
 
   #parsed<Value>(name: string, value: Json, parse: Parse<Value> | undefined): Value {
@@ -260,7 +266,9 @@ export class Context<Jobs = Undeclared> {
 
   /** @internal The promise of a function, for code that may forget to await it. */
   watched<Value>(act: () => Promise<Value>): Promise<Value> {
-    return (this.#floating ??= new Floating()).watch(act());
+    this.#floating ??= new Floating();
+    if (this.#isClosed) this.#floating.close();
+    return this.#floating.watch(act());
   }
 
   /**
@@ -268,6 +276,7 @@ export class Context<Jobs = Undeclared> {
    * undefined: the handler has got no promise from its context, so its own outcome counts.
    */
   conclusionOf(outcome: Outcome): Promise<Outcome> | undefined {
+    this.#hasEnded = true;
     return this.#floating && this.#conclusionOf(outcome, this.#floating);
   }
 
@@ -280,6 +289,7 @@ export class Context<Jobs = Undeclared> {
 
   /** @internal For the worker: the attempt has ended. */
   close(): void {
+    this.#isClosed = true;
     this.#floating?.close();
   }
 

@@ -48,7 +48,7 @@ export interface WorkerSettings extends Omit<
   graceSeconds?: number | undefined;
   /** How long they may take after they were asked to stop; default 2. */
   cleanupSeconds?: number | undefined;
-  /** The classes of errors that steps throw and handlers catch, so that `instanceof` works when a job goes on. */
+  /** The classes of errors that steps throw, so that `instanceof` works when a job goes on. */
   errors?: readonly ErrorClass[] | undefined;
   /** Whether SIGTERM and SIGINT stop the worker; default true. Without them, the program calls `stop`. */
   signals?: boolean | undefined;

@@ -471,9 +471,14 @@ export class Steps {
 
   // -- the end of the attempt
 
+  /** The handler has ended, so no further step or wait may begin. */
+  refuseMore(): void {
+    this.#isOver = true;
+  }
+
   /** After the handler has ended: wait until the running steps are stored. */
   async settle(): Promise<void> {
-    this.#isOver = true;
+    this.refuseMore();
     while (this.#running + this.#replays.length > 0 && this.#mayStore) await sleep(POLL_MS, { ref: false });
   }
 
