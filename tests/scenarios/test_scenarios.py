@@ -1,4 +1,30 @@
-"""Runs the scenarios in scenarios.yaml with each client and a real node."""
+"""Runs the scenarios in the YAML files of this folder with each client and a real node.
+
+A scenario says what every client does, by the names of the Python client. A step is a call with its arguments, the last
+of which are options; or one of these:
+
+    work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
+          with `until_empty: false` until `stop`. With `fails`, it ends with an error. The type "*" stands for all
+          others, and `limits` has the time limits of single types
+    go: let the handler go on that is in `wait_for_go`
+    stop: send it SIGTERM, and compare what its handlers have printed
+    insist: send it SIGTERM until it has ended with an error
+    hear: wait until its handlers have printed these lines
+    lose: so many answers from now on
+    proxy: what the server of `lossy` and `login` does from now on; tests/scenarios/lossy.py has the names
+    together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome
+    open, make_worker: make a client or a worker with these settings
+    fill: add so many jobs of the type `echo`, each of which has one attempt
+    kill: the leader of the nodes
+    concluded: wait until so many jobs are
+    send: an HTTP request of the test itself
+
+as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
+`{like: pattern}` stands for a text in which this regular expression is found, or for a list in whose JSON it is.
+eventually: repeat the call until it gives that. $queue is a queue of the scenario's own.
+With `tls`, the server of `lossy` has HTTPS. $certificates is the folder of the files, and $nodes the address.
+A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +55,7 @@ from tests.scenarios.lossy import LossyServer
 from tests.support import eventually
 
 FOLDER: Final = Path(__file__).parent
-SCENARIOS: Final = yaml.safe_load((FOLDER / "scenarios.yaml").read_text(encoding="utf-8"))
+SCENARIOS: Final = [each for file in sorted(FOLDER.glob("*.yaml")) for each in yaml.safe_load(file.read_bytes())]
 CLIENTS: Final = ("python", "javascript")
 STOP_S: Final = 30
 """Until a worker that is stopped has ended, as Kubernetes wants it."""

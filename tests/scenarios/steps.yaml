@@ -1,0 +1,125 @@
+# Handlers with steps, waits and children.
+# test_scenarios.py describes the format.
+
+- name: A mistake with steps is not retried, even if the handler catches it
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: twice}, {queue: $queue, type: within}, {queue: $queue, type: circle}, {queue: $queue, type: large, payload: 1048576}, {queue: $queue, type: many}]]}
+    - work: {queues: $queue}
+      types:
+        twice: [{step: [row, 1]}, {catch: [{step: [row, 2]}]}]
+        within: [{catch: [{step_of: [outer, [{step: [inner, 1]}]]}]}]
+        circle: [{catch: [{step_of: [page, [{circle: true}]]}]}]
+        large: [{catch: [{step_of: [page, [{text: true}]]}]}]
+        many: [{catch: [{many_steps: 1001}]}]
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: DEAD, errors: [{error: {like: two steps with the name row}}]}
+        - {status: DEAD, errors: [{error: {like: the step inner is within another step}}]}
+        - {status: DEAD, errors: [{error: {like: the result of the step page cannot be stored}}]}
+        - {status: DEAD, errors: [{error: {like: the step page was refused}}]}
+        - {status: DEAD, errors: [{error: {like: the step row 1000 is one too many}}]}
+
+- name: Answers, times and retries decide where a job with steps goes on
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead", "backoff": {"seconds": 0}}']}
+    - {enqueue: [1, {queue: $queue, type: answered}], as: answered}
+    - {answer: [$answered, charge, 3]}
+    - {answer: [$answered, withdrawn, 1]}
+    - {answer: [$answered, paid, 2]}
+    - {answer: [$answered, unused, 1]}
+    - {enqueue: [1, {queue: $queue, type: until}], as: until}
+    - {enqueue: [1, {queue: $queue, type: backoff}], as: backoff}
+    - {enqueue: [1, {queue: $queue, type: patient}], as: patient}
+    - {enqueue: [1, {queue: $queue, type: last, max_attempts: 1}], as: last}
+    - work: {queues: $queue}
+      types:
+        answered: [{each: [{step: [charge, 4]}, {wait_for_any: [[paid, withdrawn]]}, {wait_for: [paid]}, {wait_for_any: [[paid, withdrawn], 0]}]}]
+        until: [{sleep_until: [past, "2020-01-01T00:00:00Z"]}, {return: on time}]
+        backoff: [{step_of: [call, [{throw: odd}], 2, 3600]}]
+        patient: [{each: [{catch: [{step_of: [down, [{say: down}, {throw: odd}], 3, 0]}]}, {catch: [{step_of: [fatal, [{say: fatal}, {dead: never}], 3, 0]}]}]}]
+        last: [{log_if_last: true}, {step: [charge, 3]}, {dead: undo it}]
+    - {get: [$answered], gives: {result: [3, [withdrawn, 1], 2, null]}}
+    - {log: [$answered], gives: {lines: [{text: "the handler did not ask for these stored steps: unused"}]}}
+    - {get: [$until], gives: {result: on time}}
+    - {get: [$backoff], gives: {status: SCHEDULED, waiting_for: call, attempt: 0}}
+    - {get: [$patient], gives: {result: [caught, caught], attempt: 1}}
+    - {hear: [down, down, down, fatal]}
+    - {enqueue: [1, {queue: $queue-dead, type: again, max_attempts: 2, backoff: {seconds: 0}}], as: again}
+    - work: {queues: $queue-dead}
+      types:
+        last: [{step: [refund, 3]}]
+        again: [{log_if_last: true}, {throw: odd}, {step: [one, 1]}, {log_if_last: true}]
+    - {get: [$last], gives: {status: CONCLUDED, steps: [{name: charge}, {name: refund}]}}
+    - {log: [$last], gives: {lines: [{text: last}, {text: charge}, {text: refund}]}}
+    - {log: [$again], gives: {lines: [{text: not last}, {text: last}, {text: one}, {text: not last}]}}
+
+- name: A job gathers its children, and adds the next job with its result
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: added}
+    - work: {queues: $queue}
+      types:
+        parent: [{enqueue_next: [{queue: $queue-next, payload: next}]}, {gather: [parts, [{queue: $queue, type: echo, payload: 1}, {queue: $queue, type: echo, payload: 2}]]}]
+        echo: [{echo: true}]
+    - {get: [$added], gives: {result: [1, 2]}}
+    - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: next}]}
+
+- name: A retry goes on after the last step
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order, backoff: {seconds: 0}}], as: added}
+    - {work: {queues: $queue}, types: {order: [{step: [charge, {id: 3}]}, {throw: odd}, {step: [ship, [1, 2]]}]}}
+    - {get: [$added], gives: {status: CONCLUDED, attempt: 2, result: [1, 2], steps: [{name: charge, value: {id: 3}, attempt: 1}, {name: ship, attempt: 2}]}}
+    - {log: [$added], gives: {lines: [{text: charge}, {text: ship}]}}
+
+- name: A job sleeps without a worker
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order, max_attempts: 1}], as: added}
+    - {work: {queues: $queue}, types: {order: [{log: evening}, {sleep: [night, 3600]}, {return: morning}]}}
+    - {get: [$added], gives: {status: SCHEDULED, waiting_for: night, attempt: 0}}
+    - {answer: [$added, night, null], gives: {status: QUEUED}}
+    - {work: {queues: $queue}, types: {order: [{log: evening}, {sleep: [night, 3600]}, {return: morning}]}}
+    - {get: [$added], gives: {status: CONCLUDED, attempt: 1, result: morning}}
+    - {log: [$added], gives: {lines: [{text: evening}, {text: evening}]}}
+
+- name: A job waits for an answer, which may come first
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: late}
+    - {enqueue: [2, {queue: $queue, type: order}], as: early}
+    - {answer: [$early, approval, Ada]}
+    - {answer: [$early, approval, Bob], raises: {error: Refused, code: step_exists}}
+    - {work: {queues: $queue, until_empty: false}, types: {order: [{wait_for: [approval]}]}}
+    - {result: [$early], gives: Ada}
+    - {get: [$late], eventually: true, gives: {waiting_for: approval}}
+    - {answer: [$late, approval, true]}
+    - {result: [$late], gives: true}
+    - {answer: [$late, more, true], raises: {error: Refused, code: already_finished}}
+    - {stop: []}
+
+- name: A wait ends after its time
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {work: {queues: $queue, until_empty: false}, types: {order: [{wait_for: [approval, 0.2]}, {step: [reject, rejected]}]}}
+    - {result: [$added], gives: rejected}
+    - {get: [$added], gives: {steps: [{name: approval, value: null}, {name: reject}]}}
+    - {stop: []}
+
+- name: A step that is removed from the program stays, and the log names it
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {work: {queues: $queue}, types: {order: [{step: [count, 1]}, {step: [charge, 2]}, {dead: later}]}}
+    - {redrive: [$added], gives: {status: QUEUED}}
+    - {work: {queues: $queue}, types: {order: [{step: [check, 3]}, {step: [charge, 4]}]}}
+    - {get: [$added], gives: {status: CONCLUDED, result: 2, steps: [{name: count}, {name: charge}, {name: check}]}}
+    - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: "the handler did not ask for these stored steps: count"}]}}
+
+- name: A program that no longer fits the steps of a consumer that stores no errors fails at once
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {dequeue: [{queue: $queue}]}
+    - {send: [POST, /jobs/progress, '{"jobs": [{"id": $added.id, "steps": [{"name": "reserve", "value": 1}, {"name": "charge", "value": 2}]}]}']}
+    - {fail: [$added, {error: later, retryable: false}]}
+    - {redrive: [$added], gives: {status: QUEUED}}
+    - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the program no longer fits the steps of this job: pay would be a new one, but the handler has not asked for charge, which an earlier attempt has stored"}]}}
+    - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
+    - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
+    - {get: [$added], gives: {status: CONCLUDED, result: 2}}
