@@ -2,6 +2,7 @@
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import { unzipSync } from "node:zlib";
 import { clearTimeout, setImmediate, setTimeout } from "./clock.js";
 import { OutcomeUnknown, Unavailable } from "./errors.js";
 
@@ -103,7 +104,8 @@ export class Connections {
         response.on("data", (part: Buffer) => parts.push(part));
         response.on("error", lose);
         response.on("end", () => {
-          const text = Buffer.concat(parts).toString();
+          const text = textOf(Buffer.concat(parts), response.headers);
+          if (text === undefined) return lose(new Error("the compressed answer is damaged"));
           const reply = { status: response.statusCode!, headers: response.headers, text };
           if (isCutOff(reply)) return lose(new Error("the connection ended within the answer"));
           end();
@@ -117,6 +119,17 @@ export class Connections {
   /** Close all connections. */
   close(): void {
     for (const agent of Object.values(this.#agents)) agent.destroy();
+  }
+}
+
+/** The text of a body, which a proxy may have compressed without being asked; undefined: it cannot be unpacked. */
+function textOf(body: Buffer, headers: http.IncomingHttpHeaders): string | undefined {
+  const encoding = headers["content-encoding"];
+  if (body.length === 0 || (encoding !== "gzip" && encoding !== "deflate")) return body.toString();
+  try {
+    return unzipSync(body).toString();
+  } catch {
+    return undefined;
   }
 }
 
