@@ -196,6 +196,48 @@
     - {open: ["http://", {}], raises: {error: invalid}}
     - {open: ["", {}], raises: {error: invalid}}
 
+- name: A client without an address uses the nodes in CQUEUE_NODE
+  nodes: [closed, node]
+  steps:
+    - {open_with_variable: [$nodes]}
+    - {enqueue: [1, {queue: $queue}]}
+    - {open_with_variable: ["ftp://localhost"], raises: {error: invalid}}
+    - {open_with_variable: ["ftp://localhost", $nodes]}
+    - {dequeue: [{queue: $queue}], gives: {payload: 1}}
+
+- name: A client keeps the highest index of all answers
+  nodes: [lossy]
+  steps:
+    - {index: [], gives: 0}
+    - {enqueue: [1, {queue: $queue}]}
+    - {index: [], gives: {like: '^[1-9]\d*$'}}
+    - proxy:
+        refusals:
+          - {raw: "HTTP/1.1 200 OK\r\nX-Cqueue-Index: 7000000000\r\nContent-Length: 8\r\n\r\n{\"id\":1}", stays: true}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":1}", stays: true}
+    - {enqueue: [2, {queue: $queue}]}
+    - {enqueue: [3, {queue: $queue}]}
+    - {enqueue: [4, {queue: $queue}]}
+    - {index: [], gives: 7000000000}
+
+- name: Calls after each other share one connection, also after a refusal
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue}], as: added}
+    - {enqueue: [2, {queue: $queue, priority: -1}], raises: {error: Refused}}
+    - {get: [$added]}
+    - {seen: {requests: 3, connections: 1}}
+
+- name: A key with quotes or backslashes is the same key as in a request without a client
+  steps:
+    - {send: [PUT, /jobs/enqueue, '{"queue": "$queue"}', {Idempotency-Key: '"$queue\\user-17"'}]}
+    - {enqueue: [1, {queue: $queue, key: '$queue\user-17'}], raises: {error: Refused, code: key_reused}}
+    - {send: [PUT, /jobs/enqueue, '{"queue": "$queue"}', {Idempotency-Key: '"{\"$queue\":17}"'}]}
+    - {enqueue: [1, {queue: $queue, key: '{"$queue":17}'}], raises: {error: Refused, code: key_reused}}
+    - &quoted {enqueue: [1, {queue: $queue, key: '"$queue\"'}]}
+    - *quoted
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 3}}
+
 # -- enqueues at the same time
 
 - name: Enqueues at the same time keep their own keys and dependencies

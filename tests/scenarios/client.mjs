@@ -24,6 +24,23 @@ async function call() {
       client?.close();
       client = new Client(nodes, camelKeys(settings));
     },
+    open_with_variable(variable, nodes) {
+      process.env.CQUEUE_NODE = variable;
+      try {
+        others.open(nodes, {});
+      } finally {
+        delete process.env.CQUEUE_NODE;
+      }
+    },
+    index: () => client.index,
+    register(handlers, options = {}) {
+      const worker = new Worker();
+      for (const types of handlers) {
+        const names = Array.isArray(types) ? types : Array.from({ length: types }, (_, at) => `type${at}`);
+        worker.job(...(names.length > 0 ? [names] : []), () => {}, camelKeys(options));
+      }
+    },
+    run_without_handlers: (nodes) => new Worker(nodes).run(),
     make_worker: (settings) => void new Worker(undefined, camelKeys(settings)),
     together: (...calls) => Promise.all(calls.map((each) => outcomeOf(...each))),
     async iter_jobs(which) {
@@ -51,6 +68,23 @@ async function call() {
 
 const nested = (depth) => (depth > 1 ? [nested(depth - 1)] : []);
 
+const ERRORS = { type: TypeError, range: RangeError };
+let tries = 0;
+
+async function loopAround(kinds, job, context) {
+  const act = () => (++tries <= kinds.length ? Promise.reject(new ERRORS[kinds[tries - 1]]()) : tries);
+  const course = [];
+  for (;;) {
+    try {
+      return [...course, await context.step("card", act)];
+    } catch (error) {
+      if (!(error instanceof TypeError || error instanceof RangeError)) throw error;
+      course.push(error instanceof TypeError ? "type" : "range");
+      await context.sleep("pause", { seconds: 0 });
+    }
+  }
+}
+
 async function perform(list, job, context) {
   let result;
   for (const [[action, value]] of list.map(Object.entries)) result = await actions[action](value, job, context);
@@ -77,6 +111,8 @@ const actions = {
   },
   step_of: ([name, list, maxAttempts, seconds], job, context) =>
     context.step(name, () => perform(list, job, context), maxAttempts && { maxAttempts, backoff: { seconds } }),
+  retrying: (settings, job, context) => context.step("call", () => 0, camelKeys(settings)),
+  loop_around: loopAround,
   sleep_until: ([name, time], job, context) => context.sleepUntil(name, new Date(time)),
   wait_for_any: async ([names, timeoutSeconds], job, context) => {
     const answer = await context.waitForAny(names, { timeoutSeconds });
@@ -119,7 +155,7 @@ const actions = {
 };
 
 async function work(nodes, settings, types) {
-  const { untilEmpty, middleware = [], limits = {}, ...others } = camelKeys(settings);
+  const { untilEmpty, stoppedEarly, middleware = [], limits = {}, ...others } = camelKeys(settings);
   const worker = new Worker(nodes, others);
   for (const name of middleware) {
     worker.middleware(async (job, context, next) => {
@@ -137,6 +173,12 @@ async function work(nodes, settings, types) {
   for (const [type, list] of Object.entries(types)) {
     const names = type === "*" ? [] : [type];
     worker.job(...names, (job, context) => perform(list, job, context), { timeoutSeconds: limits[type] });
+  }
+  if (stoppedEarly) {
+    await worker.stop();
+    await worker.run();
+    console.log("returned");
+    await actions.wait_for_go();
   }
   await worker.run({ untilEmpty });
 }

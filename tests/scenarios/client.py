@@ -7,6 +7,7 @@ client.py work NODES SETTINGS TYPES   runs a worker; TYPES has the actions of ea
 from __future__ import annotations
 
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
+from itertools import count
 from threading import Barrier
 from typing import Any, Final
 
@@ -23,6 +25,8 @@ from cqueue import Client, Context, Dead, Job, Retry, Worker
 from cqueue.errors import CqueueError
 
 TENANT: Final[ContextVar[str | None]] = ContextVar("tenant", default=None)
+TRIES: Final = count(1)
+ERRORS: Final = {"type": TypeError, "range": ValueError}
 
 
 def say(line: object) -> None:
@@ -44,6 +48,19 @@ def plain(value: Any) -> Any:
         return [plain(each) for each in value]
     made = msgspec.to_builtins(value)
     return {**made, "payload_json": value.payload_json.decode()} if isinstance(value, Job) else made
+
+
+def make_worker(**settings: Any) -> None:
+    """Make a worker, which checks its settings."""
+    Worker(**settings)
+
+
+def register(handlers: list[list[str] | int], **options: Any) -> None:
+    """Give a new worker a handler for each list of types. A number stands for a list of so many types."""
+    worker = Worker()
+    for types in handlers:
+        names = [f"type{at}" for at in range(types)] if isinstance(types, int) else types
+        worker.job(*names, **options)(lambda _job, _context: None)
 
 
 class Caller:
@@ -68,14 +85,26 @@ class Caller:
             return self._together(arguments)
         options = arguments.pop() if arguments and isinstance(arguments[-1], dict) else {}
         options |= options.pop("next", {})
-        if name == "open":
-            self._client.close()
-            self._client = Client(*arguments, **options)
-            return None
-        if name == "make_worker":
-            Worker(**options)
-            return None
-        return getattr(self._client, name)(*resolve(arguments, self._known), **options)
+        others = {
+            "open": self._open,
+            "open_with_variable": self._open_with_variable,
+            "index": lambda: self._client.index,
+            "make_worker": make_worker,
+            "register": register,
+            "run_without_handlers": lambda nodes: Worker(nodes).run(),
+        }
+        return (others.get(name) or getattr(self._client, name))(*resolve(arguments, self._known), **options)
+
+    def _open(self, *nodes: str, **settings: Any) -> None:
+        self._client.close()
+        self._client = Client(*nodes, **settings)
+
+    def _open_with_variable(self, variable: str, *nodes: str) -> None:
+        os.environ["CQUEUE_NODE"] = variable
+        try:
+            self._open(*nodes)
+        finally:
+            del os.environ["CQUEUE_NODE"]
 
     def _together(self, calls: list[list[Any]]) -> list[dict[str, Any]]:
         start = Barrier(len(calls))
@@ -144,6 +173,24 @@ def step_of(value: list[Any], job: Job, context: Context) -> Any:
     return steps.step(name, perform, actions, job, context)
 
 
+def loop_around(kinds: list[str], context: Context) -> list[Any]:
+    """Call a step until it succeeds. Returns the kinds of its errors, and then how often its function has run."""
+
+    def act() -> int:
+        tries = next(TRIES)
+        if tries <= len(kinds):
+            raise ERRORS[kinds[tries - 1]]
+        return tries
+
+    course: list[Any] = []
+    while True:
+        try:
+            return [*course, context.step("card", act)]
+        except (TypeError, ValueError) as error:
+            course.append("type" if isinstance(error, TypeError) else "range")
+            context.sleep("pause", 0)
+
+
 def nested(depth: int) -> list[Any]:
     """So many lists within each other."""
     return [nested(depth - 1)] if depth > 1 else []
@@ -158,6 +205,8 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "many_steps": lambda value, _job, context: [context.step(f"row {at}", int) for at in range(value)],
     "each": lambda value, job, context: [perform([action], job, context) for action in value],
     "step_of": step_of,
+    "retrying": lambda value, _job, context: context.retrying(**value).step("call", int),
+    "loop_around": lambda value, _job, context: loop_around(value, context),
     "sleep_until": lambda value, _job, context: context.sleep_until(value[0], datetime.fromisoformat(value[1])),
     "wait_for_any": lambda value, _job, context: context.wait_for_any(*value),
     "log_if_last": lambda _value, _job, context: context.log("last" if context.is_last_attempt else "not last"),
@@ -215,13 +264,18 @@ def middleware_of(name: str) -> Callable[[Job, Context], Iterator[None]]:
 def work(nodes: str, settings: dict[str, Any], types: dict[str, list[dict[str, Any]]]) -> None:
     """Run a worker."""
     until_empty, middleware = settings.pop("until_empty"), settings.pop("middleware", [])
-    limits = settings.pop("limits", {})
+    limits, stopped_early = settings.pop("limits", {}), settings.pop("stopped_early", False)
     worker = Worker(nodes, **settings)
     for name in middleware:
         worker.middleware(middleware_of(name))
     for name, actions in types.items():
         names = [] if name == "*" else [name]
         worker.job(*names, timeout_s=limits.get(name))(partial(perform, actions))
+    if stopped_early:
+        worker.stop()
+        worker.run()
+        say("returned")
+        sys.stdin.readline()
     worker.run(until_empty=until_empty)
 
 

@@ -84,6 +84,64 @@
     - *cut
     - {enqueue: [1, {queue: $queue}], gives: {id: 1}}
 
+- name: An answer is read in chunks, after an interim answer, compressed, and until the end of its connection
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - proxy:
+        refusals:
+          - {raw: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n{\"i\r\n5\r\nd\":1}\r\n0\r\n\r\n", stays: true}
+          - {raw: "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":2}", stays: true}
+          - {gzip: '{"id":3}'}
+          - {raw: "HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n{\"id\":4}"}
+    - {enqueue: [1, {queue: $queue}], gives: {id: 1}}
+    - {enqueue: [2, {queue: $queue}], gives: {id: 2}}
+    - {enqueue: [3, {queue: $queue}], gives: {id: 3}}
+    - {enqueue: [4, {queue: $queue}], gives: {id: 4}}
+    - {enqueue: [5, {queue: $queue}], as: added}
+    - {get: [$added], gives: {payload: 5}}
+
+- name: The second of two answers to one request is not taken for the answer to the next request
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - proxy:
+        refusals:
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":1}HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":2}", stays: true}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"id\":3}"}
+    - {enqueue: [1, {queue: $queue}], gives: {id: 1}}
+    - {enqueue: [2, {queue: $queue}], gives: {id: 3}}
+
+- name: A broken answer leaves the outcome unknown, and its request is not sent again
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {enqueue: [1, {queue: $queue}]}
+    - proxy:
+        refusals:
+          - {raw: ""}
+          - {raw: "SSH-2.0-OpenSSH\r\n"}
+          - {raw: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n"}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 8\r\n\r\n{\"id\":1}"}
+    - &broken {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: no_answer}}
+    - *broken
+    - *broken
+    - *broken
+    - {seen: {requests: 5, connections: 4}}
+
+- name: An error of TLS within an answer leaves the outcome unknown
+  nodes: [lossy]
+  tls: true
+  steps:
+    - {open: [$nodes, {ca_file: $certificates/ca.pem, cert_file: $certificates/client.pem, key_file: $certificates/client.key, keys: false}]}
+    - proxy:
+        refusals:
+          - {raw: "", unencrypted: no record of TLS, stays: true}
+          - {raw: "HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{", unencrypted: no record of TLS, stays: true}
+    - &garbled {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: no_answer}}
+    - *garbled
+    - {seen: {requests: 2, connections: 2}}
+
 # -- nodes that fail
 
 - name: A node that cannot be reached is skipped

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import os
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ssl import SSLContext
@@ -17,9 +19,12 @@ class LossyServer(ThreadingHTTPServer):
     """Passes requests on to a node.
 
     losing: how many of the next answers to lose. refusals: its own answers to the requests after those, each with a
-    `status` and perhaps `headers`; or with `raw`, the text that it sends before it hangs up; or with `silent`, to wait
-    until the client hangs up. bytes_max: larger bodies are refused. login: the `Authorization` that it requires.
-    blocked: requests with these bytes are refused. paths: of all requests. tls: makes it a server of HTTPS.
+    `status` and perhaps `headers`; or with `raw`, the text that it sends before it hangs up, which it does not with
+    `stays`, and perhaps `unencrypted`, a text that follows outside of TLS; or with `gzip`, JSON that it compresses; or
+    with `silent`, to wait until the client hangs up.
+
+    bytes_max: larger bodies are refused. login: the `Authorization` that it requires. blocked: requests with these
+    bytes are refused. paths: of all requests. connections: how many it has accepted. tls: makes it a server of HTTPS.
     """
 
     daemon_threads = True
@@ -36,6 +41,7 @@ class LossyServer(ThreadingHTTPServer):
         self.login: str | None = None
         self.blocked: bytes | None = None
         self.paths: list[str] = []
+        self.connections = 0
         self.lock = Lock()
         Thread(target=self.serve_forever, args=[POLL_S], daemon=True).start()
 
@@ -61,6 +67,11 @@ class LossyServer(ThreadingHTTPServer):
             loses = self.losing > 0
             self.losing -= loses
             return loses
+
+    def process_request(self, *arguments: Any) -> None:
+        """Count a connection, and serve it."""
+        self.connections += 1
+        super().process_request(*arguments)
 
     def handle_error(self, *_: Any) -> None:
         """A client that has hung up is no error."""
@@ -94,7 +105,12 @@ class _Handler(BaseHTTPRequestHandler):
             self.rfile.read()
         elif "raw" in refusal:
             self.wfile.write(refusal["raw"].encode())
-            self.close_connection = True
+            if "unencrypted" in refusal:
+                os.write(self.connection.fileno(), refusal["unencrypted"].encode())
+            self.close_connection = "stays" not in refusal
+        elif "gzip" in refusal:
+            headers = {"Content-Type": "application/json", "Content-Encoding": "gzip"}
+            self._answer(200, list(headers.items()), gzip.compress(refusal["gzip"].encode()))
         else:
             headers = {"Content-Type": "text/html", **refusal.get("headers", {})}
             self._answer(refusal["status"], list(headers.items()), b"<h1>A page of the proxy</h1>")

@@ -70,6 +70,34 @@
     - {get: [$added], gives: {status: CONCLUDED, attempt: 2, result: [1, 2], steps: [{name: charge, value: {id: 3}, attempt: 1}, {name: ship, attempt: 2}]}}
     - {log: [$added], gives: {lines: [{text: charge}, {text: ship}]}}
 
+- name: A loop around a failing step takes the same course in later calls of the handler
+  steps:
+    - {enqueue: [1, {queue: $queue, type: pay, max_attempts: 1}], as: added}
+    - {work: {queues: $queue, until_empty: false}, types: {pay: [{each: [{loop_around: [type, type, range]}, {wait_for: [approval]}]}]}}
+    - {get: [$added], eventually: true, gives: {waiting_for: approval}}
+    - {answer: [$added, approval, Ada]}
+    - {result: [$added], gives: [[type, type, range, 4], Ada]}
+    - {stop: []}
+
+- name: Invalid settings for the retries of a step are named
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"backoff": {"seconds": 3600}}']}
+    - {enqueue_many: [[{queue: $queue, type: attempts}, {queue: $queue, type: kind}, {queue: $queue, type: misspelt}, {queue: $queue, type: number}, {queue: $queue, type: valid}]]}
+    - work: {queues: $queue}
+      types:
+        attempts: [{retrying: {max_attempts: 0}}]
+        kind: [{retrying: {backoff: {kind: odd}}}]
+        misspelt: [{retrying: {backoff: {second: 1}}}]
+        number: [{retrying: {backoff: 1}}]
+        valid: [{retrying: {max_attempts: 1, backoff: {kind: linear, seconds: 1}}}]
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: SCHEDULED, errors: [{error: {like: "Error: max_?[aA]ttempts: expected"}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "Error: (backoff|kind): expected"}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "Error: (backoff: expected|second: unknown)"}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "Error: backoff: expected"}}]}
+        - {status: CONCLUDED, steps: [{name: call}]}
+
 - name: A job sleeps without a worker
   steps:
     - {enqueue: [1, {queue: $queue, type: order, max_attempts: 1}], as: added}

@@ -5,19 +5,25 @@ of which are options; or one of these:
 
     work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
           with `until_empty: false` until `stop`. With `fails`, it ends with an error. The type "*" stands for all
-          others, and `limits` has the time limits of single types
+          others, and `limits` has the time limits of single types. With `stopped_early`, it is first stopped and
+          run, prints "returned", and waits for `go`
     go: let the handler go on that is in `wait_for_go`
     stop: send it SIGTERM, and compare what its handlers have printed
     insist: send it SIGTERM until it has ended with an error
     hear: wait until its handlers have printed these lines
     lose: so many answers from now on
     proxy: what the server of `lossy` and `login` does from now on; tests/scenarios/lossy.py has the names
+    seen: how many `requests` and `connections` that server has had
     together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome
     open, make_worker: make a client or a worker with these settings
+    open_with_variable: make a client while `CQUEUE_NODE` is the first argument; a second one is its own address
+    index: the attribute of the client
+    register: give a new worker a handler for each list of types; a number stands for a list of so many types
+    run_without_handlers: run a new worker
     fill: add so many jobs of the type `echo`, each of which has one attempt
     kill: the leader of the nodes
     concluded: wait until so many jobs are
-    send: an HTTP request of the test itself
+    send: an HTTP request of the test itself, with a method, a path, a body and perhaps headers
 
 as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
 `{like: pattern}` stands for a text in which this regular expression is found, or for a list in whose JSON it is.
@@ -156,6 +162,8 @@ class Scenario:
                 self._lossy.losing = given
             case "proxy":
                 vars(self._lossy).update(given)
+            case "seen":
+                assert {"requests": len(self._lossy.paths), "connections": self._lossy.connections} == given
             case "together":
                 count, *call = given
                 outcomes = self._driver.call(name, [call] * count + step.get("beside", []))["result"]
@@ -222,9 +230,9 @@ class Scenario:
         found = re.fullmatch(r"\$(\w+)\.id", argument) if isinstance(argument, str) else None
         return self._known[found[1]]["id"] if found else argument
 
-    def _send(self, method: str, path: str, body: str) -> Any:
+    def _send(self, method: str, path: str, body: str, headers: dict[str, str] | None = None) -> Any:
         body = re.sub(r"\$\w+\.id", lambda found: str(self._id(found[0])), body)
-        answer = urllib3.request(method, self._nodes[0].url + path, body=body.encode())
+        answer = urllib3.request(method, self._nodes[0].url + path, body=body.encode(), headers=headers)
         assert answer.status < 300, answer.data
         return answer.json()
 

@@ -13,6 +13,27 @@
     - {get: [$third], gives: {status: QUEUED}}
     - {get: [$fourth], gives: {status: CONCLUDED}}
 
+- name: Handlers are checked when they are registered
+  steps:
+    - {run_without_handlers: [$nodes], raises: {error: invalid, argument: there is no handler}}
+    - {register: [[[a], [b, c], []]]}
+    - {register: [[[a], [b, a]]], raises: {error: invalid, argument: a}}
+    - {register: [[[], []]], raises: {error: invalid, argument: all other types}}
+    - {register: [[[a]], {timeout_s: -1}], raises: {error: invalid, argument: timeout_s}}
+    - {register: [[10000]]}
+    - {register: [[10001]], raises: {error: invalid, argument: {like: "more than 10,?000 types"}}}
+    - {register: [[[], 10001]]}
+
+- name: A stop before the first run ends that run, and not the next one
+  steps:
+    - {enqueue: [1, {queue: $queue, type: echo}], as: added}
+    - {work: {queues: $queue, stopped_early: true, until_empty: false}, types: {echo: [{echo: true}]}}
+    - {hear: [returned]}
+    - {get: [$added], gives: {status: QUEUED, attempt: 0}}
+    - {go: true}
+    - {result: [$added], gives: 1}
+    - {stop: []}
+
 - name: Handlers fail, retry and give up
   steps:
     - {enqueue: [1, {queue: $queue, type: retry, max_attempts: 2}], as: retried}
