@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-LINGER_S_MAX: Final = 10.0
+LINGER_S_MAX: Final = 60.0
 """How long the processes of a successful run may take to notice its end. Those that are left then fail the run."""
 
 _POLL_S: Final = 0.01
