@@ -393,7 +393,7 @@ class SQLite:
 {_POSITION}"""
 
     def __init__(self, url: str) -> None:
-        path = url.removeprefix("sqlite://").removeprefix("/")
+        path = url.removeprefix("sqlite://").removeprefix("/").replace("#", "%23")  # SQLite would end the path there
         # Do not create a file: that would hide a wrong path.
         self._connection = sqlite3.connect(f"file:{path}?mode=rw", timeout=CONNECT_S, isolation_level=None, uri=True)
         self._connection.text_factory = bytes  # a text that is not UTF-8 must not stop the relay

@@ -32,6 +32,7 @@ from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.processes import fork
 from cqueue.system.signals import STOP_SIGNALS, ask_to_stop, stoppable, wait_for_child
+from cqueue.system.terminal import use_utf8
 from cqueue.worker.worker import CONCURRENCY_DEFAULT, GRACE_S_DEFAULT, Worker
 
 log = logs.of(__name__)
@@ -75,6 +76,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
 
     def handle(self, **options: Any) -> None:
         """Run the worker."""
+        use_utf8()
         backend = _backend(options["backend"])
         is_one = options["processes"] == 1 and not options["until_empty"]
         is_reloading = is_one and (settings.DEBUG if options["reload"] is None else options["reload"])
