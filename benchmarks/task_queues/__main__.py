@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -66,12 +67,12 @@ def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str,
             added = run("add")
             command = [sys.executable, "-m", *WORKERS[library].format(module).split()]
             with subprocess.Popen(
-                command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+                command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
             ) as worker:
                 try:
                     return added | {"worker runs/s": _rate_in(rate_file)} | run("result")
                 finally:
-                    worker.terminate()
+                    os.killpg(worker.pid, signal.SIGKILL)  # a worker of Taskiq does not always end on SIGTERM
         finally:
             server.stop()
 

@@ -96,10 +96,10 @@ def _task_queue(name: str) -> list[float]:
 
 
 CLAIMS: dict[str, Callable[[], bool]] = {
-    "| cqueue | 1,800 | 34,500 | 2 |": lambda: _task_queue("cqueue") == [1_800, 34_500, 2],
-    "| Celery 5.7 | 1,400 | 900 | 3 |": lambda: _task_queue("celery") == [1_400, 900, 3],
-    "| Dramatiq 2.2 | 4,600 | 2,000 | 9 |": lambda: _task_queue("dramatiq") == [4_600, 2_000, 9],
-    "| Taskiq 0.12 | 2,200 | 1,100 | 203 |": lambda: _task_queue("taskiq") == [2_200, 1_100, 203],
+    "| cqueue | 1,900 | 26,800 | 3 |": lambda: _task_queue("cqueue") == [1_900, 26_800, 3],
+    "| Celery 5.7 | 1,300 | 800 | 4 |": lambda: _task_queue("celery") == [1_300, 800, 4],
+    "| Dramatiq 2.2 | 3,100 | 1,900 | 9 |": lambda: _task_queue("dramatiq") == [3_100, 1_900, 9],
+    "| Taskiq 0.13 | 2,500 | 1,400 | 203 |": lambda: _task_queue("taskiq") == [2_500, 1_400, 203],
     "over ten times as fast": lambda: all(
         _task_queue("cqueue")[1] > 10 * _task_queue(other)[1] for other in ("celery", "dramatiq", "taskiq")
     ),
