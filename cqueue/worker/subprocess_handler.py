@@ -130,7 +130,7 @@ class Program:
         return transport.get_pid(), io
 
     async def _execute(self, job: Job, command: Sequence[str]) -> tuple[SubprocessTransport, _CommandIO]:
-        environment = terminal.utf8_variables() | os.environ | self._variables | variables_of(job)
+        environment = {**terminal.utf8_variables(), **os.environ, **self._variables, **variables_of(job)}
         return await asyncio.get_running_loop().subprocess_exec(
             lambda: _CommandIO(job.payload_json), *command, env=environment, **signals.apart()
         )
