@@ -137,7 +137,7 @@ def test_editors_complete_fields_and_show_their_meaning(examples: Path) -> None:
     file.write_text(TYPED)
     meanings = {
         '"hello", unique_key': "Add nothing while another job",
-        "job.lease_token": "it only grows",
+        "job.lease_token": "fencing token",
         "context.reason": "Why the handler must stop",
     }
 
