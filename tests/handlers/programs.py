@@ -26,6 +26,7 @@ Program = list[list[Any]]
 KINDS: Final = {
     "plain": "returns its name",
     "slow": "the same, after some milliseconds",
+    "late": "the same, but its first run ends only when a second has begun; only in the program for rule 4",
     "declined": "always raises Declined",
     "flaky": "raises another error the first time, which ends the attempt",
     "retried": "the same, but the step has a retry of its own",
@@ -39,7 +40,7 @@ _NEEDS_RULE: Final[dict[int, Program]] = {
     1: [["try", [["step", "s0", "declined"]], [["step", "s1", "plain"]], "declined"]],
     2: [["loop", 6, [["step", "s0", "flaky"]]]],
     3: [["removed", "s0"], ["sleep", "sleep"], ["step", "s1", "plain"]],
-    4: [["all", [[["step", "s0", "slow"]], [["step", "s1", "flaky"]]]]],
+    4: [["all", [[["step", "s0", "late"]], [["step", "s1", "flaky"]]]]],
     5: [["loop", 20, [["try", [["step", "s0", "plain"]], [], "all"]]]],
     6: [["loop", 3, [["wait", "wait", [], []]]]],
 }
@@ -47,6 +48,10 @@ _NEEDS_RULE: Final[dict[int, Program]] = {
 
 def seeds_for(rule: int) -> range:
     """Seeds with the smallest program that goes wrong without a rule of docs/steps.md. Their answers differ."""
+    if rule == 4:
+        return range(
+            -401, -400
+        )  # Only `asyncio.gather` leaves a branch behind, and the first job of this seed uses it.
     return range(-100 * rule - 39, -100 * rule + 1)
 
 

@@ -91,5 +91,5 @@ class _Trial:
             ):
                 yield f"seed {seed}: it has the children {own}, instead of {expected.children}"
             for name, kind in expected.kinds.items():
-                if not self._is_interrupted and kind in {"plain", "slow"} and runs[job.id, name] != 1:
+                if not self._is_interrupted and kind in {"plain", "slow", "late"} and runs[job.id, name] != 1:
                     yield f"seed {seed}: {name} ran {runs[job.id, name]} times, without an interruption"

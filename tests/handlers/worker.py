@@ -12,6 +12,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -26,6 +27,7 @@ from tests.handlers.programs import Program
 WAIT_S: Final = 3_600
 ADDRESS, FOLDER, CHANCES, HOW, RULE = sys.argv[1:]
 client, chances = Client(ADDRESS), count(1)
+late_step_ran_again = threading.Event()
 worker = Worker(ADDRESS, concurrency=30, grace_s=0, cleanup_s=30, lease_seconds=86_400)
 
 
@@ -121,6 +123,11 @@ class Run:
         if kind in {"flaky", "retried"} and not tried.exists():
             tried.touch()
             raise ConnectionError
+        if kind == "late" and tried.exists():
+            late_step_ran_again.set()
+        elif kind == "late":
+            tried.touch()
+            late_step_ran_again.wait(30)
         return name
 
     def _interrupt(self) -> None:
