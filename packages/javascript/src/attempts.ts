@@ -19,6 +19,8 @@ export class Attempt {
   /** Whether its handler has a place among those that run. */
   isRunning = false;
   timer?: NodeJS.Timeout;
+  /** Set when its time limit has passed. This function fails the attempt, whatever the handler has returned. */
+  timeOut?: () => void;
   /** Whether it has an outcome, which the queue may not have yet, or has lost its lease. */
   hasEnded = false;
   /** Whether its conclusion with new jobs is under way, whose answer says whether the lease was lost. */

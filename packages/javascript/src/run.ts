@@ -53,7 +53,10 @@ const STALLED_MS = 5_000;
 const LAST_WORD_MS = 1_500;
 /** When stopping: time to return the jobs of a dequeue that was under way. Most often it has found none. */
 const GIVE_BACK_MS = 1_000;
-const TURN_MS_MAX = 10;
+/** How long to begin handlers in one turn of the event loop. The node then works on their reports while others run. */
+const TURN_MS_MAX = 1;
+/** After a turn of this length, leases are looked at before the next handler begins. */
+const BLOCKED_MS = 10;
 const UNBEGUN = { begun: false };
 /** When to try a wait again that older nodes do not know. */
 const UPGRADE_SECONDS = 300;
@@ -274,7 +277,7 @@ export class Run {
   #beginTurn(): number {
     const beganMs = now();
     setTimeout(() => {
-      if (now() - beganMs > TURN_MS_MAX) this.#watch();
+      if (now() - beganMs > BLOCKED_MS) this.#watch();
       this.#turnMs = undefined;
       this.#begin();
     });
@@ -286,21 +289,7 @@ export class Run {
     const { handler, timeoutSeconds } = (this.#plan.handlers.get(job.type) ?? this.#plan.handlers.get(undefined))!;
     this.#running++;
     attempt.isRunning = true;
-    const timeOut = () => {
-      const why = `timed out after ${timeoutSeconds} s`;
-      this.#leave(attempt, { error: new DOMException(why, "TimeoutError") });
-      this.#fail(attempt, why);
-    };
-    let isOverdue = false;
-    if (timeoutSeconds !== undefined) {
-      attempt.timer = setTimeout(() => {
-        isOverdue = true;
-        context.stop("timed_out");
-        // The next job of an order key must not run beside the handler. Other jobs take its place at once.
-        if (job.order_key) attempt.timer = setTimeout(timeOut, this.#plan.cleanupSeconds * 1000);
-        else timeOut();
-      }, timeoutSeconds * 1000);
-    }
+    if (timeoutSeconds !== undefined) this.#limitTime(attempt, timeoutSeconds);
     const { middleware } = this.#plan;
     const call = () => handler(job, context);
     const act =
@@ -315,14 +304,30 @@ export class Run {
       }
       const conclusion = context.conclusionOf(outcome);
       if (conclusion) outcome = await conclusion;
-      if (isOverdue) return timeOut();
+      if (attempt.timeOut) return attempt.timeOut();
       if ("error" in outcome) throw outcome.error;
       if (context.nextJobs?.length) await this.#concludeWithJobs(attempt, outcome, context.nextJobs);
       else void this.#end(attempt, "conclude", outcome);
     } catch (error) {
-      if (isOverdue) timeOut();
+      if (attempt.timeOut) attempt.timeOut();
       else this.#endWithError(attempt, error);
     }
+  }
+
+  /** Stop the handler of an attempt after this time, and fail the attempt. */
+  #limitTime(attempt: Attempt, seconds: number): void {
+    const timeOut = () => {
+      const why = `timed out after ${seconds} s`;
+      this.#leave(attempt, { error: new DOMException(why, "TimeoutError") });
+      this.#fail(attempt, why);
+    };
+    attempt.timer = setTimeout(() => {
+      attempt.timeOut = timeOut;
+      attempt.context.stop("timed_out");
+      // The next job of an order key must not run beside the handler. Other jobs take its place at once.
+      if (attempt.job.order_key) attempt.timer = setTimeout(timeOut, this.#plan.cleanupSeconds * 1000);
+      else timeOut();
+    }, seconds * 1000);
   }
 
   /** Let the middleware of an attempt go on with this outcome, which no longer counts for the job. */
