@@ -43,7 +43,7 @@ JOB_BYTES_MAX: Final = 65_536
 _OK: Final = range(200, 300)
 _FULL: Final = frozenset(("queue_full", "keys_full"))
 """Errors that a smaller batch may avoid."""
-_SHARED: Final = retry.MISDIRECTED | {"unauthenticated", "invalid_token"}
+SHARED_CODES: Final = retry.MISDIRECTED | {"http_401", "unauthenticated", "invalid_token"}
 """Error codes that no single job causes, so that splitting the batch would not help."""
 
 _read_one: Final = jobs.enqueue().read
@@ -225,7 +225,7 @@ class Batches:
             return False
         if isinstance(error, Unavailable):
             return error.code in _FULL and not batch.in_doubt
-        return error.code not in _SHARED
+        return error.code not in SHARED_CODES
 
     def _halve(self, batch: Batch, sender: Call) -> None:
         with self._lock:

@@ -345,6 +345,8 @@ class Attempt:
     taken_s: when the job was received, on the event loop's clock.
     ending: the outcome to report, or None until it is known.
     is_reported: whether the outcome is being sent.
+    failed_s: when a report of the outcome has first failed without a decision of a node, or None.
+    is_last_try: whether the worker gives the outcome up if its next report fails, too.
     """
 
     job: Job
@@ -354,6 +356,8 @@ class Attempt:
     taken_s: float
     ending: AttemptOutcome | None = None
     is_reported: bool = False
+    failed_s: float | None = None
+    is_last_try: bool = False
 
     def line(self, fields: Mapping[str, Any]) -> Settled:
         """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
@@ -383,6 +387,9 @@ class Owner(Protocol):
 
     def answered(self, attempt: Attempt, outcome: Outcome) -> None:
         """Accept the queue's response about a running job, which may say that the job is lost or cancelled."""
+
+    def extended_s(self, attempt: Attempt) -> float:
+        """When a node has last answered an extension of the job's lease, on the event loop's clock."""
 
     def begin_taking(self) -> int:
         """Return how many jobs to dequeue now. Unless that is 0, no other dequeue may start before `end_taking`."""

@@ -508,9 +508,13 @@ class Engine:
             log.warning("extending_failed", jobs=len(attempts), code=code_of(error))
             return
         for attempt, outcome in zip(attempts, outcomes, strict=True):
-            if outcome.code is None and attempt in self._held:
+            if attempt in self._held:  # a lost job stays held while its outcome is being sent
                 self._memory.taken_s[attempt.slot] = sent_s
             self.answered(attempt, outcome)
+
+    def extended_s(self, attempt: Attempt) -> float:
+        """When a node has last answered an extension of the job's lease."""
+        return self._memory.taken_s[attempt.slot]
 
     def _on_keeper_message(self, attempt: Attempt, answer: KeeperNotice) -> None:
         if answer is KeeperNotice.CLAIMED:

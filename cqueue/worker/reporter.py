@@ -8,6 +8,10 @@ go first, because a job that has ended takes none. Steps have requests of their 
 A request that concludes jobs also dequeues the next ones, if there is room. It does not wait for a job, so that no
 report is delayed; if there is none, the engine's own dequeue waits. Only one request for jobs, of either kind, is in
 flight at a time, so that the worker never gets more jobs than it has room for.
+
+An outcome is repeated for as long as no node answers, because no lease expires in a cluster without a leader. But if
+an outcome fails for a whole lease although a node answers the extensions, a proxy blocks that outcome. It then gets a
+last try in a request of its own, and is given up.
 """
 
 from __future__ import annotations
@@ -16,7 +20,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeGuard, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
@@ -24,12 +28,13 @@ from msgspec import Raw, Struct
 from cqueue import logs
 from cqueue.client import jobs
 from cqueue.client.async_client import AsyncClient
+from cqueue.client.batching import SHARED_CODES
 from cqueue.client.job_reader import RawJob, jobs_of, reader_of
 from cqueue.client.jobs import with_next
 from cqueue.client.models import Job, Outcome
 from cqueue.client.options import DequeueOptions, Settled
-from cqueue.client.request import Request, RetryMode, reader
-from cqueue.client.retry import NOT_UPGRADED
+from cqueue.client.request import Request, RetryMode, reader, seconds_of
+from cqueue.client.retry import NOT_UPGRADED, TIMEOUT_S_DEFAULT
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.worker import children, failures
@@ -111,6 +116,7 @@ class Reporter:
 
     def __init__(self, client: AsyncClient, options: DequeueOptions, owner: Owner) -> None:
         self._client, self._options, self._owner = client, {**options, "wait": 0}, owner
+        self._lease_s = seconds_of(options["lease_seconds"])
         self._takes_next = True
         """Whether a conclude also dequeues jobs. It becomes False when a node is too old to accept that."""
         self._ended: deque[Attempt] = deque()
@@ -142,11 +148,12 @@ class Reporter:
         """
         unstored = _Unstored(attempt, step, asyncio.get_running_loop().create_future())
         self._steps.append(unstored)
-        async with self._storing:
-            while not unstored.stored.done():
-                await self._store(
-                    _batch(self._steps, lambda each: len(each.step.result or b"") + len(each.step.error or b""))
-                )
+        while not unstored.stored.done():
+            async with self._storing:  # for one request only, so that a step that keeps failing holds up no other
+                if not unstored.stored.done():
+                    await self._store(
+                        _batch(self._steps, lambda each: len(each.step.result or b"") + len(each.step.error or b""))
+                    )
         return unstored.stored.result()
 
     async def run(self) -> None:
@@ -163,6 +170,8 @@ class Reporter:
             for attempt in ended:
                 if attempt.ending is not None and attempt.ending.verb == "conclude" and attempt.context.next_jobs:
                     requests.append(self._conclude_with_jobs(attempt, attempt.ending))
+                elif attempt.ending is not None and attempt.is_last_try:
+                    requests.append(self._settle(attempt.ending.verb, [attempt]))
                 elif attempt.ending is not None:
                     by_verb.setdefault(attempt.ending.verb, []).append(attempt)
             # Handlers that end wake this task first, then the engine's, which would send a dequeue of its own.
@@ -180,8 +189,9 @@ class Reporter:
         """Report outcomes, and take up to `count` jobs in the same request."""
         lines = [attempt.line(attempt.ending.fields) for attempt in attempts if attempt.ending]
         final = NOT_UPGRADED if verb == "release" else ""
+        report = _VERBS[verb](lines)._replace(final_code=final, timeout_s=min(self._lease_s, TIMEOUT_S_DEFAULT))
         try:
-            outcomes = await self._send(_VERBS[verb](lines)._replace(final_code=final), count)
+            outcomes = await self._send(report, count)
         except (CqueueError, msgspec.MsgspecError) as error:
             unbegun = [attempt for attempt in attempts if attempt.ending is endings.UNBEGUN]
             if unbegun and code_of(error) == NOT_UPGRADED:  # Nodes before version 0.6 know only ordinary releases.
@@ -189,13 +199,11 @@ class Reporter:
                     attempt.ending = endings.RELEASED
                 await self._settle(verb, attempts)
                 return
-            if is_decided(error) or (isinstance(error, Unavailable) and error.code == NOT_UPGRADED == final):
+            is_too_new = isinstance(error, Unavailable) and error.code == NOT_UPGRADED == final
+            if isinstance(error, CqueueError) and (is_too_new or _is_refused(error, len(attempts))):
                 await self._refused(verb, attempts, error)
                 return
-            # The leases are extended in the meantime, as far as possible.
-            log.warning("settling_failed", verb=verb, jobs=len(attempts), code=code_of(error))
-            await asyncio.sleep(PAUSE_S)
-            self._retry(attempts)
+            self._retry_later(verb, attempts, error)
         else:
             for attempt, outcome in zip(attempts, outcomes, strict=True):
                 if outcome.code == "steps_full":  # the job's new wait would be one step too many
@@ -222,9 +230,7 @@ class Reporter:
                 why = f"the result or the next jobs were refused: {error.detail}"
                 self._fail(attempt, endings.failed(why, retryable=False))
             else:
-                log.warning("settling_failed", verb="conclude", jobs=1, code=code)
-                await asyncio.sleep(PAUSE_S)
-                self._retry([attempt])
+                self._retry_later("conclude", [attempt], error)
 
     async def _send(self, report: Request[list[Outcome]], count: int) -> list[Outcome]:
         if count:
@@ -266,6 +272,22 @@ class Reporter:
         failures.report(attempt, ending)
         self._retry([attempt])
 
+    def _retry_later(self, verb: Verb, attempts: Sequence[Attempt], error: Exception) -> None:
+        """Repeat outcomes after a pause, or give them up. Other reports and the extensions go on meanwhile."""
+        loop, code, again = asyncio.get_running_loop(), code_of(error), []
+        log.warning("settling_failed", verb=verb, jobs=len(attempts), code=code)
+        for attempt in attempts:
+            if isinstance(error, Unavailable):  # no node could be reached, or the answer asks for a later try
+                attempt.failed_s, attempt.is_last_try = None, False
+            elif attempt.is_last_try:
+                self._owner.settled(attempt, Outcome(attempt.job.id, code=code))
+                continue
+            else:
+                attempt.failed_s = attempt.failed_s or loop.time()
+                attempt.is_last_try = self._owner.extended_s(attempt) >= attempt.failed_s + self._lease_s
+            again.append(attempt)
+        loop.call_later(PAUSE_S, self._retry, again)
+
     def _retry(self, attempts: Sequence[Attempt]) -> None:
         for attempt in reversed(attempts):
             attempt.is_reported = False
@@ -279,7 +301,7 @@ class Reporter:
         except (CqueueError, msgspec.MsgspecError) as error:
             if with_errors and code_of(error) == NOT_UPGRADED:
                 await self._store(steps, with_errors=False)
-            elif not is_decided(error) or code_of(error) == NOT_UPGRADED:
+            elif code_of(error) == NOT_UPGRADED or not _is_refused(error, len(steps)):
                 log.warning("storing_steps_failed", jobs=len(steps), code=code_of(error))
                 await asyncio.sleep(PAUSE_S)
                 for step in reversed(steps):
@@ -370,6 +392,11 @@ def _batch(items: deque[T], weight_of: Callable[[T], int]) -> list[T]:
             break
         batch.append(items.popleft())
     return batch
+
+
+def _is_refused(error: Exception, items: int) -> TypeGuard[Refused]:
+    """Whether a request is not to be repeated as it is: its refusal is final, or may be due to one of several items."""
+    return is_decided(error) or (items > 1 and isinstance(error, Refused) and error.code not in SHARED_CODES)
 
 
 def _weight_of(attempt: Attempt) -> int:
