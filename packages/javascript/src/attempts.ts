@@ -1,9 +1,10 @@
 /** `Attempt`: what a worker knows about a job that it holds. */
 import { now } from "./clock.js";
 import type { Context } from "./context.js";
-import { Cancelled, Dead } from "./errors.js";
+import { Cancelled, Dead, Unavailable } from "./errors.js";
 import type { Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
+import { codeOf, NOT_UPGRADED } from "./reports.js";
 import { causesOf } from "./step-errors.js";
 
 /** What names a job in a report. */
@@ -30,6 +31,10 @@ export class Attempt {
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
   leave?: ((outcome: Outcome) => void) | undefined;
   isLeft = false;
+  /** When a report of its outcome has first failed without a decision of a node. */
+  #failedMs: number | undefined;
+  /** Whether the outcome is given up if its next report fails, too. */
+  isLastTry = false;
 
   constructor(
     readonly job: Job,
@@ -38,6 +43,18 @@ export class Attempt {
   ) {
     this.extendedMs = takenMs;
     this.lease = { id: job.id, lease_token: job.lease_token! };
+  }
+
+  /**
+   * Note that a report of the outcome has failed, and say whether to give the outcome up. No lease expires without a
+   * leader, so only a proxy blocks an outcome for good: it fails for a whole lease, although extensions are answered.
+   */
+  givesUp(error: unknown, leaseSeconds: number): boolean {
+    const isBlocked = !(error instanceof Unavailable) && codeOf(error) !== NOT_UPGRADED;
+    if (isBlocked && this.isLastTry) return true;
+    this.#failedMs = isBlocked ? (this.#failedMs ?? now()) : undefined;
+    this.isLastTry = this.extendedMs >= (this.#failedMs ?? Infinity) + leaseSeconds * 1000;
+    return false;
   }
 }
 

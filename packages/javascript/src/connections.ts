@@ -41,6 +41,8 @@ const CONNECT_MS_MAX = 3_000;
 /** Requests at a time to each node. Those that wait for jobs or results do not count. */
 const SOCKETS_MAX = 64;
 
+const ignore = () => {};
+
 /** Connections to all nodes. */
 export class Connections {
   readonly #modules;
@@ -89,6 +91,8 @@ export class Connections {
         clearTimeout(timer);
         isSent = !socket.connecting;
         if (isSent || isOver) return;
+        // After an early answer, Node.js has no listener for a write that fails, which would end the process.
+        socket.on("error", ignore);
         // If the program has blocked its event loop, the connection may be there, and is noticed before this.
         timer = setTimeout(() => setImmediate(() => isSent || cut("timed out while connecting")), CONNECT_MS_MAX);
         socket.once(protocol === "https:" ? "secureConnect" : "connect", () => {
@@ -110,6 +114,7 @@ export class Connections {
           if (isCutOff(reply)) return lose(new Error("the connection ended within the answer"));
           end();
           resolve(reply);
+          if (!request.writableFinished) request.destroy(); // a proxy that has refused a request may never read it
         });
       });
       request.end(body);

@@ -1,6 +1,6 @@
 /** `Reports`: sends what a worker has to say about its jobs, in few requests, also to nodes of older versions. */
 import type { DequeueBody, ResultAnswer, WaitBody } from "./api.js";
-import type { Lease } from "./attempts.js";
+import type { Attempt, Lease } from "./attempts.js";
 import { Batcher } from "./batcher.js";
 import type { Client } from "./client.js";
 import { now, sleep } from "./clock.js";
@@ -12,6 +12,7 @@ import type { Log } from "./settings.js";
 /** What reports need of their worker. */
 interface Owner {
   log: Log;
+  leaseSeconds: number;
   /** Which jobs to take with a report, if the worker has room. `took` has to follow. */
   takes(): DequeueBody | undefined;
   took(jobs: readonly Job[]): void;
@@ -22,6 +23,8 @@ export const NOT_UPGRADED = "not_upgraded";
 export const PAUSE_MS = 1_000;
 /** How long to repeat a request that others wait for, or that is soon out of date. */
 const SHORT_SECONDS = 5;
+/** The same for an outcome, unless its lease is shorter. */
+const LONG_SECONDS = 60;
 /** Ids of a cluster (docs/clusters.md): a request about jobs of several fails while one of them is down. */
 const IDS_EACH = 1e14;
 /** A larger outcome has a request of its own, because some proxies hang up on large requests instead of answering. */
@@ -39,6 +42,8 @@ export class Reports {
   });
   /** When a failure of each verb was last logged. */
   readonly #loggedMs = new Map<string, number>();
+  /** Whether a conclusion takes the next jobs, which an older node refuses. */
+  #takesNext = true;
 
   /** closing: ends the reports that no node has taken. */
   constructor(client: Client, closing: AbortSignal, owner: Owner) {
@@ -52,17 +57,20 @@ export class Reports {
     return this.#batcher.add(groupOf(job, verb, fields), jsonOf(job, fields));
   }
 
-  /** Send the outcome of an attempt until a node has taken or refused it. Conclusions take the next jobs, too. */
-  async deliver(job: Lease, verb: "conclude" | "fail" | "release", fields: object): Promise<ResultAnswer> {
+  /** Send an outcome until a node has taken or refused it, or it is given up. Conclusions take the next jobs, too. */
+  async deliver(attempt: Attempt, verb: "conclude" | "fail" | "release", fields: object): Promise<ResultAnswer> {
+    const job = attempt.lease;
     const json = jsonOf(job, fields);
     const group = groupOf(job, verb, fields);
     // An outcome that has failed leaves the group of the new ones, so that it cannot hold them up.
     for (let lane = ""; ; lane = " again") {
       try {
-        return await this.#batcher.add(json.length > SHARED_CHARS_MAX ? `${group} ${job.id}` : group + lane, json);
+        const isAlone = json.length > SHARED_CHARS_MAX || attempt.isLastTry;
+        return await this.#batcher.add(isAlone ? `${group} ${job.id}` : group + lane, json);
       } catch (error) {
         const lacksUpgrade = isNewer(fields) && codeOf(error) === NOT_UPGRADED;
         if (this.#closing.aborted || lacksUpgrade || isRefused(error)) throw error;
+        if (attempt.givesUp(error, this.#owner.leaseSeconds)) return { id: job.id, code: codeOf(error) };
       }
       await sleep(PAUSE_MS, { signal: this.#closing });
     }
@@ -73,17 +81,19 @@ export class Reports {
     const isKept = verb === "extend" || verb === "progress";
     // Without a key, repeated log lines may be there twice. Keys of busy workers could use up the limit.
     const again = isKept || verb === "conclude" ? "always" : "with key";
+    const isUrgent = verb === "extend";
     const finalCode = areNewer ? NOT_UPGRADED : undefined;
-    for (let takes = verb === "conclude" ? this.#owner.takes() : undefined; ; takes = undefined) {
-      const timeoutSeconds = isKept || takes ? SHORT_SECONDS : undefined;
+    for (let takes = verb === "conclude" && this.#takesNext ? this.#owner.takes() : undefined; ; takes = undefined) {
+      const timeoutSeconds = isKept || takes ? SHORT_SECONDS : Math.min(this.#owner.leaseSeconds, LONG_SECONDS);
       let next: Job[] = [];
       try {
-        const how = { again, signal, closing: signal, takes, timeoutSeconds, finalCode } as const;
+        const how = { again, signal, closing: signal, takes, timeoutSeconds, finalCode, isUrgent } as const;
         const answer = await this.#client.settle(verb, reports, how);
         next = answer.next;
         return answer.results;
       } catch (error) {
         if (signal.aborted || (areNewer && codeOf(error) === NOT_UPGRADED)) throw error;
+        if (error instanceof CqueueError && error.pointer?.startsWith("/next")) this.#takesNext = false;
         if (takes) continue; // the jobs to take may be the reason
         if (!isRefused(error)) this.#logFailure(verb, reports.length, error);
         throw error;

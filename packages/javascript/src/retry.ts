@@ -49,6 +49,8 @@ export interface Call extends CallOptions {
   takes?: DequeueBody;
   /** Also stops the request that gives back the jobs of a stopped call. */
   closing?: AbortSignal;
+  /** Whether it must not wait for the function that gives the token, as long as the last token is accepted. */
+  isUrgent?: boolean;
   /** Is asked after each failure, with the error so far and the time of the next try. */
   givesUp?: (error: CqueueError, nextMs: number) => boolean;
 }
@@ -106,7 +108,8 @@ export class RetryPolicy {
   readonly #dequeueKeys: DequeueKeys[] = [];
   #preferred = 0;
   #hasAnswered = false;
-  #hasSucceeded = false;
+  /** The token of the last call that has succeeded. */
+  #acceptedToken: string | undefined;
   #hasWarned = false;
 
   constructor(nodes: readonly string[], settings: Settings) {
@@ -181,14 +184,16 @@ export class RetryPolicy {
     let doubt: OutcomeUnknown | undefined;
     let pauseMs = Infinity;
     let mayRenew = typeof token === "function";
+    let kept = call.isUrgent && mayRenew ? this.#acceptedToken : undefined;
     const checkTime = (error: CqueueError, nextMs: number) => {
       if (call.givesUp?.(error, nextMs) || nextMs >= untilMs) throw error;
     };
     for (let number = 1; ; number++) {
       const current =
-        typeof token === "function"
+        kept ??
+        (typeof token === "function"
           ? await tokenOf(token, answerSeconds, signal).catch((error: unknown) => Promise.reject(doubt ?? error))
-          : token;
+          : token);
       signal?.throwIfAborted();
       const at = this.#preferred;
       const { origin, login } = this.#nodes[at]!;
@@ -199,13 +204,19 @@ export class RetryPolicy {
       try {
         const queueMs = Math.max(untilMs - now(), silenceMs);
         const request = { url: origin + target, method, headers, body, silenceMs, queueMs, signal };
-        return this.#read(await this.#connections.send(request, waitMs > 0), keys);
+        const answer = this.#read(await this.#connections.send(request, waitMs > 0), keys);
+        this.#acceptedToken = current;
+        return answer;
       } catch (caught) {
         error = caught;
       }
       signal?.throwIfAborted();
+      if (kept && error instanceof Refused) {
+        kept = undefined;
+        continue;
+      }
       if (typeof token === "function" && error instanceof Refused && error.code === "invalid_token") {
-        if (this.#hasSucceeded) renewable.add(error);
+        if (this.#acceptedToken) renewable.add(error);
         if (!mayRenew) throw doubt ?? error;
         mayRenew = false; // the token may have expired on its way
         continue;
@@ -246,7 +257,7 @@ export class RetryPolicy {
       const value = parsed(text);
       if (value !== undefined) {
         this.index = Math.max(this.index, Number(index ?? 0));
-        this.#hasAnswered = this.#hasSucceeded = true;
+        this.#hasAnswered = true;
         this.#hasWarned = false;
         return { value, text };
       }

@@ -103,6 +103,7 @@ export class Run {
     const { signal } = this.#closing;
     this.#reports = new Reports(plan.client, signal, {
       log: (event, fields) => this.#log(event, fields),
+      leaseSeconds: plan.leaseSeconds,
       takes: () => this.#takes(),
       took: (jobs) => this.#took(jobs),
     });
@@ -156,7 +157,8 @@ export class Run {
     const { graceSeconds, cleanupSeconds } = this.#plan;
     const beganMs = now();
     const isReported = () => this.#held.size === 0 && (hasStoppedTaking() || now() >= beganMs + GIVE_BACK_MS);
-    const haveEnded = () => this.#running + this.#leaving.size === 0;
+    const haveEnded = () =>
+      this.#running + this.#leaving.size === 0 && [...this.#held.values()].every(({ hasEnded }) => hasEnded);
     await this.#until(() => haveEnded() && isReported(), beganMs + graceSeconds * 1000);
     if (!haveEnded()) {
       for (const attempt of this.#held.values()) if (!attempt.hasEnded) attempt.context.stop("stopping");
@@ -324,9 +326,11 @@ export class Run {
     attempt.timer = setTimeout(() => {
       attempt.timeOut = timeOut;
       attempt.context.stop("timed_out");
+      if (!attempt.job.order_key) return timeOut();
       // The next job of an order key must not run beside the handler. Other jobs take its place at once.
-      if (attempt.job.order_key) attempt.timer = setTimeout(timeOut, this.#plan.cleanupSeconds * 1000);
-      else timeOut();
+      attempt.timer = setTimeout(timeOut, this.#plan.cleanupSeconds * 1000);
+      this.#freePlace(attempt);
+      this.#wake();
     }, seconds * 1000);
   }
 
@@ -359,13 +363,17 @@ export class Run {
     void this.#end(attempt, "fail", { ...(error && { error }), ...fields });
   }
 
-  /** Report the outcome of an attempt, unless it has one or its lease is lost; and begin the next one. */
-  async #end(attempt: Attempt, verb: "conclude" | "fail" | "release", fields: object = {}): Promise<void> {
+  #freePlace(attempt: Attempt): void {
     if (attempt.isRunning) this.#running--;
     attempt.isRunning = false;
+    this.#begin();
+  }
+
+  /** Report the outcome of an attempt, unless it has one or its lease is lost; and begin the next one. */
+  async #end(attempt: Attempt, verb: "conclude" | "fail" | "release", fields: object = {}): Promise<void> {
     clearTimeout(attempt.timer);
     attempt.context.close();
-    this.#begin();
+    this.#freePlace(attempt);
     if (attempt.hasEnded) return this.#wake();
     attempt.hasEnded = true;
     this.#ended++;
@@ -373,7 +381,11 @@ export class Run {
     try {
       const reported = this.#tellProgress(attempt);
       if (reported) await reported; // a job that has ended takes no progress
-      const { code } = await this.#reports.deliver(attempt.lease, verb, fields); // takes the next jobs, too
+      const { code } = await this.#reports.deliver(attempt, verb, fields); // takes the next jobs, too
+      if (code === "steps_full") {
+        attempt.hasEnded = false;
+        return this.#fail(attempt, "the job has no room for another step", { retryable: false });
+      }
       if (code && verb !== "release") this.#log("job_not_settled", { id: attempt.job.id, code });
     } catch (error) {
       if (this.#closing.signal.aborted) return;
@@ -435,7 +447,8 @@ export class Run {
       } catch (error) {
         if (signal.aborted) break;
         const code = codeOf(error);
-        if (LOST.has(code)) {
+        const isOpen = !NO_ROOM.has(code) && !isRefused(error);
+        if (LOST.has(code) || (isOpen && attempt.isConcluding && attempt.givesUp(error, this.#plan.leaseSeconds))) {
           attempt.isConcluding = false;
           this.#lose(attempt, code);
         } else if (NO_ROOM.has(code)) {
@@ -517,13 +530,14 @@ export class Run {
     const leaseMs = this.#plan.leaseSeconds * 1000;
     for (const attempt of this.#held.values()) {
       const ageMs = nowMs - attempt.extendedMs;
-      if (ageMs >= leaseMs) this.#lose(attempt, "ran_out_here");
+      if (ageMs >= leaseMs && !attempt.hasEnded && !attempt.isConcluding) this.#lose(attempt, "ran_out_here");
       else if (ageMs >= leaseMs / 4 && !attempt.isExtending) void this.#extend(attempt, nowMs);
       if (!attempt.hasEnded) void this.#tellProgress(attempt);
     }
     const [oldest] = this.#waiting;
     if (this.#plan.prefetch === undefined && oldest && nowMs - oldest.takenMs > STRANDED_MS) {
       this.#stalledUntilMs = nowMs + STALLED_MS;
+      this.#ahead = 0;
       this.#releaseWaiting();
     }
   }
