@@ -12,9 +12,8 @@ import pytest
 
 from cqueue import AsyncClient, Client
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
-from tests.cluster.fixtures import StartCluster, StartNode
+from tests.cluster.fixtures import StartNode
 from tests.cluster.harness import Node
-from tests.support import eventually
 
 
 def public(kind: type) -> dict[str, Any]:
@@ -61,41 +60,6 @@ def test_a_job_goes_from_enqueue_to_its_result(start_node: StartNode) -> None:
         assert caught.value.code == "not_found"
 
     run([start_node()], what, consumer="tester ü")
-
-
-@pytest.mark.cluster
-def test_a_dequeue_that_is_cancelled_takes_no_job(start_node: StartNode) -> None:
-    """Its connection is closed, and the next consumer gets the job."""
-    node = start_node()
-
-    async def what(client: AsyncClient) -> None:
-        waiting = asyncio.create_task(client.dequeue(wait=50))
-        await asyncio.to_thread(eventually, lambda: node.status()["consumers_waiting"] == 1)
-        waiting.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await waiting
-        added = await client.enqueue()
-        job = await client.dequeue(wait=10)
-        assert job is not None
-        assert job.id == added.id
-
-    run([node], what)
-
-
-@pytest.mark.cluster
-def test_killing_the_leader_neither_loses_nor_duplicates_jobs(start_cluster: StartCluster) -> None:
-    """SIGKILL while the client sends requests to it."""
-    cluster = start_cluster()
-    leader = cluster.leader()
-
-    async def what(client: AsyncClient) -> None:
-        before = [asyncio.create_task(client.enqueue(number)) for number in range(50)]
-        await before[0]
-        leader.kill()
-        await asyncio.gather(*before, *(client.enqueue(number) for number in range(50, 100)))
-        assert sorted([job.payload async for job in client.iter_jobs()]) == list(range(100))
-
-    run([leader, *cluster.others(leader)], what)
 
 
 @pytest.mark.cluster

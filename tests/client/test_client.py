@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
-from uuid import uuid4
 
 import pytest
 
@@ -18,16 +16,8 @@ from cqueue.error_lines import failure_id
 from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
 from cqueue.web.routes import job_queries, jobs
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
 
 pytestmark = pytest.mark.cluster
-
-
-@pytest.fixture
-def node(start_node: StartNode) -> Node:
-    """One node."""
-    return start_node()
 
 
 @pytest.fixture
@@ -152,19 +142,6 @@ def test_jobs_with_an_order_key_are_handed_out_one_at_a_time(client: Client) -> 
     (job,) = client.dequeue_many(2)
     assert (job.id, job.order_key) == (first.id, "account-7")
     assert client.explain(second).waits_for == (first.id,)
-
-
-def test_a_dequeue_without_wait_returns_at_once(client: Client) -> None:
-    """Whatever the queue's `wait_seconds`: the client would lose patience before the node answers."""
-    settings = client.configure_queue("slow", wait_seconds=60, delay_seconds=1, accept_late_conclude=True).settings
-    assert (settings.wait_seconds, settings.delay_seconds, settings.accept_late_conclude) == (60, 1, True)
-    began_s = time.monotonic()
-    assert client.dequeue(queue="slow") is None
-    assert client.dequeue_many(2, queue="slow") == []
-    job_id = client.enqueue().id
-    client.dequeue()
-    assert client.conclude_and_next(job_id, queue="slow") is None
-    assert time.monotonic() - began_s < 30
 
 
 def test_jobs_are_cancelled_and_purged(client: Client) -> None:
@@ -301,29 +278,3 @@ def test_a_stale_read_with_min_index_is_not_older_than_it(client: Client) -> Non
     added = client.enqueue()
     assert client.index > 0
     assert client.get(added.id, consistency="stale", min_index=client.index).id == added.id
-
-
-def test_a_key_chosen_by_the_caller_makes_a_request_idempotent(client: Client) -> None:
-    """Another request with the same key is refused."""
-    key = str(uuid4())
-    assert client.enqueue(1, key=key) == client.enqueue(1, key=key)
-    with pytest.raises(Refused) as caught:
-        client.enqueue(2, key=key)
-    assert caught.value.code == "key_reused"
-
-
-def test_a_misspelt_field_is_refused_by_name(client: Client) -> None:
-    """The node refuses what a type checker would have found."""
-    with pytest.raises(Refused) as caught:
-        client.enqueue(quuee="mail")  # type: ignore[call-arg]
-    assert (caught.value.code, caught.value.pointer) == ("invalid_field", "/quuee")
-    assert caught.value.request_id
-
-
-def test_a_client_reconnects_after_a_restart_of_the_node(node: Node) -> None:
-    """The kept connection no longer works."""
-    with Client(f"{node.host}:{node.port}") as client:
-        client.enqueue()
-        node.kill()
-        node.start()
-        assert client.enqueue().id == 1

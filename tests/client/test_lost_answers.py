@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from threading import Thread
 from typing import Any
 
 import pytest
 
-from cqueue import AsyncClient, Client, Job, OutcomeUnknown
-from cqueue.client import async_http, blocking_http, jobs
-from cqueue.client.retry import Lost, Response
+from cqueue import Client, Job
+from cqueue.client import blocking_http, jobs
+from cqueue.client.retry import Response
 from cqueue.testing import LocalQueue
 from tests.client.test_retry import Drive
 
@@ -57,62 +56,16 @@ def test_a_time_limit_of_the_callers_thread_returns_the_job(
     assert (job.status, job.attempt) == ("QUEUED", 0)
 
 
-def test_a_cancelled_dequeue_returns_the_job(cqueue_queue: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is cancelled as the answer arrives."""
-    read = async_http.Connection.read_all
-
-    async def cancel(*arguments: Any) -> Any:
-        answer, task = await read(*arguments), asyncio.current_task()
-        if task is not None and not task.cancelling():
-            task.cancel()
-            await asyncio.sleep(0)
-        return answer
-
-    async def main() -> None:
-        async with AsyncClient(cqueue_queue.address) as client:
-            with pytest.raises(asyncio.CancelledError):
-                await client.dequeue(wait=5)
-
-    given_one_job(cqueue_queue)
-    monkeypatch.setattr(async_http.Connection, "read_all", cancel)
-
-    asyncio.run(main())
-
-    [job] = cqueue_queue.list_jobs(queue="default").jobs
-    assert (job.status, job.attempt) == ("QUEUED", 0)
-
-
 def dequeue_keys(drive: Drive) -> list[list[str]]:
     """The parts of the `Dequeue-Key` of each request."""
     return [sent.headers["Dequeue-Key"].split(".") for sent in drive.sent]
 
 
-def test_the_next_dequeue_returns_the_jobs_of_one_that_failed() -> None:
-    """It has the same name, a higher number, and the index of the last answer that arrived."""
+def test_a_forked_process_does_not_return_the_jobs_of_its_parent() -> None:
+    """Its dequeues have another name."""
     drive = Drive("a")
     drive.run(jobs.dequeue(), [Response(204, {"x-cqueue-index": "7"}, b"")])
-    drive.policy.timeout_s = 0
-    with pytest.raises(OutcomeUnknown):
-        drive.run(jobs.dequeue(), [Lost("connection reset")])
-    drive.run(jobs.dequeue(), [Response(204, {"x-cqueue-index": "9"}, b"")])
-
-    names, numbers, indexes = zip(*dequeue_keys(drive), strict=True)
-    assert len(set(names)) == 1
-    assert (numbers, indexes) == (("1", "2", "3"), ("0", "7", "7"))
-
-
-@pytest.mark.parametrize("why", ["a fork", "a proxy that removes the index", "a call at the same time"])
-def test_a_dequeue_never_returns_jobs_that_were_received(why: str) -> None:
-    """If that is not certain, it has another name."""
-    drive = Drive("a")
-    if why == "a call at the same time":
-        next(drive.policy.attempts(jobs.dequeue()))
-        other = drive.policy.attempts(jobs.dequeue())
-        drive.sent.append(next(other))  # type: ignore[arg-type]
-    else:
-        drive.run(jobs.dequeue(), [Response(204, {} if "proxy" in why else {"x-cqueue-index": "7"}, b"")])
-    if why == "a fork":
-        drive.policy._forget_keys()
+    drive.policy._forget_keys()
     drive.run(jobs.dequeue(), [Response(204, {}, b"")])
 
     [first, second] = dequeue_keys(drive)

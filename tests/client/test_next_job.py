@@ -12,16 +12,6 @@ from cqueue.client import jobs
 from cqueue.testing import LocalQueue
 
 
-def test_a_consumer_needs_one_request_for_each_job(cqueue_queue: LocalQueue) -> None:
-    """It ends when there is no next job."""
-    q = cqueue_queue
-    q.enqueue_many([{"queue": "squares", "payload": number} for number in range(5)])
-    job = q.dequeue(queue="squares")
-    while job is not None:
-        job = q.conclude_and_next(job, result=job.payload**2, queue="squares", consumer="mailer-1")
-    assert [job.result for job in q.iter_jobs()] == [0, 1, 4, 9, 16]
-
-
 def test_the_settled_job_makes_room_for_the_next_one(cqueue_queue: LocalQueue) -> None:
     """A single node with a queue that allows one job in progress."""
     q = cqueue_queue

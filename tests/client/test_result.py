@@ -46,18 +46,6 @@ def test_a_failed_job_raises_with_its_last_error(cqueue_queue: LocalQueue) -> No
         cqueue_queue.result(broken)
 
 
-def test_a_dead_letter_has_failed(cqueue_queue: LocalQueue) -> None:
-    """Whatever becomes of it in its new queue."""
-    added = cqueue_queue.enqueue()
-    with Client(cqueue_queue.address) as client, ThreadPoolExecutor(1) as pool:
-        client.configure_queue("default", dead_letter_queue="dead")
-        waiting = pool.submit(client.result, added, timeout_s=None)
-        cqueue_queue.fail(cqueue_queue.dequeue() or 0, error="no such customer", retryable=False)
-        with pytest.raises(JobFailed, match="job 1 is QUEUED in the dead-letter queue dead: no such customer"):
-            waiting.result(timeout=30)
-    assert cqueue_queue.wait(added).dead_letter_source == "default"
-
-
 @pytest.mark.parametrize("timeout_s", [0, 0.01, timedelta(milliseconds=10)])
 def test_an_unfinished_job_raises_a_timeout_error(cqueue_queue: LocalQueue, timeout_s: float | timedelta) -> None:
     """It is also one of cqueue's errors."""

@@ -116,12 +116,11 @@ def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll) -> None:
         assert send_all([request, request._replace(body=bytes(20 << 20))], int) == [Lost("timed out")] * 2
 
 
-@both
-def test_a_refusal_is_read_although_the_server_does_not_read_the_body(send_all: SendAll) -> None:
-    """Some proxies answer a large request at once, and leave its connection open."""
+def test_a_refusal_is_read_although_the_server_does_not_read_the_body() -> None:
+    """Some proxies answer a large request at once, and stop reading. tests/scenarios has the same for `Client`."""
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
         request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, bytes(20 << 20), 2)
-        replies = threads.submit(send_all, [request], int)
+        replies = threads.submit(awaited, [request], int)
         with listener.accept()[0] as connection:
             connection.recv(1)
             connection.sendall(b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n")

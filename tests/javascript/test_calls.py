@@ -130,3 +130,19 @@ def test_a_function_gives_the_token_of_each_request(q: LocalQueue, project: Path
         await worker.job(() => {}).run();
     """
     assert printed_by(program, q, project, cleanup) == ["1", "invalid_token", "no_token", "taking_failed invalid_token"]
+
+
+def test_an_extension_does_not_wait_for_a_new_token(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
+    """A function that hangs would cost the lease. It is asked only after the last token was refused."""
+    program = """
+        const address = await serve(({ url, headers: { authorization } }, response) => {
+          if (url === "/jobs/dequeue") return response.end('{"jobs": [{"id": 1, "lease_token": 1}]}');
+          console.log(url, authorization);
+          if (authorization === "Bearer 1") return response.writeHead(401).end();
+          process.exit();
+        });
+        let tokens = 0;
+        const settings = { token: () => `${++tokens}`, leaseSeconds: 12, concurrency: 1, prefetch: 0 };
+        await new Worker(address, settings).job(() => new Promise(() => {})).run();
+    """
+    assert printed_by(program, q, project, cleanup) == ["/jobs/extend Bearer 1", "/jobs/extend Bearer 2"]

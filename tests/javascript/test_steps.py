@@ -90,39 +90,6 @@ def test_steps_run_side_by_side(q: LocalQueue, run: Run) -> None:
     assert run(handler)[0].result == [True, "aa", "bb"]
 
 
-def test_an_answer_during_a_step_is_what_the_next_attempt_gets(run: Run) -> None:
-    """The first value stays, no attempt is lost, and the handler sees no error."""
-    job, printed = run("""
-        const charge = async () => { await client.answer(job, "charge", 3); return 4; };
-        return context.step("charge", charge).catch(() => console.log("declined"));
-    """)
-    assert (job.result, printed) == (3, "")
-
-
-def test_an_attempt_ends_when_the_step_beside_a_failed_one_is_stored(run: Run) -> None:
-    """The step after that one does not begin."""
-    job, printed = run("""
-        const mails = context.step("mail", () => pause(100)).then(() => context.step("later", console.log));
-        await Promise.all([mails, context.step("crm", () => Promise.reject(new Error("refused")))]);
-    """)
-    assert (job.status, [step.name for step in job.steps], printed) == ("DEAD", ["mail"], "")
-
-
-def test_a_handler_that_catches_a_stop_does_not_conclude_its_job(
-    q: LocalQueue, project: Path, cleanup: ExitStack
-) -> None:
-    """The next worker runs the steps that are missing."""
-    handler = """
-        worker.stop();
-        while (!context.reason) await pause(5);
-        await context.step("mail", () => "sent").catch(() => "bounced");
-    """
-    program = PROGRAM.replace("errors: [Declined]", "graceSeconds: 0, cleanupSeconds: 60")
-    q.enqueue(max_attempts=1)
-    start(program.replace("HANDLER", handler), q.address, project, cleanup).communicate(timeout=START_S)
-    assert (q.get(1).status, q.get(1).steps) == ("QUEUED", ())
-
-
 def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
     """With its class, name, cause and what is JSON of its properties. Also one that is no `Error`."""
     job, printed = run("""
@@ -138,16 +105,15 @@ def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
     assert (job.status, "reads the property json" in job.errors[0].error) == ("DEAD", True)
 
 
-@pytest.mark.parametrize(("kind", "error", "left"), [("Declined", "no funds", 0), ("Unlisted", "cannot be rebuilt", 1)])
-def test_a_stored_error_that_ends_the_attempt_is_removed(run: Run, kind: str, error: str, left: int) -> None:
-    """But a stand-in is not, because the handler might have caught the real error."""
-    job, _ = run(f"""
-        class Unlisted extends Error {{}}
-        const cause = await context.step("card", () => fail(new {kind}("no funds"))).catch((error) => error);
-        await context.sleep("night", {{ seconds: 0 }});
-        throw new Error("unpaid", {{ cause }});
+def test_the_stand_in_for_a_stored_error_stays_if_it_ends_the_attempt(run: Run) -> None:
+    """The handler might have caught the real error."""
+    job, _ = run("""
+        class Unlisted extends Error {}
+        const cause = await context.step("card", () => fail(new Unlisted("no funds"))).catch((error) => error);
+        await context.sleep("night", { seconds: 0 });
+        throw new Error("unpaid", { cause });
     """)
-    assert (error in job.errors[0].error, len(job.step_errors)) == (True, left)
+    assert ("cannot be rebuilt" in job.errors[0].error, len(job.step_errors)) == (True, 1)
 
 
 def test_a_loop_and_a_race_take_the_same_course_again(run: Run) -> None:
@@ -162,27 +128,6 @@ def test_a_loop_and_a_race_take_the_same_course_again(run: Run) -> None:
         await context.sleep("night", { seconds: 0 });
     """)
     assert (job.status, printed) == ("CONCLUDED", "2 fast\n" * 2)
-
-
-def test_a_wait_that_has_lost_a_race_does_not_take_the_next_answer(q: LocalQueue, run: Run) -> None:
-    """The next wait of its name has its own end."""
-    handler = """
-        await Promise.race([context.waitFor("paid"), context.sleep("patience", { seconds: 0 })]);
-        await context.step("remind", () => null);
-        return context.waitFor("paid", { timeoutSeconds: 80_000 });
-    """
-    assert (run(handler)[0].run_at - q.now).days == 0
-    q.answer(1, "paid", 100)
-    assert run(handler)[0].result == 100
-
-
-def test_waits_of_one_name_side_by_side_each_get_their_own_answer(q: LocalQueue, run: Run) -> None:
-    """One approval does not count as two."""
-    handler = 'return Promise.all([context.waitFor("ok"), context.waitFor("ok")]);'
-    for name in ("ann", "bob"):
-        run(handler)
-        q.answer(1, "ok", name)
-    assert run(handler)[0].result == ["ann", "bob"]
 
 
 def test_a_step_has_retries_of_its_own(q: LocalQueue, run: Run) -> None:
@@ -235,17 +180,6 @@ def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run
     assert job.errors[0].error.startswith("the value of the step amount does not fit its type: SyntaxError")
 
 
-def test_another_handler_can_undo_the_steps_of_a_dead_letter(q: LocalQueue, run: Run) -> None:
-    """It need not ask for them."""
-    q.configure_queue("other", dead_letter_queue="default")
-    q.update(1, queue="other")
-    job = q.dequeue(queue="other")
-    assert job is not None
-    q.progress(job, steps={"charge": 3})
-    q.fail(job, retryable=False)
-    assert run("return context.step('refund', () => job.steps[0].value)")[0].result == 3
-
-
 def test_jobs_with_steps_go_on_after_the_upgrade_of_a_node(
     start_node: StartNode, without_steps: Mapping[str, str], project: Path, cleanup: ExitStack, tmp_path: Path
 ) -> None:
@@ -279,10 +213,6 @@ def test_the_first_attempt_sees_what_later_ones_do(run: Run) -> None:
 @pytest.mark.parametrize(
     ("handler", "error"),
     [
-        ('await context.step("row", () => 1); await context.step("row", () => 2);', "two steps with the name row"),
-        ('await context.step("a", () => context.step("b", () => 1));', "the step b is within another step"),
-        ('await context.step("a", () => { const a = {}; a.a = a; return a; });', "the result of the step a cannot be"),
-        (f'await context.step("a", () => text({limits.STEPS_BYTES_MAX}));', "the step a was refused: "),
         (
             f'for (const name of "ab") await context.step(name, () => text({HALF}));',
             "the job has no room for the step b",

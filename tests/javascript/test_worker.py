@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +14,6 @@ import pytest
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S
 from tests.javascript.package import start
-from tests.scenarios.lossy import LossyServer
 
 HEAD: Final = """
 import { EventEmitter } from "node:events";
@@ -39,19 +38,11 @@ Run = Callable[..., Any]
 
 
 @pytest.fixture
-def proxy(q: LocalQueue) -> Iterator[LossyServer]:
-    """A server in front of the queue."""
-    with LossyServer(f"http://{q.address.removeprefix('http://')}") as server:
-        yield server
-        server.shutdown()
-
-
-@pytest.fixture
 def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
     """Runs a program to its end. Returns what the program has shown."""
 
-    def run(program: str, *, address: str = q.address, status: int = 0) -> list[Any]:
-        process = start(HEAD + program, address, project, cleanup)
+    def run(program: str, *, status: int = 0) -> list[Any]:
+        process = start(HEAD + program, q.address, project, cleanup)
         printed, _ = process.communicate(timeout=START_S)
         assert process.returncode == status
         return [json.loads(line) for line in printed.splitlines()]
@@ -129,26 +120,6 @@ def test_an_error_keeps_its_reason_whatever_its_shape(run: Run) -> None:
     """)
     assert ["REASON" in error for error in errors] == [True] * 9
     assert unreadable
-
-
-def test_a_report_that_a_proxy_refuses_holds_up_no_other(q: LocalQueue, proxy: LossyServer, run: Run) -> None:
-    """An error that is too large is shortened. The events have the name of the report, also with next jobs."""
-    proxy.bytes_max, proxy.blocked = 10_000, b"forbidden"
-    q.enqueue_many([{"type": kind, "max_attempts": 1} for kind in ("blocked", "next", "long", "fine")])
-    program = """
-        const events = new Set();
-        const settings = { graceSeconds: 0, cleanupSeconds: 0, log: (event, { id }) => events.add(`${event} ${id}`) };
-        const worker = new Worker(undefined, settings)
-          .job("blocked", () => "forbidden")
-          .job("next", (job, context) => context.enqueueNext([{ payload: "forbidden" }]))
-          .job("long", fail("x".repeat(20_000)))
-          .job("fine", () => "fine");
-        void worker.run();
-        show((await Promise.all([client.wait(3), client.wait(4)])).map((job) => job.status));
-        await until(() => events.has("conclude_failed 2"));
-        await worker.stop();
-    """
-    assert run(program, address=proxy.url) == [["DEAD", "CONCLUDED"]]
 
 
 def test_stop_waits_for_handlers_and_the_worker_runs_again(q: LocalQueue, run: Run) -> None:

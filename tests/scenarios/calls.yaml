@@ -51,6 +51,19 @@
     - {purge: [$added]}
     - {get: [$added], raises: {error: Refused, code: gone}}
 
+- name: A call that waits for a result ends when the job is concluded, or becomes a dead letter
+  nodes: [lossy]
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
+    - {enqueue: [1, {queue: $queue}], as: first}
+    - {enqueue: [2, {queue: $queue}], as: second}
+    - {begin: [1, result, [$first.id]], beside: [[result, [$second.id]]]}
+    - {requests: wait=, eventually: true, gives: {count: {at_least: 2}}}
+    - {dequeue: [{queue: $queue}], as: job}
+    - {conclude_and_next: [$job, {result: {sent: true}, next: {queue: $queue}}], as: job}
+    - {fail: [$job, {error: no such customer, retryable: false}]}
+    - {end: all, gives: {done: 1, job_failed: 1}, last: [{result: {sent: true}}, {message: {like: "is QUEUED in the dead-letter queue $queue-dead: no such customer"}}]}
+
 - name: A result that takes too long is an error
   steps:
     - {enqueue: [1, {queue: $queue}], as: added}
@@ -108,14 +121,6 @@
     - {enqueue: [1, {queue: $queue, key: $queue}]}
     - {enqueue: [2, {queue: $queue, key: $queue}], raises: {error: Refused, code: key_reused}}
     - {dequeue_many: [5, {queue: $queue}], gives: [{payload: 1}]}
-
-- name: A dead letter has failed
-  steps:
-    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
-    - {enqueue: [1, {queue: $queue}], as: added}
-    - {dequeue: [{queue: $queue}], as: job}
-    - {fail: [$job, {retryable: false}]}
-    - {result: [$added], raises: {error: JobFailed}}
 
 - name: The time for an answer begins after the requested wait
   realtime: true

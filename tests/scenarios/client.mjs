@@ -18,12 +18,31 @@ async function call() {
   const resolve = (value) =>
     Array.isArray(value) ? value.map(resolve) : /^\$/.test(value) ? known[value.slice(1)] : value;
   let client;
+  let logged;
+  const begun = [];
+  const realNow = Date.now;
   // The calls that are no methods here.
   const others = {
     open(nodes, settings) {
       client?.close();
-      client = new Client(nodes, camelKeys(settings));
+      logged = [];
+      client = new Client(nodes, { ...camelKeys(settings), log: (event) => logged.push(event) });
     },
+    logged: () => logged,
+    wall_clock: (seconds) => void (Date.now = seconds === null ? realNow : () => seconds * 1000),
+    begin(...calls) {
+      const controller = new AbortController();
+      // An enqueue with a signal shares no request.
+      const { signal } = controller;
+      const withSignal = ([name, given]) => [name, name === "dequeue" ? [{ ...given[0], signal }] : given];
+      begun.push({ controller, outcomes: others.together(...calls.map(withSignal)) });
+    },
+    end(how) {
+      const { controller, outcomes } = begun.pop();
+      if (how === "abort") controller.abort();
+      return outcomes;
+    },
+    transfer_leadership: () => client.call("POST /cluster/transfer", {}, {}),
     open_with_variable(variable, nodes) {
       process.env.CQUEUE_NODE = variable;
       try {
@@ -58,7 +77,9 @@ async function call() {
       known[target] = result;
       return { result: plain(result) ?? null };
     } catch (error) {
-      if (error instanceof CqueueError) return { error: error.name, code: error.code, message: error.message };
+      const { code, message, pointer, requestId } = error;
+      if (error instanceof CqueueError) return { error: error.name, code, message, pointer, request_id: requestId };
+      if (error.name === "AbortError") return { code: "aborted" };
       return { error: "invalid", argument: snake(error.message.split(":")[0]).replace(/(?<!lease)_seconds$/, "_s") };
     }
   }
@@ -70,6 +91,16 @@ const nested = (depth) => (depth > 1 ? [nested(depth - 1)] : []);
 
 const ERRORS = { type: TypeError, range: RangeError };
 let tries = 0;
+let running = 0;
+let worker;
+
+const events = new WeakMap();
+/** A promise for the event of this name within one call of a handler, with the function that sets the event. */
+function eventOf(owner, name) {
+  if (!events.has(owner)) events.set(owner, {});
+  let set;
+  return (events.get(owner)[name] ??= Object.assign(new Promise((resolve) => (set = resolve)), { set }));
+}
 
 async function loopAround(kinds, job, context) {
   const act = () => (++tries <= kinds.length ? Promise.reject(new ERRORS[kinds[tries - 1]]()) : tries);
@@ -100,6 +131,28 @@ const actions = {
     context.check();
   },
   wait_for_go: () => once(process.stdin.resume(), "data").then(() => void process.stdin.pause()),
+  hang: () => new Promise(() => {}),
+  stop_worker: () => void worker.stop(),
+  crowd: async (count) => {
+    const before = ++running;
+    if (running >= count) eventOf(worker, "crowded").set();
+    await eventOf(worker, "crowded");
+    await sleep(10);
+    running--;
+    return before;
+  },
+  own_job: (_, job) => job,
+  abort: (text) => Promise.reject(new DOMException(text, "AbortError")),
+  fail: (text) => Promise.reject(new TypeError(text)),
+  rethrow: ([first, second, how], job, context) =>
+    perform(first, job, context).catch(async (cause) => {
+      await perform(second, job, context);
+      throw how === "retry" ? new Retry("", { cause }) : cause;
+    }),
+  all: (lists, job, context) => Promise.all(lists.map((list) => perform(list, job, context))),
+  race: (lists, job, context) => Promise.race(lists.map((list) => perform(list, job, context))),
+  set: (name, job) => eventOf(job, name).set(),
+  until: (name, job) => eventOf(job, name),
   catch: (list, job, context) => perform(list, job, context).catch(() => "caught"),
   each: async (list, job, context) => {
     const results = [];
@@ -155,8 +208,14 @@ const actions = {
 };
 
 async function work(nodes, settings, types) {
-  const { untilEmpty, stoppedEarly, middleware = [], limits = {}, ...others } = camelKeys(settings);
-  const worker = new Worker(nodes, others);
+  const { untilEmpty, stoppedEarly, middleware = [], limits = {}, logs = [], logThrows, ...others } = camelKeys(settings);
+  const log = (event, fields) => {
+    console.warn(event, fields);
+    if (!logs.includes(event)) return;
+    console.log(event);
+    if (logThrows) throw new Error("no log");
+  };
+  worker = new Worker(nodes, { ...others, log });
   for (const name of middleware) {
     worker.middleware(async (job, context, next) => {
       console.log(`${name}:before`);

@@ -6,27 +6,36 @@ client.py work NODES SETTINGS TYPES   runs a worker; TYPES has the actions of ea
 
 from __future__ import annotations
 
+import asyncio
 import json
+import logging
 import os
+import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
+from inspect import isawaitable
 from itertools import count
-from threading import Barrier
+from threading import Barrier, Event, Thread
 from typing import Any, Final
 
 import msgspec
 
-from cqueue import Client, Context, Dead, Job, Retry, Worker
+from cqueue import AsyncClient, Cancelled, Client, Context, Dead, Job, Retry, Worker
 from cqueue.errors import CqueueError
 
 TENANT: Final[ContextVar[str | None]] = ContextVar("tenant", default=None)
 TRIES: Final = count(1)
 ERRORS: Final = {"type": TypeError, "range": ValueError}
+REAL_TIME: Final = time.time
+RUNNING: Final[set[int]] = set()
+CROWDED: Final = Event()
+WORKERS: Final[list[Worker]] = []
 
 
 def say(line: object) -> None:
@@ -63,29 +72,72 @@ def register(handlers: list[list[str] | int], **options: Any) -> None:
         worker.job(*names, **options)(lambda _job, _context: None)
 
 
+class Listener(logging.Handler):
+    """Passes the name of each event of the log to a function."""
+
+    def __init__(self, listen: Callable[[str], None]) -> None:
+        super().__init__()
+        self._listen = listen
+        logging.getLogger("cqueue").addHandler(self)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See `logging.Handler`."""
+        logging.lastResort.handle(record)
+        self._listen(record.event)
+
+
+def hold_wall_clock(seconds: float | None) -> None:
+    """Hold the wall clock at this time; None lets it go."""
+    time.time = REAL_TIME if seconds is None else lambda: seconds
+
+
+def outcome_of_error(error: BaseException) -> dict[str, Any]:
+    """What a scenario sees of an error."""
+    if isinstance(error, CqueueError):
+        details = {"pointer": error.pointer, "request_id": error.request_id}
+        return {"error": type(error).__name__, "code": error.code, "message": str(error), **details}
+    if isinstance(error, asyncio.CancelledError):
+        return {"code": "aborted"}
+    return {"error": "invalid", "argument": str(error).partition(":")[0]}
+
+
+def options_in(arguments: list[Any]) -> dict[str, Any]:
+    """Remove the options from the arguments of a call, and return them."""
+    options = arguments.pop() if arguments and isinstance(arguments[-1], dict) else {}
+    return options | options.pop("next", {})
+
+
 class Caller:
     """Makes the calls of one scenario after the other, which saves the start of a process for each."""
 
     def __init__(self) -> None:
         self._client = Client()
+        self._async_client: AsyncClient | None = None
         self._known: dict[str, Any] = {}
+        self._begun: list[list[asyncio.Task[Any]]] = []
+        self._logged: list[str] = []
+        Listener(self._logged.append)
+        self._loop = asyncio.new_event_loop()
+        Thread(target=self._loop.run_forever, daemon=True).start()
 
     def outcome_of(self, name: str, arguments: list[Any], target: str = "") -> dict[str, Any]:
         """The result or the error of a call. target: the name under which later calls get the result."""
         try:
             self._known[target] = result = self._call(name, arguments)
-        except CqueueError as error:
-            return {"error": type(error).__name__, "code": error.code, "message": str(error)}
-        except (TypeError, ValueError) as error:
-            return {"error": "invalid", "argument": str(error).partition(":")[0]}
+        except (CqueueError, TypeError, ValueError) as error:
+            return outcome_of_error(error)
         return {"result": plain(result)}
 
     def _call(self, name: str, arguments: list[Any]) -> Any:
         if name == "together":
             return self._together(arguments)
-        options = arguments.pop() if arguments and isinstance(arguments[-1], dict) else {}
-        options |= options.pop("next", {})
+        options = options_in(arguments)
         others = {
+            "begin": lambda *calls: self._in_loop(self._begin(calls)),
+            "end": lambda how: self._in_loop(self._end(how)),
+            "logged": lambda: self._logged,
+            "wall_clock": hold_wall_clock,
+            "answer_where": lambda which, *answer: self._client.answer_where(*answer, **which),
             "open": self._open,
             "open_with_variable": self._open_with_variable,
             "index": lambda: self._client.index,
@@ -97,7 +149,29 @@ class Caller:
 
     def _open(self, *nodes: str, **settings: Any) -> None:
         self._client.close()
+        if self._async_client is not None:
+            self._in_loop(self._async_client.close())
+        self._logged.clear()
         self._client = Client(*nodes, **settings)
+        self._async_client = AsyncClient(*nodes, **settings)
+
+    def _in_loop(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    async def _begin(self, calls: Sequence[list[Any]]) -> None:
+        self._begun.append([])
+        for name, arguments in calls:
+            options = options_in(arguments)
+            self._begun[-1].append(asyncio.create_task(getattr(self._async_client, name)(*arguments, **options)))
+
+    async def _end(self, how: str) -> list[dict[str, Any]]:
+        tasks = self._begun.pop()
+        for task in tasks if how == "abort" else ():
+            task.cancel()
+        ended = await asyncio.gather(*tasks, return_exceptions=True)
+        return [
+            outcome_of_error(each) if isinstance(each, BaseException) else {"result": plain(each)} for each in ended
+        ]
 
     def _open_with_variable(self, variable: str, *nodes: str) -> None:
         os.environ["CQUEUE_NODE"] = variable
@@ -196,11 +270,41 @@ def nested(depth: int) -> list[Any]:
     return [nested(depth - 1)] if depth > 1 else []
 
 
+def crowd(count: int, job: Job) -> int:
+    """Wait until so many handlers have run at a time. Returns how many ran when this one began."""
+    RUNNING.add(job.id)
+    if (running := len(RUNNING)) >= count:
+        CROWDED.set()
+    CROWDED.wait()
+    time.sleep(0.01)
+    RUNNING.remove(job.id)
+    return running
+
+
+def rethrow(value: list[Any], job: Job, context: Context) -> Any:
+    """Do the first actions. If they raise, do the second ones, and then raise the error, or a `Retry` because of it."""
+    first, second, how = value
+    try:
+        return perform(first, job, context)
+    except TypeError as error:
+        perform(second, job, context)
+        if how == "retry":
+            raise Retry from error
+        raise
+
+
 ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "pause": lambda value, _job, _context: time.sleep(value),
     "block": lambda value, _job, _context: time.sleep(value),
     "wait_for_stop": lambda _value, _job, context: wait_for_stop(context),
     "wait_for_go": lambda _value, _job, _context: sys.stdin.readline(),
+    "hang": lambda _value, _job, _context: Event().wait(),
+    "stop_worker": lambda _value, _job, _context: WORKERS[0].stop(),
+    "crowd": lambda value, job, _context: crowd(value, job),
+    "own_job": lambda _value, job, _context: job,
+    "abort": lambda value, _job, _context: fail(Cancelled(value)),
+    "fail": lambda value, _job, _context: fail(TypeError(value)),
+    "rethrow": rethrow,
     "catch": caught,
     "many_steps": lambda value, _job, context: [context.step(f"row {at}", int) for at in range(value)],
     "each": lambda value, job, context: [perform([action], job, context) for action in value],
@@ -245,6 +349,42 @@ def perform(actions: list[dict[str, Any]], job: Job, context: Context) -> Any:
     return result
 
 
+async def perform_async(actions: list[dict[str, Any]], job: Job, context: Context) -> Any:
+    """Do these actions in an `async def` handler, which can also run `all` of several lists of actions, or `race` them.
+
+    `set` and `until` name an event, with which one such branch waits for another.
+    """
+    events: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+
+    async def each(actions: list[dict[str, Any]]) -> list[Any]:
+        results = []
+        for [(action, value)] in (one.items() for one in actions):
+            result = awaited[action](value) if action in awaited else ACTIONS[action](value, job, context)
+            results.append(await result if isawaitable(result) else result)
+        return results
+
+    async def run(actions: list[dict[str, Any]]) -> Any:
+        return [None, *await each(actions)][-1]
+
+    async def race(branches: list[list[dict[str, Any]]]) -> Any:
+        tasks = [asyncio.create_task(run(branch)) for branch in branches]
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return next(task for task in tasks if task in done).result()
+
+    awaited: dict[str, Callable[[Any], Any]] = {
+        "all": lambda value: asyncio.gather(*map(run, value)),
+        "race": race,
+        "each": each,
+        "step_of": lambda value: context.step_async(value[0], run, value[1]),
+        "sleep": lambda value: context.sleep_async(*value),
+        "wait_for": lambda value: context.wait_for_async(*value),
+        "pause": asyncio.sleep,
+        "set": lambda value: events[value].set(),
+        "until": lambda value: events[value].wait(),
+    }
+    return await run(actions)
+
+
 def middleware_of(name: str) -> Callable[[Job, Context], Iterator[None]]:
     """Middleware that prints when it begins and ends, and makes the job of a `TypeError` dead, unless it is lenient."""
 
@@ -265,12 +405,16 @@ def work(nodes: str, settings: dict[str, Any], types: dict[str, list[dict[str, A
     """Run a worker."""
     until_empty, middleware = settings.pop("until_empty"), settings.pop("middleware", [])
     limits, stopped_early = settings.pop("limits", {}), settings.pop("stopped_early", False)
+    logs, log_throws = settings.pop("logs", []), settings.pop("log_throws", False)
+    Listener(lambda event: event in logs and (say(event), fail(LookupError("no log"), when=log_throws)))
     worker = Worker(nodes, **settings)
+    WORKERS.append(worker)
     for name in middleware:
         worker.middleware(middleware_of(name))
     for name, actions in types.items():
         names = [] if name == "*" else [name]
-        worker.job(*names, timeout_s=limits.get(name))(partial(perform, actions))
+        has_branches = re.search('"(all|race)":', json.dumps(actions))
+        worker.job(*names, timeout_s=limits.get(name))(partial(perform_async if has_branches else perform, actions))
     if stopped_early:
         worker.stop()
         worker.run()

@@ -150,11 +150,11 @@
     - {enqueue: [1, {queue: $queue}]}
     - {dequeue: [{queue: $queue}], gives: {payload: 1}}
 
-- name: A node that is silent is skipped
+- name: A node that falls silent is skipped, and the request takes effect once
   nodes: [lossy, node]
   settings: {answer_s: 1}
   steps:
-    - {proxy: {refusals: [{silent: true}]}}
+    - {proxy: {refusals: [{held: true}]}}
     - {enqueue: [1, {queue: $queue}]}
     - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1}}
 

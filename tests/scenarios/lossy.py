@@ -3,28 +3,52 @@
 from __future__ import annotations
 
 import gzip
+import json
 import os
+import re
+from email.message import Message
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ssl import SSLContext
-from threading import Lock, Thread
-from typing import Any, Final
+from threading import Event, Lock, Thread
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 POLL_S: Final = 0.05
 """How long `shutdown` may take."""
 
 
+class Request(NamedTuple):
+    """A request that the server has got."""
+
+    path: str
+    headers: Message
+    body: bytes
+
+    def has(self, pattern: str) -> bool:
+        """Whether a regular expression is found in the path, a space and the body."""
+        return bool(re.search(pattern, f"{self.path} {self.body.decode()}"))
+
+
 class LossyServer(ThreadingHTTPServer):
     """Passes requests on to a node.
 
-    losing: how many of the next answers to lose. refusals: its own answers to the requests after those, each with a
-    `status` and perhaps `headers`; or with `raw`, the text that it sends before it hangs up, which it does not with
-    `stays`, and perhaps `unencrypted`, a text that follows outside of TLS; or with `gzip`, JSON that it compresses; or
-    with `silent`, to wait until the client hangs up.
+    losing: how many of the next answers to lose.
+    refusals: what it does with the requests after those. Each entry is for the next request, or for the next one in
+        whose path and body the regular expression `when` is found; with `always`, for all of them. An entry has:
 
-    bytes_max: larger bodies are refused. login: the `Authorization` that it requires. blocked: requests with these
-    bytes are refused. paths: of all requests. connections: how many it has accepted. tls: makes it a server of HTTPS.
+        status    a page with this status, and perhaps `headers`; or with `json`, that as the body
+        unknown   the answer of an older node, which does not know the field with this JSON pointer
+        raw       the text that it sends before it hangs up, which it does not with `stays`; and perhaps `unencrypted`,
+                  a text that follows outside of TLS
+        gzip      JSON that it compresses
+        silent    it waits until the client hangs up
+        held      it passes the request on, and holds the answer back until `let_go`
+        without   it passes the request on, and removes this header from the answer
+
+    bytes_max: larger bodies are refused. hasty: it refuses them unread, and hangs up at `let_go`.
+    login: the `Authorization` that it requires. requests: all that it has got. holding: how many answers it has held
+    back. connections: how many it has accepted. tls: makes it a server of HTTPS.
     """
 
     daemon_threads = True
@@ -39,9 +63,10 @@ class LossyServer(ThreadingHTTPServer):
         self.losing, self.bytes_max = 0, bytes_max
         self.refusals: list[dict[str, Any]] = []
         self.login: str | None = None
-        self.blocked: bytes | None = None
-        self.paths: list[str] = []
-        self.connections = 0
+        self.hasty = False
+        self.requests: list[Request] = []
+        self.connections = self.holding = 0
+        self.let_go = Event()
         self.lock = Lock()
         Thread(target=self.serve_forever, args=[POLL_S], daemon=True).start()
 
@@ -50,16 +75,22 @@ class LossyServer(ThreadingHTTPServer):
         """Its address."""
         return f"{self._scheme}://127.0.0.1:{self.server_port}"
 
-    def refusal_of(self, body: bytes, login: str | None) -> dict[str, Any] | None:
-        """The server's own answer to a request; None: the request is passed on."""
-        if self.bytes_max is not None and len(body) > self.bytes_max:
+    def refusal_of(self, request: Request) -> dict[str, Any]:
+        """What the server does with a request; empty: the request is passed on."""
+        if self.bytes_max is not None and len(request.body) > self.bytes_max:
             return {"status": 413}
-        if self.login not in {None, login}:
+        if self.login not in {None, request.headers.get("Authorization")}:
             return {"status": 401}
-        if self.blocked is not None and self.blocked in body:
-            return {"status": 403}
         with self.lock:
-            return self.refusals.pop(0) if self.refusals and self.losing == 0 else None
+            found = next((each for each in self.refusals if not self.losing and request.has(each.get("when", ""))), {})
+            if found and "always" not in found:
+                self.refusals.remove(found)
+            return found
+
+    def server_close(self) -> None:
+        """Let go of the answers that it holds, and stop listening."""
+        self.let_go.set()
+        super().server_close()
 
     def loses_next(self) -> bool:
         """Whether to lose an answer."""
@@ -83,9 +114,16 @@ class _Handler(BaseHTTPRequestHandler):
     server: LossyServer
 
     def _pass_on(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.server.paths.append(self.path)
-        if refusal := self.server.refusal_of(body, self.headers.get("Authorization")):
+        size = int(self.headers.get("Content-Length", 0))
+        if self.server.hasty and size > self.server.bytes_max:
+            self._refuse({"status": 413})
+            self.server.let_go.wait()
+            self.close_connection = True
+            return
+        body = self.rfile.read(size)
+        self.server.requests.append(request := Request(self.path, self.headers, body))
+        refusal = self.server.refusal_of(request)
+        if refusal.keys() & {"status", "unknown", "raw", "gzip", "silent"}:
             self._refuse(refusal)
             return
         if self.server.login is not None:
@@ -95,6 +133,11 @@ class _Handler(BaseHTTPRequestHandler):
         answer = node.getresponse()
         content = answer.read()
         node.close()
+        if "held" in refusal:
+            with self.server.lock:
+                self.server.holding += 1
+            self.server.let_go.wait()
+        del answer.headers[refusal.get("without", "")]
         if self.server.loses_next():
             self.close_connection = True
         else:
@@ -108,6 +151,13 @@ class _Handler(BaseHTTPRequestHandler):
             if "unencrypted" in refusal:
                 os.write(self.connection.fileno(), refusal["unencrypted"].encode())
             self.close_connection = "stays" not in refusal
+        elif "unknown" in refusal:
+            pointer = refusal["unknown"]
+            problem = {"code": "invalid_field", "detail": f"{pointer}: unknown field", "pointer": pointer}
+            self._refuse({"status": 422, "json": problem})
+        elif "json" in refusal:
+            headers = {"Content-Type": "application/json", **refusal.get("headers", {})}
+            self._answer(refusal["status"], list(headers.items()), json.dumps(refusal["json"]).encode())
         elif "gzip" in refusal:
             headers = {"Content-Type": "application/json", "Content-Encoding": "gzip"}
             self._answer(200, list(headers.items()), gzip.compress(refusal["gzip"].encode()))

@@ -151,3 +151,128 @@
     - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}
+
+- name: A job without room for its wait is dead
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {proxy: {refusals: [{when: ^/jobs/release, status: 200, json: {results: [{id: 1, code: steps_full}]}}]}}
+    - {work: {queues: $queue}, types: {order: [{sleep: [night, 3600]}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: the job has no room for another step}]}}
+
+- name: A step that ends after the time limit of its attempt is not stored
+  steps:
+    - {enqueue: [1, {queue: $queue, type: slow, max_attempts: 1}], as: added}
+    - work: {queues: $queue, timeout_s: 0.5, cleanup_s: 600, until_empty: false}
+      types: {slow: [{catch: [{step_of: [slow, [{wait_for_go: true}]]}]}, {say: left}]}
+    - {wait: [$added], gives: {status: DEAD}}
+    - {go: true}
+    - {hear: [left]}
+    - {get: [$added], gives: {steps: []}}
+
+- name: An error of a step is stored if the handler goes on, and removed if it ends the attempt
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"backoff": {"seconds": 0}}']}
+    - {enqueue: [1, {queue: $queue, type: survives}], as: survives}
+    - {enqueue: [1, {queue: $queue, type: raises}], as: raises}
+    - {enqueue: [1, {queue: $queue, type: retries}], as: retries}
+    - {enqueue: [1, {queue: $queue, type: last, max_attempts: 2}], as: last}
+    - work: {queues: $queue}
+      types:
+        survives: [{each: [{catch: [&card {step_of: [card, [{log: card}, {throw: declined}, {return: paid}]]}]}, {step_of: [mail, [{log: mail}, {throw: down}]]}, {sleep: [night, 0]}]}]
+        raises: [{rethrow: [[*card], [{sleep: [night, 0]}], same]}]
+        retries: [{rethrow: [[*card], [{sleep: [night, 0]}], retry]}]
+        last: [{log_if_last: true}, {throw: odd}, {step_of: [one, []]}, {log_if_last: true}, {retry: again}]
+    - {get: [$survives], gives: {result: [caught, null, null], step_errors: [{name: card}]}}
+    - {log: [$survives], gives: {lines: [{text: card}, {text: mail}, {text: mail}]}}
+    - {get: [$raises], gives: &paid {result: paid, attempt: 2, step_errors: []}}
+    - {get: [$retries], gives: *paid}
+    - {get: [$last], gives: {status: DEAD, attempt: 3}}
+    - {log: [$last], gives: {lines: [{text: not last}, {text: last}, {text: not last}, {text: last}, {text: last}]}}
+
+# -- branches of a handler
+
+- name: Steps run side by side, and a wait or a failure beside them takes effect when they are stored
+  steps:
+    - {enqueue: [1, {queue: $queue, type: waits}], as: waits}
+    - {enqueue: [1, {queue: $queue, type: fails, max_attempts: 1}], as: fails}
+    - {enqueue: [1, {queue: $queue, type: race}], as: race}
+    - work: {queues: $queue, until_empty: false}
+      types:
+        waits:
+          - all:
+              - [{wait_for: [approval]}]
+              - [{step_of: [a, [{log: ran}, {set: a}, {until: b}, {return: 1}]]}]
+              - [{step_of: [b, [{log: ran}, {set: b}, {until: a}, {return: 2}]]}]
+        fails:
+          - all:
+              - [{step_of: [mail, [{set: begun}, {until: failing}, {pause: 0.2}]]}, {step_of: [later, []]}]
+              - [{step_of: [crm, [{until: begun}, {set: failing}, {fail: refused}]]}]
+        race:
+          - each:
+              - race: [[{step_of: [slow, [{until: won}, {return: slow}]]}], [{step_of: [fast, [{return: fast}]]}]]
+              - {set: won}
+              - {sleep: [night, 0]}
+    - {get: [$waits], eventually: true, gives: {waiting_for: approval, steps: [{attempt: 1}, {attempt: 1}]}}
+    - {answer: [$waits, approval, Ada]}
+    - {result: [$waits], gives: [Ada, 1, 2]}
+    - {log: [$waits], gives: {lines: [{text: ran}, {text: ran}]}}
+    - {wait: [$fails], gives: {status: DEAD, steps: [{name: mail}]}}
+    - {get: [$race], eventually: true, gives: {result: [fast, null, null], steps: [{name: fast}, {name: slow}, {name: night}]}}
+
+- name: Waits side by side each have their own end and their own answer
+  steps:
+    - {enqueue: [1, {queue: $queue, type: sleeps}], as: sleeps}
+    - {enqueue: [1, {queue: $queue, type: same}], as: same}
+    - {enqueue: [1, {queue: $queue, type: race}], as: race}
+    - work: {queues: $queue, until_empty: false}
+      types:
+        sleeps: [{all: [[{sleep: [long, 18000]}], [{sleep: [short, 7200]}]]}]
+        same: [{all: [[{sleep: [pause, 7200]}], [{sleep: [pause, 0]}]]}, {all: [[{wait_for: [ok]}], [{wait_for: [ok]}]]}]
+        race: [{race: [[{wait_for: [paid]}], [{sleep: [patience, 0]}]]}, {step_of: [remind, []]}, {wait_for: [paid, 7200]}]
+    - {get: [$sleeps], eventually: true, gives: {waiting_for: short, run_at: {hours_ahead: 2}}}
+    - {answer: [$sleeps, short, null]}
+    - {get: [$sleeps], eventually: true, gives: {waiting_for: long, run_at: {hours_ahead: 5}}}
+    - {get: [$same], eventually: true, gives: {waiting_for: pause, run_at: {hours_ahead: 2}}}
+    - {answer: [$same, pause, null]}
+    - &waits_for_ok {get: [$same], eventually: true, gives: {status: SCHEDULED, waiting_for: ok}}
+    - {answer: [$same, ok, Ann]}
+    - *waits_for_ok
+    - {answer: [$same, ok, Bob]}
+    - {result: [$same], gives: [Ann, Bob]}
+    - {get: [$race], eventually: true, gives: {waiting_for: paid, run_at: {hours_ahead: 2}}}
+    - {answer: [$race, paid, 100]}
+    - {result: [$race], gives: 100}
+
+# -- children and next jobs
+
+- name: A redrive runs the failed children again, and only an attempt that succeeds adds the next jobs
+  steps:
+    - {send: [PATCH, /queues/$queue-next, '{"max_depth": 1}']}
+    - {enqueue: [0, {queue: $queue-next}], as: blocker}
+    - {enqueue: [1, {queue: $queue, type: first, backoff: {seconds: 0}}], as: first}
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - {enqueue_many: [[{queue: $queue, type: keyed}, {queue: $queue, type: misspelt}, {queue: $queue, type: within}]]}
+    - work: {queues: $queue}
+      types:
+        first: &first [{enqueue_next: [{queue: $queue-next, payload: 7}]}, {throw: odd}, {return: done}]
+        parent: &parent [{gather: [parts, [{queue: $queue, type: good}, {queue: $queue, type: bad}]]}]
+        good: [{return: 1}]
+        bad: [{dead: no price}]
+        keyed: [{catch: [{gather: [parts, [{queue: $queue, order_key: k}]]}]}]
+        misspelt: [{catch: [{gather: [parts, [{queue: $queue, max_atempts: 1}]]}]}]
+        within: [{catch: [{step_of: [next, [{enqueue_next: [{queue: $queue}]}]]}]}]
+    - iter_jobs: [{queue: $queue, type: [keyed, misspelt, within]}]
+      gives:
+        - {status: DEAD, errors: [{error: {like: cannot have an order_key}}]}
+        - {status: DEAD, errors: [{error: {like: "/enqueue/0/max_atempts: unknown field"}}]}
+        - {status: DEAD, errors: [{error: {like: called within a step}}]}
+    - {get: [$parent], gives: {status: DEAD, errors: [{error: {like: '^1 of 2 children of the step parts have failed: job \d+ is DEAD: no price$'}}]}}
+    - {get: [$first], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 1, progress: {note: {like: ^its new jobs were refused}}}}
+    - {purge: [$blocker]}
+    - {update: [$first, {delay_seconds: 0}]}
+    - {redrive: [$parent]}
+    - {work: {queues: $queue}, types: {first: *first, parent: *parent, good: [{return: 3}], bad: [{return: 2}]}}
+    - {get: [$parent], gives: {result: [1, 2]}}
+    - {get: [$first], gives: {result: done, attempt: 2}}
+    - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: 7}]}

@@ -6,29 +6,44 @@ of which are options; or one of these:
     work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
           with `until_empty: false` until `stop`. With `fails`, it ends with an error. The type "*" stands for all
           others, and `limits` has the time limits of single types. With `stopped_early`, it is first stopped and
-          run, prints "returned", and waits for `go`
+          run, prints "returned", and waits for `go`. It prints the events in `logs`, and with `log_throws` its log
+          then throws. With `beside: true`, the scenario goes on while the worker empties the queue
+    ended: wait until that worker has ended
     go: let the handler go on that is in `wait_for_go`
     stop: send it SIGTERM, and compare what its handlers have printed
+    signal: send it this signal, and go on
     insist: send it SIGTERM until it has ended with an error
-    hear: wait until its handlers have printed these lines
+    hear: wait until its handlers have printed these lines, or those of `any_order`
     lose: so many answers from now on
     proxy: what the server of `lossy` and `login` does from now on; tests/scenarios/lossy.py has the names
     seen: how many `requests` and `connections` that server has had
-    together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome
+    requests: those of that server in whose path and body this regular expression is found. `summary_of` has what it
+          gives
+    holding: wait until that server has held back so many answers
+    let_go: it sends those answers
+    together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome.
+          "$n" stands for the number of the call; an enqueue with that payload must get the id of its own job
+    begin: the same, but the scenario goes on meanwhile. In Python, these calls are tasks of an `AsyncClient`
+    end: wait for the calls that were begun last, and count their outcomes; with `abort`, stop them first.
+          `last` has the outcomes of the last of those calls
+    logged: the events that the client has logged
+    wall_clock: hold the wall clock of the client at so many seconds, until `null`
     open, make_worker: make a client or a worker with these settings
     open_with_variable: make a client while `CQUEUE_NODE` is the first argument; a second one is its own address
     index: the attribute of the client
     register: give a new worker a handler for each list of types; a number stands for a list of so many types
     run_without_handlers: run a new worker
     fill: add so many jobs of the type `echo`, each of which has one attempt
-    kill: the leader of the nodes
+    kill: the first node of a cluster, which was the leader when the scenario began
     concluded: wait until so many jobs are
     send: an HTTP request of the test itself, with a method, a path, a body and perhaps headers
 
 as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
 `{like: pattern}` stands for a text in which this regular expression is found, or for a list in whose JSON it is.
+`{at_least: n}` and `{at_most: n}` stand for a number, and `{hours_ahead: n}` for a time, rounded to hours from now.
 eventually: repeat the call until it gives that. $queue is a queue of the scenario's own.
 With `tls`, the server of `lossy` has HTTPS. $certificates is the folder of the files, and $nodes the address.
+$lossy and $closed are the host and port of those places, and $text(n) is a text of so many characters.
 A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
 """
 
@@ -43,6 +58,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -54,10 +70,9 @@ import urllib3
 import yaml
 
 from tests.cluster.harness import HOST, START_S, Node, Ports, environment
-from tests.cluster.served import leader_of
 from tests.javascript.package import installed
 from tests.raft.authority import Authority
-from tests.scenarios.lossy import LossyServer
+from tests.scenarios.lossy import LossyServer, Request
 from tests.support import eventually
 
 FOLDER: Final = Path(__file__).parent
@@ -67,7 +82,7 @@ STOP_S: Final = 30
 """Until a worker that is stopped has ended, as Kubernetes wants it."""
 SECOND_SIGNAL_S: Final = 1.5
 """Signals within a second count as one."""
-STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside"}
+STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside", "last"}
 _NUMBERS: Final = count(1)
 
 pytestmark = pytest.mark.cluster
@@ -77,11 +92,39 @@ def matches(value: Any, wanted: Any) -> bool:
     """Whether a value has at least what is wanted. Fields that are false may be missing."""
     if isinstance(wanted, dict) and "like" in wanted:
         return bool(re.search(wanted["like"], value if isinstance(value, str) else json.dumps(value), re.DOTALL))
+    if isinstance(wanted, dict) and wanted.keys() & {"at_least", "at_most"}:
+        return wanted.get("at_least", value) <= value <= wanted.get("at_most", value)
+    if isinstance(wanted, dict) and "hours_ahead" in wanted:
+        ahead = value and datetime.fromisoformat(str(value)) - datetime.now(UTC)
+        return bool(ahead) and round(ahead / timedelta(hours=1)) == wanted["hours_ahead"]
     if isinstance(wanted, dict) and isinstance(value, dict):
         return all(matches(value.get(name, each and None), each) for name, each in wanted.items())
     if isinstance(wanted, list) and isinstance(value, list):
         return len(value) == len(wanted) and all(map(matches, value, wanted))
     return bool(value == wanted)
+
+
+def summary_of(requests: Sequence[Request]) -> dict[str, Any]:
+    """The `count` of requests, the `bytes` of the largest, and lists with an entry for each request.
+
+    repeats: how often the same body has come at most.
+    keys, sessions, bodies: equal ones have the same number, counted from 1; 0 stands for none. awaited: the header.
+    """
+
+    def numbered(values: Sequence[object]) -> list[int]:
+        known = list(dict.fromkeys(filter(None, values)))
+        return [known.index(value) + 1 if value else 0 for value in values]
+
+    keys = [each.headers.get("Idempotency-Key", "") for each in requests]
+    return {
+        "count": len(requests),
+        "bytes": max((len(each.body) for each in requests), default=0),
+        "repeats": max(Counter(each.body for each in requests).values(), default=0),
+        "keys": numbered(keys),
+        "sessions": numbered([key.partition(".")[0] for key in keys]),
+        "bodies": numbered([each.body for each in requests]),
+        "awaited": [each.headers.get("Idempotency-Awaited") for each in requests],
+    }
 
 
 def tls_in(folder: Path) -> ssl.SSLContext:
@@ -148,26 +191,25 @@ class Scenario:
         places = {"node": urls, "cluster": urls, "lossy": self._lossy.url, "closed": f"{HOST}:{closed.reserve()}"}
         places["login"] = self._lossy.url.replace("//", "//ann:se%40cret@")
         self._address = ",".join(places[name] for name in scenario.get("nodes", ["node"]))
+        self._names = {"queue": self._queue, "nodes": self._address, "certificates": self._folder}
+        self._names |= {name: places[name].rpartition("/")[2] for name in ("lossy", "closed")}
+        self._begun: list[list[Any]] = []
         self._worker: subprocess.Popen[str] | None = None
         assert driver.call("open", [self._address, scenario.get("settings", {})]) == {"result": None}
 
     def run(self, step: dict[str, Any]) -> None:
         """Do one step, and compare its outcome."""
         name = next(iter(step.keys() - STEP_KEYS))
-        text = json.dumps(step).replace("$queue", self._queue).replace("$nodes", self._address)
-        step = json.loads(text.replace("$certificates", self._folder))
+        text = re.sub(rf"\$({'|'.join(self._names)})", lambda found: self._names[found[1]], json.dumps(step))
+        step = json.loads(re.sub(r"\$text\((\d+)\)", lambda found: "x" * int(found[1]), text))
         given = step[name]
         match name:
-            case "lose":
-                self._lossy.losing = given
-            case "proxy":
-                vars(self._lossy).update(given)
-            case "seen":
-                assert {"requests": len(self._lossy.paths), "connections": self._lossy.connections} == given
-            case "together":
-                count, *call = given
-                outcomes = self._driver.call(name, [call] * count + step.get("beside", []))["result"]
-                assert Counter(each.get("code", "done") for each in outcomes) == step["gives"], outcomes
+            case "lose" | "proxy" | "seen" | "requests" | "holding" | "let_go":
+                self._steer_proxy(name, given, step)
+            case "together" | "begin" | "end":
+                self._call_together(name, given, step)
+            case "send" if "eventually" in step:
+                eventually(lambda: matches(self._send(*given), step["gives"]), within_s=START_S)
             case "send":
                 self._known[step.get("as", "")] = answer = self._send(*given)
                 assert matches(answer, step.get("gives", {})), answer
@@ -175,30 +217,72 @@ class Scenario:
                 jobs = [{"queue": self._queue, "type": "echo", "max_attempts": 1}] * given
                 self._nodes[0].call("PUT", "/jobs/enqueue", jobs)
             case "kill":
-                leader = leader_of(self._nodes)
-                self._nodes.remove(leader)
-                leader.kill()
+                self._nodes.pop(0).kill()
             case "concluded":
                 path = f"/jobs/count?status=CONCLUDED&queue={self._queue}"
                 eventually(lambda: self._nodes[0].call("GET", path).body["matched"] >= given, within_s=START_S)
-            case "work" | "stop" | "insist" | "hear" | "go":
+            case "work" | "ended" | "stop" | "signal" | "insist" | "hear" | "go":
                 self._steer_worker(name, given, step)
             case _:
                 self._check_call(name, given, step)
+
+    def _steer_proxy(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        lossy = self._lossy
+        match name:
+            case "lose":
+                lossy.losing = given
+            case "proxy":
+                vars(lossy).update(given)
+            case "seen":
+                assert {"requests": len(lossy.requests), "connections": lossy.connections} == given
+            case "requests":
+
+                def summary() -> dict[str, Any]:
+                    return summary_of([each for each in lossy.requests if each.has(given)])
+
+                if step.get("eventually"):
+                    eventually(lambda: matches(summary(), step["gives"]), within_s=START_S)
+                else:
+                    assert matches(summary(), step["gives"]), summary()
+            case "holding":
+                eventually(lambda: lossy.holding >= given, within_s=START_S)
+            case "let_go":
+                lossy.let_go.set()
+
+    def _call_together(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        if name != "end":
+            text = json.dumps(given[1:])
+            calls = [json.loads(text.replace('"$n"', str(number))) for number in range(given[0])]
+            self._begun.append(calls if '"$n"' in text else [])
+            given = self._id(calls + step.get("beside", []))
+        outcomes = self._driver.call(name, [given] if name == "end" else given)["result"]
+        if name == "begin":
+            return
+        assert Counter(each.get("code", "done") for each in outcomes) == step["gives"], outcomes
+        assert "last" not in step or matches(outcomes[-len(step["last"]) :], step["last"]), outcomes
+        numbered = self._begun.pop()
+        for number in range(0, len(numbered), len(numbered) // 10 + 1):
+            assert self._driver.call("get", [outcomes[number]["result"]["id"]])["result"]["payload"] == number
 
     def _steer_worker(self, name: str, given: Any, step: dict[str, Any]) -> None:
         match name:
             case "work":
                 arguments = [self._address, {"until_empty": True, **given}, step["types"]]
                 self._worker = self._driver.start("work", arguments, self._cleanup)
-                if given.get("until_empty", True):
-                    assert (self._worker.wait(START_S) != 0) == step.get("fails", False)
+                if given.get("until_empty", True) and "beside" not in step:
+                    self._steer_worker("ended", None, step)
+            case "ended":
+                assert (self._worker.wait(START_S) != 0) == step.get("fails", False)
+            case "signal":
+                self._worker.send_signal(signal.Signals[given])
             case "stop":
                 self._worker.send_signal(signal.SIGTERM)
                 printed, _ = self._worker.communicate(timeout=STOP_S)
                 assert (printed.split(), self._worker.returncode) == (given, 0)
             case "insist":
                 assert eventually(self._signal_again, within_s=START_S, ignoring=subprocess.TimeoutExpired)
+            case "hear" if "any_order" in given:
+                assert {self._worker.stdout.readline().strip() for _ in given["any_order"]} == {*given["any_order"]}
             case "hear":
                 assert [self._worker.stdout.readline().strip() for _ in given] == given
             case "go":
@@ -249,7 +333,9 @@ def test_every_client_behaves_alike(
 ) -> None:
     """As the scenario says."""
     if scenario.get("nodes") == ["cluster"]:
-        nodes = request.getfixturevalue("start_cluster")().nodes
+        cluster = request.getfixturevalue("start_cluster")()
+        leader = cluster.leader()
+        nodes = [leader, *cluster.others(leader)]
     else:
         nodes = [request.getfixturevalue("node")]
     run = Scenario(request.getfixturevalue("driver_of")(client), scenario, nodes, cleanup)

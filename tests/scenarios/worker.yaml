@@ -39,7 +39,14 @@
     - {enqueue: [1, {queue: $queue, type: retry, max_attempts: 2}], as: retried}
     - {enqueue: [1, {queue: $queue, type: dead}], as: dead}
     - {enqueue: [1, {queue: $queue, type: throw, backoff: {seconds: 0}}], as: thrown}
-    - {work: {queues: $queue}, types: {retry: [{retry: busy}], dead: [{dead: no address}], throw: [{throw: odd}]}}
+    - {enqueue: [1, {queue: $queue, type: later}], as: later}
+    - {enqueue: [1, {queue: $queue, type: soon, backoff: {kind: fixed, seconds: 7200, jitter: 0}}], as: soon}
+    - {enqueue: [1, {queue: $queue, type: abort, max_attempts: 1}], as: aborted}
+    - work: {queues: $queue}
+      types: {retry: [{retry: busy}], dead: [{dead: no address}], throw: [{throw: odd}], later: [{later: 18000}], soon: [{later: null}], abort: [{abort: mine}]}
+    - {get: [$later], gives: {status: SCHEDULED, run_at: {hours_ahead: 5}}}
+    - {get: [$soon], gives: {status: SCHEDULED, run_at: {hours_ahead: 2}}}
+    - {get: [$aborted], gives: {status: DEAD, errors: [{error: {like: mine}}]}}
     - {get: [$retried], gives: {status: DEAD, errors: [{error: busy}, {error: busy}]}}
     - {get: [$dead], gives: {status: DEAD, attempt: 1, errors: [{error: no address}]}}
     - {get: [$thrown], gives: {attempt: 2, status: CONCLUDED}}
@@ -358,25 +365,45 @@
     - {work: {queues: $queue}, types: {echo: [{echo: true}]}}
     - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 0, paused: 2}}
 
-- name: The next job of an order key waits for a handler that has passed its time limit
+- name: Only the next job of its order key waits for a handler that has passed its time limit
   steps:
-    - {enqueue: [1, {queue: $queue, type: late, order_key: k, max_attempts: 1}], as: first}
-    - {enqueue: [2, {queue: $queue, type: next, order_key: k, max_attempts: 1}], as: second}
-    - work: {queues: $queue, concurrency: 2, timeout_s: 0.1, cleanup_s: 600, until_empty: false}
-      types: {late: [{pause: 1}, {say: ended}], next: [{say: began}]}
-    - {get: [$second], eventually: true, gives: {attempt: 1}}
-    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.1 s}]}}
-    - {hear: [ended, began]}
+    - {enqueue: [1, {queue: $queue, type: late, order_key: ann, max_attempts: 1}], as: first}
+    - {enqueue: [2, {queue: $queue, type: next, order_key: ann}], as: second}
+    - {enqueue: [3, {queue: $queue, type: next, order_key: bob}], as: other}
+    - work: {queues: $queue, concurrency: 1, prefetch: 0, limits: {late: 0.05}, cleanup_s: 600, until_empty: false}
+      types: {late: [{wait_for_go: true}], next: [{echo: true}]}
+    - {result: [$other], gives: 3}
+    - {get: [$first], gives: {status: IN_PROGRESS}}
+    - {get: [$second], gives: {attempt: 0}}
+    - {go: true}
+    - {result: [$second], gives: 2}
+    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.05 s}]}}
 
-- name: A worker that is stopped lets handlers finish
-  realtime: true
+- name: No more handlers run at a time than the concurrency allows
   steps:
-    - {enqueue: [1, {queue: $queue, type: slow}], as: added}
-    - {work: {queues: $queue, until_empty: false}, types: {slow: [{progress: [1]}, {pause: 2}, {return: done}]}}
-    - {get: [$added], eventually: true, gives: {status: IN_PROGRESS, progress: {percent: 1}}}
+    - {fill: 12}
+    - {work: {queues: $queue, concurrency: 3, prefetch: 9}, types: {echo: [{crowd: 3}]}}
+    - {iter_jobs: [{queue: $queue}], gives: [&three {result: {at_most: 3}}, *three, *three, *three, *three, *three, *three, *three, *three, *three, *three, *three]}
+- name: A worker that is stopped gives back the jobs that it has not begun, and lets handlers finish
+  steps:
+    - {enqueue: [1, {queue: $queue, type: slow}], as: first}
+    - {enqueue: [2, {queue: $queue, type: slow}], as: second}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 1, grace_s: 3600, until_empty: false}, types: {slow: [{say: began}, {wait_for_go: true}, {return: done}]}}
+    - {hear: [began]}
+    - {get: [$second], gives: {status: IN_PROGRESS}}
+    - {signal: SIGINT}
+    - {get: [$second], eventually: true, gives: {status: QUEUED, attempt: 0}}
+    - {go: true}
+    - {ended: true}
+    - {get: [$first], gives: {status: CONCLUDED, result: done}}
+
+- name: After its grace a worker gives back the job of a handler that does not stop, and ends
+  steps:
+    - {enqueue: [1, {queue: $queue, type: deaf}], as: deaf}
+    - {work: {queues: $queue, grace_s: 0, cleanup_s: 0, until_empty: false}, types: {deaf: [{say: began}, {hang: true}]}}
+    - {hear: [began]}
     - {stop: []}
-    - {get: [$added], gives: {status: CONCLUDED, result: done}}
-
+    - {get: [$deaf], eventually: true, gives: {status: QUEUED, attempt: 0}}
 - name: A worker ends in time if no node answers any more
   realtime: true
   nodes: [lossy]
@@ -402,9 +429,16 @@
   steps:
     - {fill: 500}
     - {work: {queues: $queue, concurrency: 2, prefetch: 10, until_empty: false}, types: {echo: [{pause: 0.01}, {echo: true}]}}
+    - {begin: [1, dequeue, [{queue: $queue-waits, wait: 60}]]}
     - {concluded: 50}
+    - {begin: [100, enqueue, [$n, {queue: $queue-other}]]}
     - {kill: leader}
     - {enqueue: [7, {queue: $queue, type: echo}], as: added}
+    - {end: all, gives: {done: 100}}
+    - {dequeue_many: [100, {queue: $queue-other, lease_seconds: 3600}]}
+    - {dequeue: [{queue: $queue-other}], gives: null}
+    - {enqueue: [8, {queue: $queue-waits}]}
+    - {end: all, gives: {done: 1}, last: [{result: {payload: 8}}]}
     - {result: [$added], gives: 7}
     - {concluded: 501}
     - {stop: []}

@@ -29,20 +29,6 @@ def tell(*words: object) -> None:
     os.write(1, (" ".join(map(str, words)) + "\n").encode())
 
 
-def obedient(address: str) -> Worker:
-    """Two jobs at a time. The handlers end when they are asked to stop."""
-    worker = Worker(address, concurrency=2, prefetch=2, grace_s=LONG_S)
-
-    @worker.job("finishes")
-    def finishes(job: Job, context: Context) -> str:
-        tell("begun", job.id)
-        while not os.path.exists(str(job.payload)) and not context.cancelled.wait(0.02):  # noqa: PTH110 - a poll
-            pass
-        return "finished"
-
-    return worker
-
-
 def stubborn(address: str) -> Worker:
     """No grace period; the thread ignores the request to stop."""
     worker = Worker(address, concurrency=1, prefetch=0, grace_s=0)
@@ -183,7 +169,6 @@ def refused(address: str) -> Worker:
 
 
 WORKERS: Final[dict[str, Callable[[str], Worker]]] = {
-    "obedient": obedient,
     "stubborn": stubborn,
     "several": several,
     "steps": steps,

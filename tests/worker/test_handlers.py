@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from msgspec import UNSET, Raw, UnsetType
 
-from cqueue import Cancelled, Client, Context, Dead, Retry, Worker
+from cqueue import Client, Context, Dead, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from cqueue.web.schemas import settle
@@ -75,13 +75,6 @@ def test_an_async_handler_is_awaited(q: LocalQueue) -> None:
         return [job.payload, threading.current_thread().name]
 
     assert done(q, handler).result == [1, "cqueue-handlers"]
-
-
-def test_a_handler_gets_its_job(q: LocalQueue) -> None:
-    """Including the lease token."""
-    job = done(q, lambda job, _context: [job.id, job.lease_token, job.attempt, job.payload], tags={"shop": "north"})
-    history = q.history(job.id)
-    assert job.result == [job.id, history.changes[-1].lease_token, 1, 1]
 
 
 def test_an_exception_fails_the_attempt_with_its_traceback(q: LocalQueue) -> None:
@@ -171,24 +164,6 @@ def test_of_a_long_error_the_end_is_kept(q: LocalQueue, caplog: pytest.LogCaptur
     assert len(error) == ERROR_CHARS_MAX
 
 
-def test_retry_sets_the_time_of_the_next_attempt(q: LocalQueue) -> None:
-    """Now, later, or after the backoff; and its error."""
-    job = done(q, raises(Retry("later", in_seconds=3600)))
-    assert job.status == "SCHEDULED"
-    assert job.run_at is not None
-    assert 3590 < (job.run_at - q.now).total_seconds() <= 3600
-    assert job.errors[0].error == "later"
-    job = done(q, raises(Retry(in_seconds=0)), max_attempts=3)
-    assert [(failed.event, failed.error) for failed in job.errors] == [
-        ("retry_now", None),
-        ("retry_now", None),
-        ("give_up", None),
-    ]
-    job = done(q, raises(Retry("soon")), backoff={"kind": "fixed", "seconds": 60, "jitter": 0})
-    assert job.run_at is not None
-    assert 50 < (job.run_at - q.now).total_seconds() <= 60
-
-
 @pytest.mark.parametrize("in_seconds", [-1, 31_622_401, float("nan"), float("inf")])
 def test_retry_refuses_an_invalid_time(in_seconds: float) -> None:
     """When it is created."""
@@ -220,13 +195,6 @@ def test_an_older_node_counts_an_attempt_of_a_job_that_is_given_back(
     assert 200 < (job.run_at - q.now).total_seconds() <= 300
 
 
-def test_cancelled_without_a_request_to_stop_fails_the_attempt(q: LocalQueue) -> None:
-    """Like any other exception."""
-    error = done(q, raises(Cancelled("mine"))).errors[0].error
-    assert error is not None
-    assert error.endswith("cqueue.worker.outcomes.Cancelled: mine")
-
-
 @pytest.mark.parametrize(
     ("result", "error"),
     [
@@ -254,39 +222,6 @@ def test_an_invalid_result_fails_only_its_own_job(q: LocalQueue, result: Any, er
     assert bad.errors[0].error is not None
     assert bad.errors[0].error.startswith(f"the result was refused: {error}")
     assert bad.status == "DEAD"
-
-
-def test_a_result_that_is_nested_too_deeply_is_found_in_its_batch(q: LocalQueue) -> None:
-    """The node refuses the whole request, and the worker bisects it."""
-    deep: list[Any] = []
-    for _ in range(200):
-        deep = [deep]
-    worker = Worker(q.address, concurrency=8)
-    everyone = threading.Barrier(8)
-
-    @worker.job()
-    def handler(job: Job, _context: Context) -> Any:
-        everyone.wait(30)
-        return deep if job.payload == 5 else job.payload
-
-    q.enqueue_many([{"payload": number, "backoff": {"seconds": 3600}} for number in range(8)])
-    worker.run(until_empty=True)
-    assert {job.payload for job in q.list_jobs(status="CONCLUDED").jobs} == {0, 1, 2, 3, 4, 6, 7}
-
-
-def test_a_worker_takes_only_types_that_have_a_handler(q: LocalQueue) -> None:
-    """A handler without a type gets all other types."""
-    q.enqueue_many([{"type": "a"}, {"type": "b"}, {"type": "c"}])
-    some = Worker(q.address)
-    some.job("a", "b")(lambda job, _context: f"some {job.type}")
-    some.run(until_empty=True)
-    assert [job.result for job in q.list_jobs().jobs] == ["some a", "some b", None]
-    every = Worker(q.address)
-    every.job("a")(lambda _job, _context: "a")
-    every.job()(lambda job, _context: f"other {job.type}")
-    q.enqueue(type="a")
-    every.run(until_empty=True)
-    assert [job.result for job in q.list_jobs().jobs][2:] == ["other c", "a"]
 
 
 def test_middleware_runs_around_every_handler(q: LocalQueue) -> None:
@@ -363,17 +298,6 @@ def test_concurrency_limits_running_handlers(q: LocalQueue) -> None:
         assert max(at_once) == 3
 
 
-def test_many_jobs_take_few_requests(q: LocalQueue) -> None:
-    """There are far fewer log entries than jobs."""
-    worker = Worker(q.address, prefetch=1000)
-    worker.job()(lambda _job, _context: None)
-    q.enqueue_many([{} for _ in range(2_000)])
-    before = q.index
-    worker.run(until_empty=True)
-    assert q.stats().jobs["CONCLUDED"] == 2_000
-    assert q.index - before < 400
-
-
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [
@@ -395,20 +319,6 @@ def test_an_invalid_address_is_refused_by_the_constructor() -> None:
     """Not when the worker runs."""
     with pytest.raises(ValueError, match="not the address"):
         Worker("ftp://queue")
-
-
-def test_invalid_handlers_are_refused_on_registration() -> None:
-    """Duplicates, too many types, and invalid time limits."""
-    worker = Worker()
-    with pytest.raises(ValueError, match="there is no handler"):
-        worker.run()
-    worker.job("a")(raises(Dead()))
-    with pytest.raises(ValueError, match="a: there is a handler already"):
-        worker.job("b", "a")(raises(Dead()))
-    with pytest.raises(ValueError, match="timeout_s"):
-        worker.job(timeout_s=-1)
-    with pytest.raises(ValueError, match="more than 10,000 types"):
-        worker.job(*(f"type{number}" for number in range(10_001)))(raises(Dead()))
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import decimal
 import functools
 import logging
 import threading
-import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from fractions import Fraction
@@ -18,10 +17,8 @@ import pytest
 
 from cqueue import Context, Retry, Worker
 from cqueue.client.models import Job
-from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
 from cqueue.worker import time_limits
-from cqueue.worker.reporter import is_decided
 from tests.worker.running import eventually, running
 
 PATIENCE_S = 60
@@ -194,19 +191,6 @@ def test_an_exit_in_a_task_of_a_handler_fails_only_its_attempt(q: LocalQueue) ->
     assert [q.get(job.id).result for job in (second, third)] == ["done", "done"]
 
 
-def test_prefetched_jobs_are_released_when_running_ones_take_long(q: LocalQueue) -> None:
-    """Another worker gets them, and no attempt is counted."""
-    go = threading.Event()
-    worker = Worker(q.address, concurrency=1)
-    worker.job()(lambda job, _context: go.wait(PATIENCE_S) if job.payload == "slow" else time.sleep(0.001))
-    jobs = q.enqueue_many([{"payload": "slow" if number == 300 else None} for number in range(600)])
-    with running(worker):
-        eventually(lambda: q.get(jobs[300].id).status == "IN_PROGRESS")
-        eventually(lambda: q.stats().jobs.get("IN_PROGRESS", 0) == 1)
-        assert {q.get(job.id).attempt for job in jobs[301:]} <= {0, 1}
-        go.set()
-
-
 def test_errors_that_cannot_be_reported_as_they_are_fail_only_their_attempt(q: LocalQueue) -> None:
     """Fractions of seconds, and exceptions that cannot be shown."""
 
@@ -299,18 +283,3 @@ def test_a_failed_attempt_is_logged_with_its_traceback(q: LocalQueue, caplog: py
     assert f"job_failed id={added.id} " in caplog.text
     assert "Traceback" in caplog.text
     assert "LookupError: no such receipt" in caplog.text
-
-
-def test_a_worker_warns_if_no_node_responds(caplog: pytest.LogCaptureFixture) -> None:
-    """It keeps trying."""
-    worker = Worker("127.0.0.1:1")
-    worker.job()(lambda _job, _context: None)
-    with running(worker):
-        eventually(lambda: "no_node_reached nodes=http://127.0.0.1:1" in caplog.text)
-
-
-def test_an_error_of_a_proxy_is_not_final() -> None:
-    """Except for a request that is too large."""
-    assert is_decided(Refused("no", code="invalid_field"))
-    assert is_decided(Refused("no", code="http_413"))
-    assert not is_decided(Refused("no", code="http_403"))

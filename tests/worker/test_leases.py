@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import Cancelled, Context, Worker
+from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
 from cqueue.worker.keeper_process import KeeperProcess
@@ -34,22 +34,6 @@ def events_of(q: LocalQueue, kind: str, count: int, after: str = "0.0") -> list[
     raise AssertionError("events ended")
 
 
-@pytest.mark.realtime
-def test_leases_are_extended_while_handlers_run(q: LocalQueue) -> None:
-    """In one request for all that are due; the attempt is still the first."""
-    go = threading.Event()
-    worker = Worker(q.address, lease_seconds=LEASE_S, concurrency=10, prefetch=10)
-    worker.job()(lambda _job, _context: go.wait(PATIENCE_S))
-    q.enqueue_many([{} for _ in range(20)])
-    with running(worker):
-        extended = events_of(q, "extend", 60)
-        go.set()
-        eventually(lambda: q.stats().jobs["CONCLUDED"] == 20)
-    assert all(event.attempt == 1 for event in extended)
-    places = [event.place.partition(".")[0] for event in extended]
-    assert len(set(places)) == 3, "those that wait in the worker are held as those that run"
-
-
 def test_no_job_is_taken_before_its_lease_can_be_extended(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """A short lease could expire while the lease keeper starts on a busy machine, or with a long module path."""
     monkeypatch.setattr(sys, "path", [*sys.path, *(f"/external/{number:0100}" for number in range(1_000))])
@@ -58,55 +42,6 @@ def test_no_job_is_taken_before_its_lease_can_be_extended(q: LocalQueue, monkeyp
     asyncio.run(keeper.ready())
     assert keeper.held.flags[2] == 1
     keeper.close()
-
-
-def test_progress_is_reported_and_the_latest_report_counts(q: LocalQueue) -> None:
-    """The handler does not wait for it."""
-    told = threading.Event()
-    worker = Worker(q.address)
-
-    @worker.job()
-    def handler(_job: Job, context: Context) -> None:
-        context.progress(10, "begun")
-        context.progress(note="half \ud800")
-        context.progress(percent=50)
-        told.wait(PATIENCE_S)
-
-    added = q.enqueue()
-    with running(worker):
-        eventually(lambda: (progress := q.get(added.id).progress) and progress.percent == 50)
-        told.set()
-        eventually(lambda: q.get(added.id).is_finished)
-
-
-@pytest.mark.parametrize("way", ["event", "exception", "swallowed"])
-@pytest.mark.usefixtures("still_clock")
-def test_a_handler_can_notice_a_cancellation(q: LocalQueue, way: str) -> None:
-    """By the event or by `check`; if it ignores both, its result is stored with the cancelled job."""
-    begun = threading.Event()
-    seen: list[Any] = []
-    worker = Worker(q.address, lease_seconds=LEASE_S)
-
-    @worker.job()
-    def handler(_job: Job, context: Context) -> str:
-        begun.set()
-        assert context.cancelled.wait(PATIENCE_S)
-        seen.append((context.reason, context.lease_lost))
-        if way == "exception":
-            context.check()
-        elif way == "swallowed":
-            with pytest.raises(Cancelled):
-                context.progress(1)
-        return "result"
-
-    added = q.enqueue()
-    with running(worker):
-        begun.wait(PATIENCE_S)
-        q.cancel(added.id)
-        job = eventually(lambda: (job := q.get(added.id)).is_finished and job)
-    assert (job.status, job.result) == ("CANCELLED", None if way == "exception" else "result")
-    assert job.errors == ()
-    assert seen == [("cancelled", False)]
 
 
 @pytest.mark.usefixtures("still_clock")
@@ -134,29 +69,6 @@ def test_a_cancelled_async_handler_gets_an_exception(q: LocalQueue) -> None:
     assert seen == ["cancelled"]
 
 
-@pytest.mark.usefixtures("still_clock")
-def test_a_job_cancelled_while_prefetched_does_not_start(q: LocalQueue) -> None:
-    """The worker releases it."""
-    go, ran = threading.Event(), []
-    worker = Worker(q.address, lease_seconds=LEASE_S, concurrency=1, prefetch=1)
-
-    @worker.job()
-    def handler(job: Job, _context: Context) -> None:
-        ran.append(job.id)
-        go.wait(PATIENCE_S)
-
-    first, second = q.enqueue_many([{}, {}])
-    with running(worker):
-        eventually(lambda: q.get(second.id).status == "IN_PROGRESS")
-        q.cancel(second.id)
-        # The second extension is sent after the response to the first one, which reports the cancel request.
-        events = events_of(q, "extend", 4, f"{q.index}.0")
-        go.set()
-        eventually(lambda: q.get(second.id).status == "CANCELLED")
-    assert ran == [first.id]
-    assert {event.id for event in events} == {first.id, second.id}
-
-
 def given_lost(q: LocalQueue, begun: threading.Event) -> Job:
     """A job whose lease expires while its handler runs, and which another consumer then leases."""
     added = q.enqueue()
@@ -169,32 +81,6 @@ def given_lost(q: LocalQueue, begun: threading.Event) -> Job:
     assert other is not None
     assert other.id == added.id
     return other
-
-
-@pytest.mark.usefixtures("still_clock")
-def test_the_result_of_a_handler_that_lost_its_lease_is_discarded(q: LocalQueue) -> None:
-    """The handler is notified, and the other consumer's result is stored."""
-    begun, lost, over = threading.Event(), threading.Event(), threading.Event()
-    worker = Worker(q.address, lease_seconds=LEASE_S, concurrency=1, prefetch=0)
-
-    @worker.job()
-    def handler(_job: Job, context: Context) -> str:
-        begun.set()
-        context.cancelled.wait(PATIENCE_S)
-        if context.lease_lost:
-            lost.set()
-        over.wait(PATIENCE_S)
-        return "mine"
-
-    with running(worker):
-        other = given_lost(q, begun)
-        assert lost.wait(PATIENCE_S)
-        over.set()
-        q.conclude(other, result="theirs")
-    job = q.get(other.id)
-    assert (job.result, job.attempt) == ("theirs", 2)
-    tokens = [change.lease_token for change in q.history(job.id).changes if change.event == "hand_out"]
-    assert tokens == sorted(tokens)
 
 
 @pytest.mark.usefixtures("still_clock")
@@ -219,26 +105,6 @@ def test_an_async_handler_that_lost_the_lease_is_cancelled(q: LocalQueue) -> Non
         assert lost.wait(PATIENCE_S)
         added = q.enqueue("next")
         eventually(lambda: q.get(added.id).result == "next")
-
-
-def test_an_outcome_reported_too_late_changes_nothing(q: LocalQueue) -> None:
-    """The queue refuses it, and the worker continues."""
-    begun, go = threading.Event(), threading.Event()
-    worker = Worker(q.address, lease_seconds=LOST_S, concurrency=1, prefetch=0)
-
-    @worker.job()
-    def handler(job: Job, _context: Context) -> Any:
-        begun.set()
-        go.wait(PATIENCE_S)
-        return job.payload or "late"
-
-    with running(worker):
-        other = given_lost(q, begun)
-        go.set()
-        after = q.enqueue("after")
-        eventually(lambda: q.get(after.id).result == "after")
-        q.conclude(other, result="in time")
-    assert q.get(other.id).result == "in time"
 
 
 def test_a_timeout_cancels_an_async_handler(q: LocalQueue) -> None:
@@ -278,19 +144,3 @@ def test_a_blocking_async_handler_keeps_its_lease(q: LocalQueue) -> None:
     with running(worker):
         eventually(lambda: q.get(added.id).is_finished)
     assert q.get(added.id).status == "CONCLUDED"
-
-
-def test_a_single_outcome_is_reported_at_once(q: LocalQueue) -> None:
-    """While other jobs are still running."""
-    go = threading.Event()
-    worker = Worker(q.address, concurrency=2, lease_seconds=86_400)
-
-    @worker.job()
-    def handler(job: Job, _context: Context) -> None:
-        if job.payload == "long":
-            go.wait(PATIENCE_S)
-
-    _, short = q.enqueue_many([{"payload": "long"}, {"payload": "short"}])
-    with running(worker):
-        eventually(lambda: q.get(short.id).status == "CONCLUDED")
-        go.set()

@@ -136,8 +136,7 @@ def test_a_step_whose_error_was_dealt_with_does_not_run_again(q: LocalQueue, *, 
     assert (q.get(job).result, effects) == ([3, 4], ["card", "mail", "mail"])
 
 
-@pytest.mark.parametrize("then", ["raise", "raise from", "group"])
-def test_a_stored_error_that_ends_the_attempt_is_removed(q: LocalQueue, then: str) -> None:
+def test_a_stored_error_that_ends_the_attempt_within_a_group_is_removed(q: LocalQueue) -> None:
     """So the step runs again."""
     effects = Effects()
 
@@ -146,11 +145,7 @@ def test_a_stored_error_that_ends_the_attempt_is_removed(q: LocalQueue, then: st
             return context.step("card", failing, effects, "card", Declined())
         except Declined as error:
             context.sleep("night", 0)
-            if then == "raise":
-                raise
-            raise (Retry() if then == "raise from" else ExceptionGroup("all", [error])) from (
-                error if then == "raise from" else None
-            )
+            raise ExceptionGroup("all", [error]) from None
 
     job = run(q, handler)
     assert (job.step_errors, len(job.errors)) == ((), 1)
@@ -175,25 +170,6 @@ def test_a_retry_in_an_except_block_is_for_the_step_unless_the_handler_went_on(q
             raise Retry  # noqa: B904 - as many programs do
 
     assert len(run(q, handler).step_errors) == goes_on
-
-
-def test_a_loop_around_a_step_takes_the_same_course_again(q: LocalQueue) -> None:
-    """Each call gets the class of its error, also after a later call has succeeded."""
-    effects, courses = Effects(), []
-
-    def handler(_job: Job, context: Context) -> None:
-        course = []
-        while "card" not in course:
-            try:
-                course.append(context.step("card", failing, effects, "card", KeyError(), KeyError(), OSError()))
-            except (KeyError, OSError) as error:
-                course.append(type(error).__name__)
-                context.sleep("pause", 0)
-        courses.append(course)
-        context.sleep("night", 0)
-
-    assert (run(q, handler).status, effects) == ("CONCLUDED", ["card"] * 4)
-    assert courses == [["KeyError", "KeyError", "OSError", "card"]] * 2
 
 
 @pytest.mark.parametrize(
@@ -322,19 +298,3 @@ def test_a_step_that_the_handler_has_cancelled_is_like_one_that_failed(q: LocalQ
 
     job = run(q, handler)
     assert (effects, len(job.step_errors), len(job.errors)) == (["card"], not is_raised, is_raised)
-
-
-def test_a_stored_result_makes_an_attempt_not_the_last_one(q: LocalQueue) -> None:
-    """As the queue gives the earlier attempts back."""
-    seen = []
-
-    def handler(job: Job, context: Context) -> None:
-        seen.append(context.is_last_attempt)
-        if job.attempt == 2:
-            context.step("one", int)
-            seen.append(context.is_last_attempt)
-        raise Retry(in_seconds=0)
-
-    added = q.enqueue(max_attempts=2)
-    worker_of(q, handler).run(until_empty=True)
-    assert (seen, q.get(added).attempt) == ([False, True, False, True], 3)

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import Cancelled, Context, Dead, Suspended, Unavailable, Worker
+from cqueue import Cancelled, Context, Suspended, Unavailable, Worker
 from cqueue.client.models import Job
 from cqueue.client.request import Request
 from cqueue.core import limits
@@ -27,8 +27,7 @@ from cqueue.worker import reporter, steps
 from cqueue.worker.watched_client import WatchedClient
 from tests.cluster.fixtures import StartCommand
 from tests.worker.running import eventually, running
-from tests.worker.test_leases import PATIENCE_S, given_lost
-from tests.worker.test_taking import requests_of
+from tests.worker.test_leases import PATIENCE_S
 
 DAY_S = 86_400
 
@@ -138,43 +137,6 @@ def test_a_retry_goes_on_after_the_last_step(q: LocalQueue) -> None:
     assert q.get(job.id).status == "CONCLUDED"
     assert effects == ["one", "none", "two", "two"]
     assert seen == [[1, {"2": "three"}], None] * 2
-
-
-def test_an_answer_during_a_step_is_what_the_next_attempt_gets(q: LocalQueue) -> None:
-    """The first value stays, no attempt is lost, and the handler sees no error."""
-    errors: list[Exception] = []
-
-    def handler(job: Job, context: Context) -> Any:
-        try:
-            return context.step("charge", lambda: q.answer(job.id, "charge", 3) and 4)
-        except Exception as error:  # noqa: BLE001 - as many programs do
-            errors.append(error)
-
-    added = q.enqueue(max_attempts=1)
-    worker_of(q, handler).run(until_empty=True)
-    assert (q.get(added.id).result, errors) == (3, [])
-
-
-@pytest.mark.parametrize("then", ["returns", "raises"])
-def test_a_handler_that_catches_a_stop_does_not_end_its_job(q: LocalQueue, then: str) -> None:
-    """The next worker runs the steps that are missing."""
-    effects = Effects()
-
-    def handler(job: Job, context: Context) -> None:
-        for name in "123":
-            with suppress(Exception):
-                context.step(name, effects.add, name)
-            if not job.steps:
-                context.cancelled.wait(PATIENCE_S)
-        if then == "raises" and context.reason:
-            raise Dead("some have failed")
-
-    added = q.enqueue(max_attempts=1)
-    with running(worker_of(q, handler, grace_s=0, cleanup_s=PATIENCE_S)):
-        eventually(lambda: effects)
-    assert q.get(added).status == "QUEUED"
-    worker_of(q, handler).run(until_empty=True)
-    assert (q.get(added).status, effects) == ("CONCLUDED", ["1", "2", "3"])
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -362,41 +324,6 @@ def test_waits_side_by_side_take_their_time_together(q: LocalQueue) -> None:
     assert q.get(job).status == "CONCLUDED"
 
 
-def test_a_wait_that_has_lost_a_race_neither_holds_the_job_nor_takes_the_next_answer(q: LocalQueue) -> None:
-    """The next wait of its name has its own end."""
-
-    async def handler(_job: Job, context: Context) -> Any:
-        racing = context.wait_for_async("paid"), context.sleep_async("patience", DAY_S)
-        await asyncio.wait(map(asyncio.ensure_future, racing), return_when=asyncio.FIRST_COMPLETED)
-        await context.step_async("remind", str)
-        return await context.wait_for_async("paid", 2 * DAY_S)
-
-    job = run(q, handler)
-    q.advance(DAY_S)
-    worker_of(q, handler).run(until_empty=True)
-    assert round((q.get(job).run_at - q.now) / timedelta(days=1)) == 2
-    q.answer(job, "paid", 100)
-    worker_of(q, handler).run(until_empty=True)
-    assert q.get(job).result == 100
-
-
-def test_waits_of_one_name_side_by_side_each_get_their_own_outcome(q: LocalQueue) -> None:
-    """One approval does not count as two, and a short sleep does not end a long one."""
-
-    async def handler(_job: Job, context: Context) -> Any:
-        await asyncio.gather(context.sleep_async("pause", DAY_S), context.sleep_async("pause", 0))
-        return await asyncio.gather(context.wait_for_async("ok"), context.wait_for_async("ok"))
-
-    job = run(q, handler)
-    assert job.waiting_for == "pause"
-    q.advance(DAY_S)
-    for name in ("ann", "bob"):
-        worker_of(q, handler).run(until_empty=True)
-        q.answer(job, "ok", name)
-    worker_of(q, handler).run(until_empty=True)
-    assert q.get(job).result == ["ann", "bob"]
-
-
 def test_a_job_can_wait_in_a_pool_of_multiprocessing(q: LocalQueue) -> None:
     """Its threads pass on nothing but an `Exception`."""
 
@@ -405,25 +332,6 @@ def test_a_job_can_wait_in_a_pool_of_multiprocessing(q: LocalQueue) -> None:
             pool.map(context.wait_for, ["approval"])
 
     assert run(q, handler).waiting_for == "approval"
-
-
-def test_the_step_that_won_a_race_wins_it_again(q: LocalQueue) -> None:
-    """Although the other one is asked for first, and is stored by then."""
-    winners = []
-
-    async def handler(_job: Job, context: Context) -> None:
-        async def slow() -> str:
-            await has_won.wait()
-            return "slow"
-
-        has_won = asyncio.Event()
-        steps = [context.step_async("slow", slow), context.step_async("fast", str, "fast")]
-        done, _ = await asyncio.wait(map(asyncio.ensure_future, steps), return_when=asyncio.FIRST_COMPLETED)
-        winners.extend(task.result() for task in done)
-        has_won.set()
-        await context.sleep_async("night", 0)
-
-    assert (run(q, handler).status, winners) == ("CONCLUDED", ["fast", "fast"])
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -467,38 +375,6 @@ def test_a_coroutine_in_a_blocking_step_is_not_retried(q: LocalQueue) -> None:
     job = run(q, lambda _, context: context.step("nap", asyncio.sleep, 0))
     assert job.status == "DEAD"
     assert "await `step_async` instead" in (job.errors[0].error or "")
-
-
-def test_a_job_that_has_no_room_for_its_wait_fails(q: LocalQueue) -> None:
-    """Answers that the handler did not ask for count, too."""
-
-    def handler(job: Job, context: Context) -> None:
-        for number in range(limits.STEPS_MAX - 1):
-            context.step(f"row {number}", int)
-        q.answer(job.id, "more", 1)
-        context.sleep("night", 3600)
-
-    job = run(q, handler)
-    assert (job.status, job.errors[0].error) == ("DEAD", "the job has no room for another step")
-
-
-def test_steps_of_many_jobs_share_requests(q: LocalQueue) -> None:
-    """As other reports do."""
-
-    def handler(_job: Job, context: Context) -> list[int]:
-        return [context.step(name, int, name) for name in "123"]
-
-    q.enqueue_many([{} for _ in range(200)])
-    worker_of(q, handler, concurrency=50).run(until_empty=True)
-    assert [job.result for job in q.iter_jobs()] == [[1, 2, 3]] * 200
-    assert requests_of(q)["/jobs/progress", "200"] < 200
-
-
-def test_a_step_is_sent_until_a_node_answers(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The handler waits, and the step does not run again."""
-    effects, requests = Effects(), unanswered(monkeypatch, count=3)
-    job = run(q, lambda _, context: context.step("charge", effects.add, "pay", 1))
-    assert (job.result, effects, requests) == (1, ["pay"], ["/jobs/progress"] * 4)
 
 
 @pytest.mark.parametrize("times", [1, 2])
@@ -556,27 +432,6 @@ def test_no_handler_waits_for_ever_to_store_a_step(
     assert "job_failed" not in caplog.text
 
 
-@pytest.mark.usefixtures("still_clock")
-def test_a_step_that_ends_after_the_lease_is_not_stored(q: LocalQueue) -> None:
-    """Its handler ends, and the next consumer has a job without it."""
-    begun, ended = threading.Event(), threading.Event()
-    go = threading.Event()
-
-    def handler(_job: Job, context: Context) -> None:
-        begun.set()
-        try:
-            context.step("late", go.wait, PATIENCE_S)
-        except Cancelled:
-            ended.set()
-            raise
-
-    with running(worker_of(q, handler, lease_seconds=30, concurrency=1, prefetch=0)):
-        other = given_lost(q, begun)
-        go.set()
-        assert ended.wait(PATIENCE_S)
-    assert other.steps == q.get(other.id).steps == ()
-
-
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_step_that_ends_in_a_cancelled_job_is_stored(q: LocalQueue, *, is_async: bool) -> None:
     """The handler ends with it."""
@@ -628,34 +483,6 @@ def test_a_step_that_ends_while_the_worker_stops_is_stored(
     eventually(lambda: q.get(added.id).result == "stopping")
     assert "begun" not in worker.log
     assert worker.stop() == 0
-
-
-@pytest.mark.realtime
-def test_a_step_that_ends_after_its_attempt_is_not_stored(q: LocalQueue) -> None:
-    """The time limit has passed, and the next attempt has gone on after the steps before it."""
-    effects, again, seen = Effects(), threading.Event(), []
-
-    def slow(job: Job) -> int:
-        if job.attempt == 1:
-            again.wait(PATIENCE_S)
-        return job.attempt
-
-    def handler(job: Job, context: Context) -> int:
-        context.step("quick", effects.add, "quick")
-        if job.attempt == 2:
-            again.set()
-            eventually(lambda: seen)
-        try:
-            return context.step("slow", slow, job)
-        except Cancelled:
-            seen.append(context.reason)
-            raise
-
-    added = q.enqueue(backoff={"seconds": 0})
-    worker_of(q, handler, timeout_s=1).run(until_empty=True)
-    job = q.get(added.id)
-    assert job.result == job.attempt > 1
-    assert (effects, seen[0]) == (["quick"], "timed_out")
 
 
 def test_the_limits_are_those_of_the_queue() -> None:

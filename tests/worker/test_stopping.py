@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import sys
 import threading
-from pathlib import Path
 
 import pytest
 
@@ -27,25 +26,6 @@ def history_of(q: LocalQueue, job_id: int) -> list[str]:
     return [change.event for change in q.history(job_id).changes]
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_lets_running_handlers_finish(
-    q: LocalQueue, start_command: StartCommand, tmp_path: Path, number: signal.Signals
-) -> None:
-    """Jobs that have not started are released, and no attempt is counted."""
-    go = tmp_path / "go"
-    jobs = q.enqueue_many([{"type": "finishes", "payload": str(go)} for _ in range(5)])
-    worker = start(start_command, "obedient", q)
-    eventually(lambda: worker.log.count("begun") == 2)
-    eventually(lambda: q.stats().jobs["IN_PROGRESS"] == 4)
-    worker.send_signal(number)
-    eventually(lambda: q.stats().jobs["IN_PROGRESS"] == 2)
-    go.touch()
-    assert worker.wait() == 0
-    assert [q.get(job.id).result for job in jobs] == ["finished", "finished", None, None, None]
-    assert [q.get(job.id).attempt for job in jobs] == [1, 1, 0, 0, 0]
-    assert history_of(q, jobs[2].id) == ["enqueue", "hand_out", "release"]
-
-
 @pytest.mark.parametrize("kind", ["sync", "async"])
 def test_after_the_grace_period_handlers_are_asked_to_stop(
     q: LocalQueue, start_command: StartCommand, kind: str
@@ -58,16 +38,6 @@ def test_after_the_grace_period_handlers_are_asked_to_stop(
     assert worker.wait() == 0
     assert "told stopping" in worker.log
     assert history_of(q, added.id)[-1] == ("release" if kind == "async" else "conclude")
-
-
-def test_a_thread_that_does_not_stop_is_abandoned(q: LocalQueue, start_command: StartCommand) -> None:
-    """Its job is released, and the process ends."""
-    added = q.enqueue(type="deaf")
-    worker = start(start_command, "stubborn", q)
-    eventually(lambda: "begun" in worker.log)
-    worker.send_signal(signal.SIGTERM)
-    assert worker.wait() == 0
-    assert history_of(q, added.id) == ["enqueue", "hand_out", "release"]
 
 
 def test_a_second_signal_ends_the_worker_at_once(q: LocalQueue, start_command: StartCommand) -> None:
@@ -91,18 +61,6 @@ def test_exit_functions_run_once(q: LocalQueue, start_command: StartCommand, pro
     assert worker.wait() == 0
     lines = [line for line in worker.log.splitlines() if line.endswith(("exits", "sent"))]
     assert lines == ["handler exits", "data sent", "program exits"]
-
-
-def test_stop_may_be_called_before_run_and_from_any_thread(q: LocalQueue) -> None:
-    """The worker then starts no job."""
-    worker = Worker(q.address)
-    worker.job()(lambda _job, _context: None)
-    added = q.enqueue()
-    worker.stop()
-    worker.run()
-    assert q.get(added.id).status == "QUEUED"
-    worker.run(until_empty=True)
-    assert q.get(added.id).status == "CONCLUDED"
 
 
 def test_a_stopped_worker_leaves_no_thread_behind(q: LocalQueue) -> None:
