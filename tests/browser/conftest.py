@@ -17,8 +17,9 @@ import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from tests.cluster.fixtures import cleanup, ports, start_cluster, start_node
+from tests.worker.conftest import still_clock
 
-__all__ = ["cleanup", "ports", "start_cluster", "start_node"]
+__all__ = ["cleanup", "ports", "start_cluster", "start_node", "still_clock"]
 
 CHROMIUM: Final = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 """The first is Chromium without its own user interface, which opens a page in half the CPU time."""

@@ -171,6 +171,7 @@ def test_a_job_shows_its_log_and_whose_turn_it_is(start_node: StartNode, open_pa
     expect(page.locator(".error-line")).to_have_text("KeyError: 1")
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page: OpenPage) -> None:
     """With how long each step took. Long names are wrapped, long values folded, and digits of numbers kept."""
     awaited = f"approval-{'x' * 119}"

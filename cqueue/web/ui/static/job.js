@@ -115,6 +115,8 @@ const unattended = ({ ahead }, { queue, type }) => [`No consumer has taken a job
 function steps(stored, changes) {
   // A step follows the hand-out of the same millisecond; other changes of that time follow the step.
   const times = [...changes, ...stored].map((one) => Date.parse(one.at) - (one.event === "hand_out" ? 0.5 : 0)).sort((one, other) => one - other);
+  // The end of a wait, which no attempt has stored, precedes that hand-out: it is its cause.
+  const began = ({ at, attempt: by }) => times.filter((time) => time < Date.parse(at) - (by ? 0 : 0.5)).pop();
   return h(
     "section",
     { class: "card", "aria-label": "Steps" },
@@ -122,7 +124,7 @@ function steps(stored, changes) {
     h(
       "div",
       { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Line of time" },
-      h("ol", { class: "timeline" }, stored.map((step) => stepped(step, times[times.indexOf(Date.parse(step.at)) - 1]))),
+      h("ol", { class: "timeline" }, stored.map((step) => stepped(step, began(step)))),
     ),
   );
 }
