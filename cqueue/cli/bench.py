@@ -78,7 +78,7 @@ def _lifecycles(client: Client, queue: str, batch: int, payload_bytes: int, unti
         took.append(_Took(verb, jobs, time.perf_counter() - began_s))
         return result
 
-    while time.monotonic() < until_s:
+    while not took or time.monotonic() < until_s:  # at least one job, however late this thread begins
         if batch == 1:
             timed("enqueue", partial(client.enqueue, payload, queue=queue))
             job = timed("dequeue", partial(client.dequeue, queue=queue))
