@@ -40,6 +40,7 @@ class Crowd:
 
     due: heap of (when, descriptor): who asks next, of those who poll. delivered_s: {number of a job: when it was
     read}. begun: {descriptor: what has come of an answer}. concluding: who says that a job is done.
+    busy: consumers that poll, from their request until they have no job or have concluded it.
 
     Args:
         address: the node's.
@@ -59,6 +60,7 @@ class Crowd:
         self._due: list[tuple[float, int]] = []
         self._begun: dict[int, bytes] = {}
         self._concluding: set[int] = set()
+        self._busy: set[int] = set()
         self._enqueued = 0
         self.delivered_s: dict[int, float] = {}
         self.asked = 0
@@ -124,7 +126,9 @@ class Crowd:
         now_s = time.perf_counter()
         while self._due and self._due[0][0] <= now_s:
             due_s, descriptor = heappop(self._due)
-            self._ask(descriptor)
+            if descriptor not in self._busy:  # two answers at once would be taken for one
+                self._busy.add(descriptor)
+                self._ask(descriptor)
             heappush(self._due, (due_s + (self._every_s or 0.0), descriptor))
 
     def _hear(self, descriptor: int) -> None:
@@ -163,6 +167,8 @@ class Crowd:
     def _ask_again(self, descriptor: int) -> None:
         if self._every_s is None:
             self._ask(descriptor)
+        else:
+            self._busy.remove(descriptor)
 
 
 def allow_open_files(count: int) -> None:

@@ -16,7 +16,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Final
@@ -60,6 +60,8 @@ class Cpu(Struct, frozen=True):
 
 _ports: Final = iter(random.sample(range(10_000, 32_000), 22_000))
 """Each once. Clients get higher ones: see ip_local_port_range in ip(7)."""
+_claims: Final = ExitStack()
+"""An abstract Unix socket, named after each port that was given out: benchmarks beside this one leave these ports."""
 
 
 class Server:
@@ -220,6 +222,7 @@ def free_port() -> int:
     for port in _ports:
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))
+            _claims.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0cqueue-port-{port}")
             return port
     raise NotServed("no port is free")
 
