@@ -88,8 +88,9 @@ class Ports:
     def _bind(self, port: int) -> int:
         kept = socket.socket()
         try:
-            kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            # With the option set first, this would also take a port that another test has reserved.
             kept.bind((HOST, port))
+            kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         except BaseException:
             kept.close()
             raise
@@ -190,6 +191,15 @@ class Command:
         """Wait until all of its processes have ended."""
         eventually(lambda: not self.processes(), within_s=within_s)
 
+    def wait_stoppable(self) -> None:
+        """Wait until the command has a handler for SIGTERM. While it starts, that signal would kill it."""
+
+        def has_handler() -> bool:
+            caught = Path(f"/proc/{self.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+            return bool(int(caught, 16) >> (signal.SIGTERM - 1) & 1)
+
+        eventually(has_handler, within_s=START_S)
+
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Stop it with a signal, and wait until it has ended; returns the exit code."""
         self.send_signal(number)
@@ -204,7 +214,7 @@ class Command:
     def pause(self) -> None:
         """SIGSTOP all of its processes; returns once all are stopped."""
         self.send_signal_to_group(signal.SIGSTOP)
-        eventually(lambda: all(process.state == "T" for process in self.processes()))
+        eventually(self._all_stopped)
 
     def resume(self) -> None:
         """SIGCONT all of its processes."""
@@ -215,6 +225,12 @@ class Command:
         eventually(self._all_killed, within_s=STOP_S)
         if self._started is not None:
             self._started.wait(STOP_S)
+
+    def _all_stopped(self) -> bool:
+        # If the signal stops a child between `vfork` and `exec`, its parent waits for it in the state D.
+        living = self.processes()
+        parents = {process.parent for process in living}
+        return all(process.state == "T" or (process.state == "D" and process.pid in parents) for process in living)
 
     def _all_killed(self) -> bool:
         living = self.processes()

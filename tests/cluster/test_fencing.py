@@ -22,8 +22,9 @@ import pytest
 
 from cqueue import Client, OutcomeUnknown, Unavailable
 from cqueue.client.models import Job
-from tests.cluster.fencing import Ledger
-from tests.cluster.fixtures import StartCluster, StartCommand, StartNode
+from cqueue.testing import LocalQueue
+from tests.cluster.fencing import LEASE_S, Ledger
+from tests.cluster.fixtures import StartCluster, StartCommand
 from tests.cluster.harness import Cluster, Command
 from tests.cluster.network import Network, NoNetwork
 from tests.cluster.trouble import faults_of, some_nodes, trouble
@@ -93,37 +94,38 @@ def test_every_effect_happens_once_despite_faults_of_workers_and_nodes(
         assert refused, "nobody was too late: nothing was put to the test"
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_the_late_effect_of_a_suspended_worker_is_refused(
-    start_node: StartNode, start_command: StartCommand, tmp_path: Path
+    q: LocalQueue, start_command: StartCommand, tmp_path: Path
 ) -> None:
     """Another worker has begun the job since, with a newer fencing token."""
-    node = start_node()
     ledger = Ledger(str(tmp_path / "ledger.sqlite"))
-    command = [
-        sys.executable,
-        "-m",
-        "tests.cluster.fencing",
-        str(tmp_path / "ledger.sqlite"),
-        f"{node.host}:{node.port}",
-    ]
-    with Client(f"{node.host}:{node.port}") as client:
-        added = client.enqueue(type="slow")
-        first = start_command(command)
-        eventually(lambda: "begun" in first.log)
-        first.pause()
-        second = start_command(command)
-        eventually(lambda: "begun" in second.log)
-        first.resume()
-        # The first worker learns that its lease is lost, stops waiting, and attempts its effect.
-        late, *_ = eventually(lambda: ledger.told("refused"))
-        client.cancel(added.id)
-        (effect,) = eventually(lambda: ledger.told("effects"))
-        eventually(lambda: client.get(added.id).is_finished)
-        assert late[0] == effect[0] == added.id
-        tokens = [change.lease_token for change in client.history(added.id).changes if change.event == "hand_out"]
-        # While it was suspended, the first worker may have been handed the job once more.
-        assert (late[1], effect[1]) == (tokens[0], tokens[-1])
-        assert late[1] < effect[1]
+    command = [sys.executable, "-m", "tests.cluster.fencing", str(tmp_path / "ledger.sqlite"), q.address]
+    added = q.enqueue(type="slow")
+    first = start_command(command)
+    eventually(lambda: "begun" in first.log)
+    first.pause()
+    suspended = q.get(added.id).consumer
+    second = start_command(command)
+
+    def second_has_begun() -> bool:
+        job = q.get(added.id)
+        if (job.status, job.consumer) == ("IN_PROGRESS", suspended):
+            q.advance(LEASE_S)
+        return "begun" in second.log
+
+    eventually(second_has_begun)
+    first.resume()
+    # The first worker learns that its lease is lost, stops waiting, and attempts its effect.
+    late, *_ = eventually(lambda: ledger.told("refused"))
+    q.cancel(added.id)
+    (effect,) = eventually(lambda: ledger.told("effects"))
+    eventually(lambda: q.get(added.id).is_finished)
+    assert late[0] == effect[0] == added.id
+    tokens = [change.lease_token for change in q.history(added.id).changes if change.event == "hand_out"]
+    # While it was suspended, the first worker may have been handed the job once more.
+    assert (late[1], effect[1]) == (tokens[0], tokens[-1])
+    assert late[1] < effect[1]
 
 
 @contextmanager

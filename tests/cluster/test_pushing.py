@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
+from itertools import count
 from typing import Final
 
 import pytest
@@ -49,15 +51,23 @@ def test_a_new_leader_continues_push_delivery(start_cluster: StartCluster) -> No
     """The old leader is killed while it delivers jobs."""
     cluster = start_cluster(push_hosts="127.0.0.1")
     effects = Effects()
-    with Receiver(effects) as receiver:
+    deliveries, done_at_the_kill = count(1), []
+
+    def answer(delivery: Delivery) -> Says:
+        # The kill is here, because the thread of the test might wake up only after the last delivery.
+        if next(deliveries) == JOBS // 10:
+            leader.send_signal_to_group(signal.SIGKILL)
+            done_at_the_kill.append(len(effects.done))
+        return effects(delivery)
+
+    with Receiver(answer) as receiver:
         leader = cluster.leader()
-        target = receiver.target(push_concurrency=4, push_timeout_seconds=1)
+        target = receiver.target(push_concurrency=4, push_timeout_seconds=1, paused=True)
         assert leader.call("PATCH", "/queues/mail", target).status == 200
         ids = set(leader.call("PUT", "/jobs/enqueue", [{"queue": "mail"}] * JOBS).body["ids"])
-        eventually(lambda: len(effects.done) > JOBS // 10)
-        leader.kill()
-        assert len(effects.done) < JOBS
         (survivor, _) = cluster.others(leader)
+        assert survivor.call("POST", "/queues/mail/resume").status == 200
+        assert eventually(lambda: done_at_the_kill)[0] < JOBS
 
         def all_are_concluded() -> bool:
             queue = survivor.call("GET", "/queues/mail").body

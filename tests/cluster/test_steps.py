@@ -53,8 +53,11 @@ def test_no_step_runs_again_once_its_result_is_stored(
         while client.stats().jobs["CONCLUDED"] < JOBS:
             story += trouble({"killed": killed}, victims, chance, time.monotonic() + PART_S)
         took_s = time.monotonic() - begun_s
+        cluster.wait_ready()  # the last victim, a node or a worker, may still be starting
         jobs = list(client.iter_jobs())
         assert client.verify().result == "equal"
+    for worker in workers:
+        worker.wait_stoppable()
     assert [worker.stop() for worker in workers] == [0] * WORKERS
 
     runs: dict[tuple[int, str], list[int]] = defaultdict(list)
