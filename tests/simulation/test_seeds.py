@@ -7,23 +7,33 @@ import signal
 import subprocess
 import sys
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-from cqueue.cli.simulate import fresh
+import cqueue
 from cqueue.simulation.runner import run
 from tests.cluster.harness import CQUEUE, Command
 from tests.support import eventually
 
 SECONDS = 10.0
 TOGETHER = 10
+SIMULATED = ("core", "raft", "replica", "simulation")
+"""The packages whose changes bring new seeds."""
 
 
 def _violations(seed: int, *, with_children: bool = True) -> str:
     verdict = run(seed, seconds=SECONDS, with_children=with_children)
     again = f"cqueue simulate --seed {seed} --seconds {SECONDS:g} --story"
     return "\n".join(f"{again}: {line}" for line in verdict.violations) if verdict.violations else ""
+
+
+def _seeds_of_this_code(part: int) -> range:
+    """Seeds that no earlier version of the simulated code has run, and that are the same in each run of this one."""
+    files = sorted(file for name in SIMULATED for file in Path(cqueue.__file__).with_name(name).rglob("*.py"))
+    first = int.from_bytes(sha256(b"".join(map(Path.read_bytes, files))).digest()[:5]) + part * TOGETHER
+    return range(first, first + TOGETHER)
 
 
 def test_fixed_seeds_have_no_violations() -> None:
@@ -47,10 +57,10 @@ def test_a_node_with_entries_that_the_cluster_has_lost_follows_the_leader_of_a_n
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("_part", range(5))
-def test_random_seeds_have_no_violations(_part: int) -> None:
-    """A failure names its seed."""
-    assert [_violations(seed) for seed in fresh(TOGETHER)] == [""] * TOGETHER
+@pytest.mark.parametrize("part", range(5))
+def test_random_seeds_have_no_violations(part: int) -> None:
+    """A failure names its seed. `make simulate SEEDS=…` runs other ones."""
+    assert [_violations(seed) for seed in _seeds_of_this_code(part)] == [""] * TOGETHER
 
 
 @pytest.mark.long
