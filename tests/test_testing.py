@@ -19,6 +19,9 @@ from cqueue import AsyncClient, Client, testing
 from cqueue.errors import Refused, Unavailable
 from cqueue.testing import LocalQueue
 from tests.support import eventually
+from tests.worker.conftest import still_clock
+
+__all__ = ["still_clock"]
 
 WEEK_S = 7 * 86_400
 
@@ -39,6 +42,7 @@ def test_a_long_path_for_temporary_files_is_no_obstacle(tmp_path: Path, monkeypa
         q.enqueue()
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_delayed_job_is_ready_after_advancing_the_clock(q: LocalQueue) -> None:
     """Without sleeping."""
     q.enqueue("later", delay_seconds=3600)

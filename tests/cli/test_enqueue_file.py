@@ -229,18 +229,19 @@ def test_an_import_that_is_killed_repeatedly_adds_each_line_once(q: LocalQueue, 
     """The signals arrive at arbitrary points."""
     count, kills = 2_000, 4
     file = given_file(tmp_path, *({"payload": n} for n in range(count)))
-    codes = [code_of_killed(q, file, getattr(signal, name)) for _ in range(kills)]
-    # On a slow machine an import may finish before the signal arrives, but not every one.
-    assert (Exit.INTERRUPTED if name == "SIGINT" else -signal.SIGKILL) in codes
-    if codes[-1] != Exit.DONE:
-        assert run("enqueue", "--file", file, node=q.address).exit_code == Exit.DONE
-    assert payloads(q)[:count] == list(range(count))
-    assert len(payloads(q)) == count * (1 + codes[:-1].count(Exit.DONE))
+    for number in range(1, kills + 1):
+        # The queue has no room for the whole file, so that no import ends before its signal arrives.
+        q.configure_queue("default", max_depth=count * number // (kills + 1))
+        code = code_of_killed(q, file, getattr(signal, name))
+        assert code == (Exit.INTERRUPTED if name == "SIGINT" else -signal.SIGKILL)
+    q.configure_queue("default", max_depth=count + 1)
+    assert run("enqueue", "--file", file, node=q.address).exit_code == Exit.DONE
+    assert payloads(q) == list(range(count))
 
 
 def code_of_killed(q: LocalQueue, file: Path, number: signal.Signals) -> int:
-    """Start the import, send it a signal as soon as it has added a job, and return its exit code."""
-    before = q.stats().total
+    """Start the import, send it a signal as soon as it has added some jobs, and return its exit code."""
+    before = q.stats().total + 50  # the last part of the import before may still arrive
     process = started(q, file)
     try:
         eventually(lambda: process.poll() is not None or q.stats().total > before, within_s=START_S)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
@@ -43,6 +45,7 @@ def test_schedules_are_listed_one_per_line(q: LocalQueue) -> None:
     assert [each["name"] for each in run("schedule", "list", "--json", node=q.address).values] == ["a", "b"]
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_schedule_is_run_paused_resumed_shown_and_deleted(q: LocalQueue) -> None:
     """`show` prints the last job and a skipped slot."""
     q.set_schedule("a", job={}, every_seconds=900)

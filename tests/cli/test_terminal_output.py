@@ -101,6 +101,7 @@ def test_queue_names_are_complete_on_a_narrow_terminal(q: LocalQueue) -> None:
         assert (code, names[0] in first, names[1] in "".join(first)) == (0, True, True)
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_statistics_are_tables_on_a_terminal(q: LocalQueue) -> None:
     """History, failures and consumers, with or without jobs."""
     for command in ("history", "failures", "consumers"):

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import pytest
 
+from cqueue import Client, Job
 from cqueue.core.feature_level import LEVEL
 from tests.cluster.load import Load
 from tests.cluster.served import leader_of
@@ -62,21 +63,22 @@ def test_consumers_can_be_added_and_removed(cluster: Project, scale: Scale) -> N
     """From one to six and down to two: each consumer gets jobs, and each job succeeds at the first attempt."""
     node = cluster.nodes[0]
 
-    def jobs() -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = node.call("GET", "/jobs?limit=1000").body["jobs"]
-        return found
+    def jobs() -> list[Job]:
+        # All pages: a consumer that starts slowly gets none of the first thousand jobs.
+        with Client(node.url) as client:
+            return list(client.iter_jobs(limit=1_000))
 
     def all_work(count: int) -> bool:
         node.call("PUT", "/jobs/enqueue", [{}] * count)
-        return len({job.get("result") for job in jobs()} - {None}) == count
+        return len({job.result for job in jobs()} - {None}) == count
 
     for consumers in (1, 6):
         scale(consumers)
         eventually(partial(all_work, consumers), within_s=WITHIN_S)
     scale(2)
     node.call("PUT", "/jobs/enqueue", [{}] * 20)
-    eventually(lambda: {job["status"] for job in jobs()} == {"CONCLUDED"}, within_s=WITHIN_S)
-    assert {job["attempt"] for job in jobs()} == {1}
+    eventually(lambda: {job.status for job in jobs()} == {"CONCLUDED"}, within_s=WITHIN_S)
+    assert {job.attempt for job in jobs()} == {1}
 
 
 def test_a_cluster_is_upgraded_node_by_node_under_load(

@@ -18,8 +18,9 @@ from tests.frameworks.test_libraries import END_S, collector
 pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
 
 SETUP: Final = """
-import os, sys, time, sentry_sdk
-sentry_sdk.init(os.environ["DSN"], http_proxy="")
+import os, sys, sentry_sdk
+# By default, a process that ends gives Sentry two seconds to send its events.
+sentry_sdk.init(os.environ["DSN"], http_proxy="", shutdown_timeout=120)
 
 def fail(user):
     if user:
@@ -27,12 +28,12 @@ def fail(user):
     raise ValueError(user)
 """
 TASKS: Final = """
-from cqueue import App
+from cqueue import App, context
 app = App()
 twice = {"max_attempts": 2, "backoff": {"seconds": 0}}
 plain = app.task(name="plain", **twice)(fail)
 batch = app.task(name="batch", batch=3, max_attempts=1)(lambda users: fail(None))
-slow = app.task(name="slow", timeout_s=0.1, max_attempts=1)(lambda: time.sleep(0.5))
+slow = app.task(name="slow", timeout_s=0.1, max_attempts=1)(lambda: context().cancelled.wait(120))
 
 @app.task(**twice)
 async def awaited(user):

@@ -153,7 +153,8 @@ class Calls:
         return lambda world: ("GET", f"/jobs/{world.ids[job]}{what}", None)
 
     def _manage(self) -> Callable[[World], Call]:
-        queue, seconds = self.random.choice(self.queues), self.random.randint(3600, 7200)
+        # Slots are multiples of the interval since 1970, so a short one may fall into the test and add unknown jobs.
+        queue, seconds = self.random.choice(self.queues), self.random.randint(3600, 7200) * 4_000
         if self.jobs and self.random.random() < 0.3:
             [job] = self._some(1)
             verb, body = self.random.choice([("purge", None), ("update", {"priority": 1}), ("cancel", None)])

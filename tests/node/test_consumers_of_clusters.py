@@ -109,6 +109,7 @@ def test_a_consumer_of_a_cluster_that_hangs_learns_so_soon(two: Two, what: str) 
     assert eventually(lambda: two.ask("POST", "/jobs/dequeue", wanted)[1].get("attempt")) == 1
 
 
+@pytest.mark.realtime
 def test_a_job_that_comes_when_its_consumer_has_left_is_returned(two: Two) -> None:
     """Although the cluster that has it has sent it already."""
     with socket.create_connection((HOST, two.north.port)) as consumer:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.cluster.harness import HOST, Node, Ports
 from tests.node.https import DevCa
 from tests.node.receiver import SECRET, Delivery, Receiver, Says
 from tests.support import eventually
@@ -210,12 +210,10 @@ def test_a_slow_target_fails_the_attempt(start_node: StartNode) -> None:
     assert {(error["event"], error["error"]) for error in job["errors"]} == {("retry_now", "no answer within 1 s")}
 
 
-def test_an_unreachable_target_uses_no_attempt(start_node: StartNode) -> None:
+def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports) -> None:
     """Its jobs wait, and the queue shows the reason."""
     node = start_node(push_hosts=LOOPBACK)
-    with Receiver() as gone:
-        pass
-    push(node, gone.target(max_attempts=1))
+    push(node, {"push_url": f"http://{HOST}:{ports.reserve()}/", "push_secret": SECRET, "max_attempts": 1})
     job_id = enqueue(node)
     assert push_state(node, "backing_off")["last_error"] == "no answer: Connection refused"
     assert job_once(node, job_id, lambda job: job["status"] == "QUEUED")["attempt"] == 0

@@ -173,6 +173,7 @@ def test_an_answer_cannot_replace_the_results_of_children(app: App, q: LocalQueu
     assert (handle.status(), "has no result" in handle.job().errors[-1].error) == ("DEAD", True)
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(app: App, q: LocalQueue, shop: Shop) -> None:
     """While their queue is full, the job runs again at no cost of an attempt."""
 

@@ -2,6 +2,7 @@
 
 With `IN_LOOP` in the environment, requests are answered in the event loop at once, and not only from the second with
 the same header lines on. With `PARSED` each request is parsed, and answered in a greenlet.
+`CLOSE_S` replaces the seconds that the client of a WebSocket has to read what was sent before the end.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from cqueue.config import load
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.server import exchange, request_reader
 from cqueue.web.server.gunicorn import serve
+from cqueue.web.stream import websocket
 
 PEER = ("127.0.0.1", 1)
 
@@ -42,5 +44,7 @@ def main(listener: socket.socket, replica_path: str, settings: dict[str, Any]) -
         exchange.recall = recall_or_parse  # type: ignore[attr-defined]
     if "PARSED" in os.environ:
         exchange.recall = lambda *_: None  # type: ignore[attr-defined]
+    if "CLOSE_S" in os.environ:
+        websocket.CLOSE_S = float(os.environ["CLOSE_S"])  # type: ignore[misc]
     loaded = load(settings, {})
     serve(loaded, Access(loaded), listener.detach(), replica_path)

@@ -202,13 +202,13 @@ def test_an_allowed_page_can_read_the_refusal(crowded: Web) -> None:
 def test_an_early_retry_is_refused_after_the_retry_delay(crowded: Web) -> None:
     """A health check on the same connection is not delayed."""
     with connected(crowded) as connection, connection.makefile("rb") as said:
+        asked_s = time.monotonic()  # the delay begins with the refusal, which this test may read much later
         connection.sendall(DEQUEUE.encode())
         assert answer_on(said)[0] == 503
-        told_s = time.monotonic()
         connection.sendall((LIVEZ + DEQUEUE).encode())
         assert answer_on(said)[0] == 200
         assert answer_on(said)[0] == 503
-        assert time.monotonic() > told_s + OVERLOADED_RETRY_S - 0.1
+        assert time.monotonic() > asked_s + OVERLOADED_RETRY_S - 0.1
 
 
 def test_requests_are_accepted_again_after_an_overload(crowded: Web) -> None:

@@ -45,7 +45,9 @@ HANDSHAKE = {
 @pytest.fixture
 def impatient_web(own_replica: StandInReplica) -> Iterator[Web]:
     """A web process that sends a ping to a WebSocket after SILENCE_S without a message."""
-    web = Web(own_replica, own_replica.path.parent, {"stream_silence_s": SILENCE_S, "body_bytes_max": 8 * 1024 * 1024})
+    settings: dict[str, int | str] = {"stream_silence_s": SILENCE_S, "body_bytes_max": 8 * 1024 * 1024}
+    # A test reads megabytes through a small window before it comes to the reason for the end.
+    web = Web(own_replica, own_replica.path.parent, settings, {"CLOSE_S": str(ANSWER_S)})
     try:
         web.start()
         eventually(lambda: web.send("GET", "/readyz").status == 200)

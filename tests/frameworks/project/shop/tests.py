@@ -2,6 +2,7 @@
 
 import os
 import threading
+import time
 from argparse import ArgumentParser
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -159,7 +160,8 @@ class TaskTests(CqueueTestCase):
 
     def test_a_task_that_takes_too_long_has_failed(self):
         """It runs again only with `max_attempts`."""
-        once, twice = tasks.report.enqueue(), job_options(max_attempts=2)(tasks.report).enqueue()
+        with_a_late_retry = job_options(max_attempts=2, backoff={"seconds": 3600})
+        once, twice = tasks.report.enqueue(), with_a_late_retry(tasks.report).enqueue()
         with received(signals.task_finished) as finished, self.assertLogs(signals.logger, "ERROR") as log:
             work(timeout=0.2)
             self.client.update(int(twice.id), delay_seconds=0)
@@ -254,11 +256,13 @@ class TaskTests(CqueueTestCase):
     def test_an_unknown_task_is_left_to_other_workers(self):
         """Those with newer code may know it. No attempt counts."""
         added = self.client.enqueue(type="shop.tasks.new", max_attempts=1)
-        with self.assertLogs("cqueue.django", "WARNING") as log:
+        # The usual delay of one second may be over before the worker has ended.
+        longer_delay = patch.object(runner, "GIVEN_BACK_S_MIN", 200 * runner.GIVEN_BACK_S_MIN)
+        with self.assertLogs("cqueue.django", "WARNING") as log, longer_delay:
             work()
         job = self.client.get(added)
         assert (job.status, job.attempt, job.errors) == ("SCHEDULED", 0, ())
-        assert 0 < (job.run_at - timezone.now()).total_seconds() <= 1
+        assert 100 < (job.run_at - timezone.now()).total_seconds() <= 200
         assert "there is no task shop.tasks.new: " in log.records[0].fields["error"]
         with patch.object(runner, "UNKNOWN_S_MAX", 0):
             self.client.update(added, delay_seconds=0)
@@ -299,10 +303,10 @@ class QueueTests(CqueueTestCase):
             thread = threading.Thread(target=work, kwargs={"backend": "any_queue", "until_empty": False})
             thread.start()
             while not workers:
-                pass
+                time.sleep(0.01)
             added = add.using(queue_name="new").enqueue(1)
             while "shop-new" not in workers[0].settings["queues"]:
-                pass
+                time.sleep(0.01)
             add.enqueue(2)  # ends the request that waits for jobs of the old queues
             assert self.client.result(int(added.id)) == 1
             workers[0].stop()
@@ -519,7 +523,7 @@ class OptionTests(CqueueTestCase):
             worker = threading.Thread(target=work)
             worker.start()
             while self.client.get(int(added.id)).progress is None:
-                pass
+                time.sleep(0.01)
             self.client.cancel(int(added.id))
             worker.join()
         assert finished == []
