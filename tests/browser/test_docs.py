@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.browser.conftest import OpenPage
+from tests.browser.conftest import PATIENCE_MS, OpenPage
 from tests.browser.test_fetch import url_of
 from tests.cluster.fixtures import StartNode
 from tests.cluster.harness import Node
@@ -22,6 +22,7 @@ ENQUEUE = "#operations-jobs-enqueue"
 def given_page(node: Node, open_page: OpenPage) -> tuple[Page, list[str], list[str]]:
     """The loaded page, the URLs that it requested, and the messages in the browser's console."""
     page = open_page("about:blank")
+    page.set_default_timeout(4 * PATIENCE_MS)  # Swagger UI takes many seconds of CPU time to draw all routes.
     asked: list[str] = []
     complaints: list[str] = []
     page.on("request", lambda request: asked.append(request.url))

@@ -148,4 +148,4 @@ def test_editors_complete_fields_and_show_their_meaning(examples: Path) -> None:
             return all(meaning in editor.text_of(code) for code, meaning in meanings.items())
 
     # On a busy machine, an editor may answer before it has read all files, and keeps that answer.
-    eventually(shows_all, within_s=120)
+    eventually(shows_all, within_s=240)
