@@ -92,6 +92,8 @@ export class Run {
   #watchedMs = 0;
   /** Attempts that have ended since then. */
   #ended = 0;
+  /** Those of them that were also taken since then. At least so many are prefetched, so that a burst need not wait. */
+  #endedAtOnce = 0;
   #lastEndedMs = 0;
   /** How many jobs to prefetch by default. */
   #ahead = 0;
@@ -126,6 +128,7 @@ export class Run {
   /** Run jobs until `stop`; with `untilEmpty`, until no job that the worker could take is QUEUED. */
   async work(untilEmpty: boolean): Promise<void> {
     if (this.isStopping) return;
+    this.#watchedMs = now();
     const watch = setInterval(() => this.#watch(), WATCH_MS);
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     let taken: Outcome | undefined;
@@ -227,7 +230,7 @@ export class Run {
   /** Which jobs to take now, if there is room. Only one request does so at a time. */
   #takes(): (DequeueBody & { count: number }) | undefined {
     if (this.#isTaking || this.#stopping.signal.aborted) return undefined;
-    const { which, concurrency, prefetch = this.#ahead } = this.#plan;
+    const { which, concurrency, prefetch = this.#defaultPrefetch() } = this.#plan;
     const active = this.#running + this.#waiting.length;
     if (this.#held.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
     const count = Math.min(Math.floor(concurrency + prefetch) - active, TAKEN_JOBS_MAX);
@@ -235,6 +238,11 @@ export class Run {
     this.#isTaking = true;
     const types = this.#plan.handlers.has(undefined) ? undefined : ([...this.#plan.handlers.keys()] as string[]);
     return { ...which, types, count, wait: 0 };
+  }
+
+  #defaultPrefetch(): number {
+    const most = TAKEN_JOBS_MAX - this.#plan.concurrency; // so that one request takes all
+    return now() < this.#stalledUntilMs ? 0 : Math.min(Math.max(this.#ahead, this.#endedAtOnce), most);
   }
 
   #took(jobs: readonly Job[]): void {
@@ -377,6 +385,7 @@ export class Run {
     if (attempt.hasEnded) return this.#wake();
     attempt.hasEnded = true;
     this.#ended++;
+    if (attempt.takenMs >= this.#watchedMs) this.#endedAtOnce++;
     if (this.isStopping) this.#lastEndedMs = now();
     try {
       const reported = this.#tellProgress(attempt);
@@ -523,9 +532,8 @@ export class Run {
   #watch(): void {
     const nowMs = now();
     const endedAhead = (this.#ended / Math.max(1, nowMs - this.#watchedMs)) * AHEAD_MS;
-    const mostAhead = TAKEN_JOBS_MAX - this.#plan.concurrency; // so that one request takes all
-    this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, mostAhead);
-    this.#ended = 0;
+    this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, TAKEN_JOBS_MAX);
+    this.#ended = this.#endedAtOnce = 0;
     this.#watchedMs = nowMs;
     const leaseMs = this.#plan.leaseSeconds * 1000;
     for (const attempt of this.#held.values()) {
@@ -537,7 +545,6 @@ export class Run {
     const [oldest] = this.#waiting;
     if (this.#plan.prefetch === undefined && oldest && nowMs - oldest.takenMs > STRANDED_MS) {
       this.#stalledUntilMs = nowMs + STALLED_MS;
-      this.#ahead = 0;
       this.#releaseWaiting();
     }
   }
