@@ -45,12 +45,6 @@ def test_many_or_large_children_take_several_reports(q: LocalQueue, run: Run, co
     assert (q.get(1).result, q.stats().total) == (list(map(str, range(count))), count + 1)
 
 
-def test_other_children_than_in_the_last_call_make_the_job_dead(q: LocalQueue, run: Run) -> None:
-    """Whatever the handler catches."""
-    run('await context.gather("parts", job.steps ? parts(2).reverse() : parts(2)).catch(() => {});')
-    assert (q.get(1).status, "has another type or payload" in q.get(1).errors[-1].error) == ("DEAD", True)
-
-
 def test_the_next_jobs_are_added_as_they_were_given(q: LocalQueue, run: Run) -> None:
     """The handler may go on to change their objects."""
     run('const next = { queue: "next" }; for (next.payload of [0, 1]) context.enqueueNext([next]);')

@@ -378,6 +378,7 @@ async def perform_async(actions: list[dict[str, Any]], job: Job, context: Contex
         "step_of": lambda value: context.step_async(value[0], run, value[1]),
         "sleep": lambda value: context.sleep_async(*value),
         "wait_for": lambda value: context.wait_for_async(*value),
+        "gather": lambda value: context.gather_async(*value),
         "pause": asyncio.sleep,
         "set": lambda value: events[value].set(),
         "until": lambda value: events[value].wait(),

@@ -276,3 +276,61 @@
     - {get: [$parent], gives: {result: [1, 2]}}
     - {get: [$first], gives: {result: done, attempt: 2}}
     - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: 7}]}
+
+- name: Other children than in the last call make the job dead, whatever the handler catches
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: shorter}, {queue: $queue, type: reordered}]]}
+    - work: {queues: $queue}
+      types:
+        "*": [{gather: [parts, [&one {queue: $queue-parts, payload: 1}, &two {queue: $queue-parts, payload: 2}]]}]
+    - work: {queues: [$queue, $queue-parts]}
+      types:
+        shorter: [{catch: [{gather: [parts, [*one]]}]}]
+        reordered: [{catch: [{gather: [parts, [*two, *one]]}]}]
+        "*": [{echo: true}]
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - {status: DEAD, attempt: 1, errors: [{error: {like: "has 2 children, but the handler now gives 1"}}]}
+        - {status: DEAD, attempt: 1, errors: [{error: {like: has another type or payload}}]}
+
+- name: A handler that has gone on sees the same failed child again, although that child has succeeded since
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - work: {queues: $queue}
+      types: &goes_on
+        parent: [{each: [{catch: [{gather: [parts, [{queue: $queue-parts}]]}]}, {wait_for: [approval]}]}]
+    - {dequeue: [{queue: $queue-parts}], as: child}
+    - {fail: [$child, {error: no price, retryable: false}]}
+    - {work: {queues: $queue}, types: *goes_on}
+    - {redrive: [$child]}
+    - {work: {queues: $queue-parts}, types: {"*": [{return: 5}]}}
+    - {answer: [$parent, approval, Ada]}
+    - {work: {queues: $queue}, types: *goes_on}
+    - {get: [$parent], gives: {result: [caught, Ada]}}
+
+- name: Children that have won a race against a wait win it again
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - work: {queues: $queue}
+      types: &races
+        parent:
+          - each:
+              - race: [[{wait_for: [deadline]}], [{gather: [parts, [{queue: $queue, type: part}]]}]]
+              - {wait_for: [later]}
+        part: [{return: 5}]
+    - {answer: [$parent, deadline, over]}
+    - {answer: [$parent, later, now]}
+    - {work: {queues: $queue}, types: *races}
+    - {get: [$parent], gives: {result: [[5], now]}}
+
+- name: An answer cannot replace the results of children
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - work: {queues: $queue}
+      types: &has_failed_child
+        parent: [{gather: [parts, [{queue: $queue, type: part}]]}]
+        part: [{dead: no price}]
+    - {answer: [$parent, "parts#gathered", [5]]}
+    - {redrive: [$parent]}
+    - {work: {queues: $queue}, types: *has_failed_child}
+    - {get: [$parent], gives: {status: DEAD, errors: {like: has no result}}}

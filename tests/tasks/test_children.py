@@ -1,8 +1,7 @@
-"""`gather` and `enqueue_next` of tasks and handlers. tests/javascript has the same for JavaScript."""
+"""`gather` and `enqueue_next` of tasks and handlers. tests/scenarios has what both workers do alike."""
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from decimal import Decimal
 from typing import Any
@@ -100,32 +99,9 @@ def test_a_task_that_has_gone_on_sees_the_same_failures_again(
     assert handle.result() == ["Decimal('0')", "failed at 1"]
 
 
-def test_the_same_branch_wins_a_race_again(app: App, q: LocalQueue, shop: Shop) -> None:
-    """The children have ended before the deadline, although reading their results takes longer than the timeout."""
-
-    @app.task
-    async def race() -> bool:
-        deadline = asyncio.ensure_future(context().sleep_async("deadline", 100))
-        prices = asyncio.ensure_future(context().gather_async("prices", shop.prices(2)))
-        done, _ = await asyncio.wait([deadline, prices], return_when=asyncio.FIRST_COMPLETED)
-        for each in done:
-            each.result()
-        await context().sleep_async("later", 200)
-        return done == {prices}
-
-    handle = race.enqueue()
-    q.run_due(app)
-    for _ in range(2):
-        q.advance(101)
-        q.run_due(app)
-    assert handle.result(1) is True
-
-
 @pytest.mark.parametrize(
     ("mistake", "why"),
     [
-        ("shorter", "has 3 children, but the handler now gives 2"),
-        ("reordered", "position 0 of the step prices now has another type or payload than job 2"),
         ("empty before", "has 0 children, but the handler now gives 1"),
         ("mistyped", "/enqueue/0/max_atempts: unknown field"),
         ("in a step", "enqueue_next is called within a step"),
@@ -141,8 +117,6 @@ def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mista
     @app.task
     def total() -> None:
         calls = {
-            "shorter": shop.prices(2 if context().job.steps else 3),
-            "reordered": shop.prices(2)[:: -1 if context().job.steps else 1],
             "mistyped": [{"max_atempts": 1}],
             "unique": [shop.price.using(unique_key="k").call(1)],
             "many": [{}] * 10_001,
@@ -160,17 +134,6 @@ def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mista
     q.run_due(app)
     assert (handle.status(), handle.job().attempt) == ("DEAD", 1)
     assert why in handle.job().errors[-1].error
-
-
-def test_an_answer_cannot_replace_the_results_of_children(app: App, q: LocalQueue, shop: Shop) -> None:
-    """The task must not go on with None for a child that has failed."""
-    shop.broken = {0}
-    handle = app.task(name="total")(lambda: context().gather("prices", shop.prices(1))).enqueue()
-    q.run_due(app)
-    q.answer(handle.id, "prices#gathered", [5])
-    q.redrive(handle.id)
-    q.run_due(app)
-    assert (handle.status(), "has no result" in handle.job().errors[-1].error) == ("DEAD", True)
 
 
 @pytest.mark.usefixtures("still_clock")
