@@ -25,7 +25,7 @@ from cqueue.cli.command import Command, Decorator, Exit
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.client.extras import require
 from cqueue.errors import Unusable
-from cqueue.system import signals
+from cqueue.system import register_at_fork, signals
 from cqueue.system.processes import die_with_parent
 
 if TYPE_CHECKING:
@@ -130,7 +130,9 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     elif reload:
         sys.exit(_run_and_reload(module))
     # Handle SIGTERM until the worker installs its own handlers: without a handler, pid 1 of a container ignores it.
-    signal.signal(signal.SIGTERM, partial(_exit_at_signal, os.getpid()))
+    handler = partial(_exit_at_signal, os.getpid())
+    signal.signal(signal.SIGTERM, handler)
+    register_at_fork(after_in_child=partial(_remove_handler, handler))
     found = _find_worker(module, name or "app")
     log_level = options.pop("log_level")
     if log_level or not logging.getLogger().handlers:
@@ -152,6 +154,12 @@ def _exit_at_signal(own_pid: int, number: int, _frame: object) -> None:
         sys.exit(Exit.DONE)
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
+
+
+def _remove_handler(handler: object) -> None:
+    """Give SIGTERM its default action in a fork. A handler would miss a signal that comes just before a long sleep."""
+    if signal.getsignal(signal.SIGTERM) is handler:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def _set_up_logging(level: str) -> None:
