@@ -25,6 +25,7 @@ from contextlib import contextmanager
 from contextvars import Token
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from queue import SimpleQueue
 from socket import IPPROTO_TCP, TCP_NODELAY
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIEnvironment
     from gevent._types import _AsyncWatcher
 
+    from cqueue.raft.node import Consensus
     from cqueue.worker.worker import Worker
 
 __all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
@@ -217,9 +219,9 @@ class _Replica:
         self._settings = settings
         self._reader, self._writer = socket.socketpair()
         self._stopping = False
-        # Held while the clock is advanced, and while checking whether everything due has happened.
-        self._time = threading.Lock()
-        self._caught_up = threading.Event()
+        # Only the replica's thread moves the clock, so that the time never jumps in the middle of a calculation.
+        self._advances: SimpleQueue[tuple[float, threading.Event]] = SimpleQueue()
+        self._catching_up: list[threading.Event] = []
         self._thread = threading.Thread(target=self._run, name="cqueue-replica", daemon=True)
 
     def __enter__(self) -> Self:
@@ -237,21 +239,30 @@ class _Replica:
         """Move the clock forward, and wait until the replica has processed everything that is due by then."""
         if seconds < 0:
             raise ValueError("seconds: the clock cannot run backwards")
-        with self._time:
-            self.clock.ahead_s += seconds
-            self._caught_up.clear()
+        caught_up = threading.Event()
+        self._advances.put((seconds, caught_up))
         self._writer.send(b".")
-        self._caught_up.wait()
+        caught_up.wait()
+
+    def _move_clock(self, consensus: Consensus) -> None:
+        self._reader.recv(64)
+        while not self._advances.empty():
+            seconds, caught_up = self._advances.get()
+            later_ms = consensus.now_ms() + round(seconds * 1000)
+            self.clock.ahead_s += seconds
+            # After such a pause, the leader adopts the machine's time of day, which may have been set back meanwhile.
+            consensus.adjust_time(later_ms)
+            self._catching_up.append(caught_up)
 
     def _run(self) -> None:
         consensus, replica, inbox = event_loop.prepare(self._settings, self._listener, self.clock)
-        consensus._poller.subscribe(self._reader.fileno(), lambda *_: self._reader.recv(64), _READABLE)
+        consensus._poller.subscribe(self._reader.fileno(), lambda *_: self._move_clock(consensus), _READABLE)
         try:
             while not self._stopping:
                 event_loop.run_iteration(consensus, replica, inbox)
-                with self._time:
-                    if consensus.is_settled and not consensus.has_unapplied and replica.wait_s_max():
-                        self._caught_up.set()
+                if consensus.is_settled and not consensus.has_unapplied and replica.wait_s_max():
+                    while self._catching_up:
+                        self._catching_up.pop().set()
         finally:
             inbox.close()
             consensus.destroy()

@@ -17,6 +17,7 @@ import pytest
 
 from cqueue import AsyncClient, Client, testing
 from cqueue.errors import Refused, Unavailable
+from cqueue.raft.clock import SystemClock
 from cqueue.testing import LocalQueue
 from tests.support import eventually
 from tests.worker.conftest import still_clock
@@ -52,6 +53,17 @@ def test_a_delayed_job_is_ready_after_advancing_the_clock(q: LocalQueue) -> None
     job = q.dequeue()
     assert job is not None
     assert job.payload == "later"
+
+
+def test_a_machine_clock_that_is_set_back_takes_nothing_from_an_advance(
+    q: LocalQueue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Virtual machines correct their time of day now and then."""
+    q.enqueue(delay_seconds=3600)
+    wall_ms = SystemClock.wall_ms
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) - 60_000)
+    q.advance(3600)
+    assert q.dequeue()
 
 
 def test_everything_due_has_happened_after_advancing_the_clock(q: LocalQueue) -> None:
