@@ -55,6 +55,14 @@ def test_a_delayed_job_is_ready_after_advancing_the_clock(q: LocalQueue) -> None
     assert job.payload == "later"
 
 
+@pytest.mark.usefixtures("still_clock")
+def test_a_still_clock_does_not_move_by_a_millisecond(q: LocalQueue) -> None:
+    """Other tests rely on that when they advance the clock exactly to the time at which a job is due."""
+    for _ in range(5):
+        assert {q.get(q.enqueue()).created_at for _ in range(20)} == {q.now}
+        q.advance(0.7)
+
+
 def test_a_machine_clock_that_is_set_back_takes_nothing_from_an_advance(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,12 +25,13 @@ PATIENCE_S = 60
 
 
 @pytest.mark.parametrize("kind", ["thread", "catches its end"])
-def test_a_hanging_handler_is_replaced(q: LocalQueue, kind: str) -> None:
+def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading.Event, kind: str) -> None:
     """Its attempt fails at the time limit, and the next job runs while it still hangs. Its result is discarded."""
     go, told = threading.Event(), []
     worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, cleanup_s=0)
 
     async def catches(_job: Job, _context: Context) -> None:
+        ready_for_limit.set()
         while not go.is_set():
             try:
                 await asyncio.sleep(0.01)
@@ -41,6 +42,7 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, kind: str) -> None:
         return "next"
 
     def waits(_job: Job, context: Context) -> str:
+        ready_for_limit.set()
         told.append(context.cancelled.wait(PATIENCE_S) and context.reason)
         go.wait(PATIENCE_S)
         return "too late"
@@ -93,7 +95,7 @@ def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, wa
 
 
 def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
-    q: LocalQueue, monkeypatch: pytest.MonkeyPatch
+    q: LocalQueue, ready_for_limit: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says so, and gives the other jobs back."""
     monkeypatch.setattr(time_limits, "BLOCKED_S_MAX", 0.1)
@@ -106,6 +108,7 @@ def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
 
     @worker.job("blocks")
     async def blocks(_job: Job, _context: Context) -> None:
+        ready_for_limit.set()
         go.wait(PATIENCE_S)
 
     waiting, _ = q.enqueue_many([{"type": "waits"}, {"type": "blocks", "max_attempts": 1}])

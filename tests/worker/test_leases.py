@@ -107,7 +107,7 @@ def test_an_async_handler_that_lost_the_lease_is_cancelled(q: LocalQueue) -> Non
         eventually(lambda: q.get(added.id).result == "next")
 
 
-def test_a_timeout_cancels_an_async_handler(q: LocalQueue) -> None:
+def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: threading.Event) -> None:
     """The attempt fails; the limit of the type overrides the worker's."""
     worker = Worker(q.address, timeout_s=3600)
     seen: list[Any] = []
@@ -115,6 +115,7 @@ def test_a_timeout_cancels_an_async_handler(q: LocalQueue) -> None:
     @worker.job("short", timeout_s=0.05)
     async def short(_job: Job, context: Context) -> None:
         try:
+            ready_for_limit.set()
             await asyncio.Event().wait()
         finally:
             seen.append(context.reason)
