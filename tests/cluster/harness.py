@@ -148,8 +148,8 @@ class Command:
         return self.log_path.read_text(errors="replace")
 
     def start(self) -> None:
-        """Start it, or restart it after it has ended."""
-        assert not self.processes(), f"{self.arguments} still runs"
+        """Start it, or restart it after it has ended. Its other processes may end a moment later than it does."""
+        self.wait_gone()
         is_cqueue = tuple(self.arguments[: len(CQUEUE)]) == CQUEUE
         if is_cqueue and not any(name.startswith("PYTHON") for name in self.variables):
             main = partial(cqueue, self.arguments[len(CQUEUE) :])

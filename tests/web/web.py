@@ -48,7 +48,7 @@ class Reply:
 
 @dataclass
 class Web:
-    """A gunicorn master in front of `replica`, with one worker unless `settings` say otherwise.
+    """A gunicorn master in front of `replica`, with one worker and no load shedding, unless `settings` say otherwise.
 
     Its log is at `log_path`; `environ` is added to the environment of this process.
     tls: with which clients connect; None: they do so without.
@@ -69,7 +69,7 @@ class Web:
             listener.bind(("127.0.0.1", 0))
             listener.listen(128)
             self.port = listener.getsockname()[1]
-            texts = {name: str(value) for name, value in ({"workers": 1} | self.settings).items()}
+            texts = {name: str(value) for name, value in ({"workers": 1, "overload_ms": 0} | self.settings).items()}
             main = partial(serve.main, listener, str(self.replica.path), texts)
             self.process = Preloaded(main, os.environ | self.environ, self.log_path, self.log_path)
         kind, more = urllib3.HTTPConnectionPool, {}

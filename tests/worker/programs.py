@@ -75,12 +75,12 @@ def several(address: str) -> Worker:
             raise TimeoutError(number)
 
         signal.signal(signal.SIGALRM, interrupt)
-        signal.setitimer(signal.ITIMER_REAL, 0.1)
         try:
-            time.sleep(LONG_S)
+            signal.setitimer(signal.ITIMER_REAL, 0.1)
+            while True:  # a signal that arrives just before a sleep, or in another thread, does not end that sleep
+                time.sleep(0.05)
         except TimeoutError:
             return "interrupted"
-        return "slept"
 
     @worker.job("deaf")
     def deaf(job: Job, _context: Context) -> None:
