@@ -11,6 +11,7 @@ import atexit
 import gc
 import os
 from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -90,8 +91,6 @@ def _widen(said: dict[str, Any]) -> None:
 
 def _cut(given: dict[str, Any], name: str, most: float, right_up_to: float) -> None:
     value = given.get(name)
-    if isinstance(value, bool):
-        return
-    with suppress(TypeError, ValueError):
-        if most < float(value) <= right_up_to:
+    with suppress(InvalidOperation):
+        if most < Decimal(str(value)) <= right_up_to:  # a float would round the largest index up
             given[name] = most

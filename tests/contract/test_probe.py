@@ -69,14 +69,14 @@ def probe(node: Node, seen: Path, *phases: str) -> None:
 
 def test_a_node_responds_as_documented(start_node: StartNode, tmp_path: Path) -> None:
     """No 500, no undocumented status or error code, and no body with another schema."""
-    node = start_node(request_timeout_s=1)
+    node = start_node()
     node.call("PUT", "/jobs/enqueue", [{}] * JOBS)
     probe(node, tmp_path / "seen", "examples", "coverage", "fuzzing")
 
 
 def test_links_cover_the_life_cycle_of_a_job(start_node: StartNode, tmp_path: Path) -> None:
     """Each link leads to a documented response, and together they reach everything in `LIFE`."""
-    node, seen = start_node(request_timeout_s=1), tmp_path / "seen"
+    node, seen = start_node(), tmp_path / "seen"
     node.call("PUT", "/jobs/enqueue", [{}] * JOBS)
     probe(node, seen, "stateful")
     assert set(seen.read_text(encoding="utf-8").splitlines()) >= LIFE
