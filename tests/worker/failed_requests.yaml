@@ -4,9 +4,10 @@
 #   error           the class of the client's error and its code; `detail` is its text
 #   parts           how many parts the request can be split into; 1 unless given
 #   has_new_fields  whether the request has fields that can be left out for older nodes; false unless given
-#   blocked_leases  for how many leases the request has failed although nodes answer extensions; missing if they do not
+#   blocked_leases  for how many leases the request has failed although nodes answer extensions: 0 after the
+#                   first such failure, and missing if nodes do not answer
 #   if_never        what follows if the request can never pass: `fail_job` unless given, `give_up` for the failure that
-#                   replaces such a request, and `drop` for progress and log lines, which are given up without waiting
+#                   replaces such a request, and `drop` for progress and log lines, which do not get a whole lease
 #   then            the decision
 
 # -- The cluster is down, or asks for a later try.
@@ -59,4 +60,5 @@
 - {error: [OutcomeUnknown, internal], blocked_leases: 1, then: fail_job}
 - {error: [Refused, http_403], blocked_leases: 0.5, if_never: give_up, then: repeat}
 - {error: [Refused, http_403], blocked_leases: 1, if_never: give_up, then: give_up}
-- {error: [Refused, http_403], blocked_leases: 0, if_never: drop, then: give_up}
+- {error: [Refused, http_403], blocked_leases: 0, if_never: drop, then: repeat} # an outage may just have ended
+- {error: [Refused, http_403], blocked_leases: 0.01, if_never: drop, then: give_up}
