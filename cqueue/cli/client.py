@@ -25,7 +25,7 @@ from cqueue.cli import output
 from cqueue.cli.command import Decorator, Exit, Function, with_options
 from cqueue.client import retry
 from cqueue.client.blocking_http import Http
-from cqueue.client.connections import Tls
+from cqueue.client.credentials import Tls, is_token
 from cqueue.client.request import Request, RetryMode
 from cqueue.client.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sync_client import Client
@@ -53,6 +53,7 @@ class NodeOptions(NamedTuple):
     cert, key: PEM files with the client certificate and its private key, if any.
     retry_s: how long a call is retried, in seconds.
     cluster: the cluster to ask, if several clusters share the queues; with None, the nodes route the request.
+    token_file: the file that `token` came from, if clients can read a renewed token there.
     """
 
     urls: tuple[str, ...]
@@ -62,6 +63,7 @@ class NodeOptions(NamedTuple):
     key: str | None = None
     retry_s: float = RETRY_S_DEFAULT
     cluster: str | None = None
+    token_file: str | None = None
 
 
 # -- options ---------------------------------------------------------------------------------------
@@ -164,23 +166,26 @@ def node_options_of(values: Mapping[str, Any]) -> NodeOptions:
     named = tuple(url.strip() for url in urls.split(",") if url.strip())
     paths = (values.get("ca"), values.get("cert"), values.get("key"))
     retry_s = values.get("retry_s") or RETRY_S_DEFAULT
-    return NodeOptions(named, _token(values.get("token_file")), *paths, retry_s, values.get("cluster"))
+    token, token_file = token_and_file(values.get("token_file"))
+    return NodeOptions(named, token, *paths, retry_s, values.get("cluster"), token_file)
 
 
-def _token(file: str | None) -> str | None:
+def token_and_file(file: str | None) -> tuple[str | None, str | None]:
+    """Return the token to use, and its file if that can be read again, unlike a pipe. `file` is `--token-file`."""
     where, token = TOKEN_VARIABLE, os.environ.get(TOKEN_VARIABLE, "").strip()
     if file is not None:
         where = "--token-file"
     elif not token:
         config = _read_config(config_path())
         where, token, file = str(config_path()), config.get("token", ""), config.get("token_file")
-    if file is not None:
-        token = secret_in(Path(file).expanduser(), where)
-    if not token and file is None:
-        return None
-    if not token or not token.isascii() or not token.isprintable() or " " in token:
+    path = None if file is None else Path(file).expanduser()
+    if path is not None:
+        token = secret_in(path, where)
+    elif not token:
+        return None, None
+    if not is_token(token):
         raise click.BadParameter("its content is not a token", param_hint=where)
-    return token
+    return token, str(path.absolute()) if path is not None and path.is_file() else None
 
 
 def secret_in(file: Path, hint: str) -> str:
@@ -336,14 +341,21 @@ def _client(kind: type[C], nodes: NodeOptions, **options: Any) -> C:
             ("--cert", nodes.cert, Tls(None, nodes.cert, nodes.key)),
         ):
             try:
-                tls.context()
+                if file is not None:
+                    tls.context()
             except OSError as error:
                 raise click.BadParameter(f"{file}: cannot be used: {error}", param_hint=option) from error
     else:
         nodes = nodes._replace(ca=None, cert=None, key=None)
     try:
         return kind(
-            *nodes.urls, token=nodes.token, ca_file=nodes.ca, cert_file=nodes.cert, key_file=nodes.key, **options
+            *nodes.urls,
+            token=nodes.token,
+            token_file=nodes.token_file,
+            ca_file=nodes.ca,
+            cert_file=nodes.cert,
+            key_file=nodes.key,
+            **options,
         )
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--node") from error

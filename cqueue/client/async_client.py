@@ -8,13 +8,13 @@ from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
-from cqueue.client import batching
+from cqueue.client import async_connections, batching, wire
 from cqueue.client.async_http import Http
 from cqueue.client.batching import Batches, is_enqueue
-from cqueue.client.connections import call_after_fork
 from cqueue.client.models import AnyPage, Event, Job, Outcome, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions
+from cqueue.client.per_process import PerProcess
 from cqueue.client.queries import JobFilter
 from cqueue.client.request import Request
 from cqueue.client.retry import CONNECT_S_MAX, Attempts, Pause, RetryPolicy, Send, SendOutcome
@@ -49,16 +49,12 @@ class Batcher:
 
     def __init__(self, policy: RetryPolicy, send: Callable[[Send], Coroutine[Any, Any, SendOutcome]]) -> None:
         self._policy, self._send = policy, send
-        self._by_loop: dict[AbstractEventLoop, Batches] = {}
-        call_after_fork(Batcher._forget, self)
-
-    def _forget(self) -> None:
-        self._by_loop = {}
+        self._by_loop: PerProcess[dict[AbstractEventLoop, Batches]] = PerProcess(dict)
 
     async def run(self, request: Request[T]) -> T:
         """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
         steps, call = self._policy.attempts(request), None
-        batches = self._by_loop.get(asyncio.get_running_loop()) or self._new_batches()
+        batches = self._by_loop.get().get(asyncio.get_running_loop()) or self._new_batches()
         is_alone = batches.begin()
         try:
             if is_alone or not batching.fits(request):
@@ -70,9 +66,10 @@ class Batcher:
 
     def _new_batches(self) -> Batches:
         """Create the batches of the running event loop, and forget those of closed loops."""
-        for ended in [loop for loop in list(self._by_loop) if loop.is_closed()]:
-            self._by_loop.pop(ended, None)
-        batches = self._by_loop[asyncio.get_running_loop()] = Batches(self._policy)
+        by_loop = self._by_loop.get()
+        for ended in [loop for loop in list(by_loop) if loop.is_closed()]:
+            by_loop.pop(ended, None)
+        batches = by_loop[asyncio.get_running_loop()] = Batches(self._policy)
         return batches
 
 
@@ -116,24 +113,21 @@ class _Call(batching.Call):
 class AsyncStream(StreamOperations):
     """A WebSocket on which a node pushes jobs. Open it with `async with`, and iterate over it to receive the jobs.
 
-    Report on the jobs with methods such as `conclude_many`. One background task keeps the connection open and receives
-    messages, and a second task extends the leases of buffered jobs. The callers' tasks wait on a condition.
+    Report on the jobs with methods such as `conclude_many`. A forked process that uses the stream gets a connection
+    and jobs of its own.
     """
 
-    def __init__(self, protocol: StreamProtocol, http: Http) -> None:
-        self._protocol, self._http = protocol, http
-        self._changed = asyncio.Condition()
-        self._connection: ClientConnection | None = None
-        self._keeper: asyncio.Task[None] | None = None
-        self._lease_keeper: asyncio.Task[None] | None = None
+    def __init__(self, new_protocol: Callable[[], StreamProtocol], http: Http) -> None:
+        self._links = PerProcess(lambda: _Link(new_protocol(), http))
+        self._is_opened = self._is_closed = False
 
     async def run(self, call: Request[T]) -> T:
         """Send a request over the WebSocket, with retries, and return its result. Raises like `AsyncClient.run`."""
-        return await drive(self._protocol.policy.attempts(call), self._send)
+        return await self._link().run(call)
 
     async def __aenter__(self) -> Self:
-        self._keeper = asyncio.create_task(self._keep(), name="cqueue-stream")
-        self._lease_keeper = asyncio.create_task(self._keep_leases(), name="cqueue-stream-leases")
+        self._is_opened = True
+        self._link()
         return self
 
     async def __aexit__(
@@ -145,16 +139,58 @@ class AsyncStream(StreamOperations):
         return self
 
     async def __anext__(self) -> Job:
-        self._check_opened()
-        async with self._changed:
-            await self._changed.wait_for(lambda: self._protocol.is_ready)
-            job = self._protocol.next_job()
+        job = None if self._is_closed else await self._link().next_job()
         if job is None:
             raise StopAsyncIteration
         return job
 
     async def close(self) -> None:
         """Close the stream. Buffered jobs return to the queue; jobs that you took stay leased for `grace_seconds`."""
+        self._is_closed = True
+        await self._links.get().close()
+
+    def _link(self) -> _Link:
+        """The link of this process, which is started unless the stream is closed."""
+        link = self._links.get()
+        if not self._is_closed:
+            if not self._is_opened:
+                raise RuntimeError("a stream is opened by an `async with` statement")
+            link.start()
+        return link
+
+
+class _Link:
+    """The part of an `AsyncStream` that belongs to one process: its connection, its tasks, and its buffered jobs.
+
+    One background task keeps the connection open and receives messages, and a second task extends the leases of
+    buffered jobs. The callers' tasks wait on a condition.
+    """
+
+    def __init__(self, protocol: StreamProtocol, http: Http) -> None:
+        self._protocol, self._http = protocol, http
+        self._changed = asyncio.Condition()
+        self._connection: ClientConnection | None = None
+        self._keeper: asyncio.Task[None] | None = None
+        self._lease_keeper: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start the background tasks unless they exist."""
+        if self._keeper is None:
+            self._keeper = asyncio.create_task(self._keep(), name="cqueue-stream")
+            self._lease_keeper = asyncio.create_task(self._keep_leases(), name="cqueue-stream-leases")
+
+    async def run(self, call: Request[T]) -> T:
+        """See `AsyncStream.run`."""
+        return await drive(self._protocol.policy.attempts(call), self._send)
+
+    async def next_job(self) -> Job | None:
+        """Wait for the next job. Returns None if the stream is closed."""
+        async with self._changed:
+            await self._changed.wait_for(lambda: self._protocol.is_ready)
+            return self._protocol.next_job()
+
+    async def close(self) -> None:
+        """See `AsyncStream.close`."""
         self._protocol.is_closed = True
         await self._notify()
         if self._keeper is None or self._lease_keeper is None:
@@ -172,10 +208,6 @@ class AsyncStream(StreamOperations):
         await self._release_dropped()
         await self._release(self._protocol.unseen())
 
-    def _check_opened(self) -> None:
-        if self._keeper is None:
-            raise RuntimeError("a stream is opened by an `async with` statement")
-
     async def _notify(self) -> None:
         async with self._changed:
             self._changed.notify_all()
@@ -183,7 +215,6 @@ class AsyncStream(StreamOperations):
     async def _send(self, send: Send) -> SendOutcome:
         from websockets.exceptions import ConnectionClosed  # noqa: PLC0415
 
-        self._check_opened()
         if self._connection is None:
             return self._protocol.not_connected()
         message, frame = self._protocol.request(send)
@@ -242,16 +273,23 @@ class AsyncStream(StreamOperations):
     async def _receive(self) -> None:
         from websockets.asyncio.client import connect  # noqa: PLC0415
 
-        protocol = self._protocol
+        protocol, connector, peer = self._protocol, self._http.connector, None
+        node = protocol.policy.preferred
         try:
-            async with connect(**protocol.connect_options(self._http.tls())) as connection:
+            address = wire.address_of(node)
+            options = protocol.connect_options(node) | connector.tls_options(address)
+            connection, peer = await async_connections.connect(
+                connector, address, lambda ip_address, port: connect(host=ip_address, port=port, **options)
+            )
+            async with connection:
                 await connection.send(protocol.subscription(connection.response))
                 self._connection = connection
                 while True:
                     protocol.receive(await connection.recv())
                     await self._notify()
         except Exception as error:  # noqa: BLE001 - `connection_ended` classifies the error
-            protocol.connection_ended(error)
+            if protocol.connection_ended(error) and peer is not None:
+                connector.note_failure(peer)
 
 
 class AsyncClient(Base):
@@ -330,7 +368,7 @@ class AsyncClient(Base):
 
         `credit` is how many unsettled jobs the stream may hold at once. With 0, the node pushes no jobs.
         """
-        return AsyncStream(StreamProtocol(self._policy, credit, wanted), self._http)
+        return AsyncStream(lambda: StreamProtocol(self._policy, credit, wanted), self._http)
 
 
 async def pages(read: Callable[[str | None], Awaitable[AnyPage]]) -> AsyncGenerator[AnyPage, None]:

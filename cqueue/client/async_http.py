@@ -7,18 +7,20 @@ several threads, or module-wide under pytest-asyncio. So each loop has its own p
 from __future__ import annotations
 
 import asyncio
-import socket
+import os
 import time
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from cqueue.client import wire
-from cqueue.client.connections import Tls, call_after_fork, why_failed
-from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, release_of
-from cqueue.system.sockets import in_order_to_try, is_readable
+from cqueue.client.async_connections import connect
+from cqueue.client.connections import Connector, Peer, why_failed
+from cqueue.client.credentials import Tls
+from cqueue.client.per_process import PerProcess
+from cqueue.client.retry import Lost, NotSent, Send, SendOutcome, release_of
+from cqueue.system.sockets import is_readable
 
 _OK: Final = 200
 
@@ -26,6 +28,7 @@ _OK: Final = 200
 class Connection(asyncio.BufferedProtocol):
     """One HTTP connection to a node, as an asyncio protocol.
 
+    peer: the address at the other end.
     idle_s: when the connection was returned to the pool, on the monotonic clock.
     _until_s: when the current `read` times out, on the clock of the event loop.
     _timer: checks that timeout at the time `_timer_s`. The timer is kept between requests, and is set again when it
@@ -33,6 +36,7 @@ class Connection(asyncio.BufferedProtocol):
     """
 
     transport: asyncio.Transport
+    peer: Peer
 
     def __init__(self, pool: _Pool) -> None:
         self._opened, self._buffer, self._loop = pool.open, pool.buffer, asyncio.get_running_loop()
@@ -47,12 +51,13 @@ class Connection(asyncio.BufferedProtocol):
         """See `asyncio.Protocol`."""
         self.transport = cast("asyncio.Transport", transport)
 
-    def join_pool(self) -> None:
+    def join_pool(self, peer: Peer) -> None:
         """Count this connection as open, until `connection_lost`.
 
         `connection_made` is too early for that: if the task that connects is cancelled, uvloop reports no loss.
         """
         self._descriptor = self.transport.get_extra_info("socket").fileno()
+        self.peer = peer
         self._opened.add(self)
 
     def get_buffer(self, _size_hint: int) -> memoryview:
@@ -148,10 +153,12 @@ class _Pool:
 
 async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
     """Close the connections when this generator is closed, which its event loop does in `shutdown_asyncgens`."""
-    loop = asyncio.get_running_loop()
+    loop, process_id = asyncio.get_running_loop(), os.getpid()
     try:
         yield
     finally:
+        if os.getpid() != process_id:
+            connections = set()  # a fork shares the loop's selector, and would remove the parent's sockets from it
         for connection in list(connections):
             with suppress(RuntimeError):  # the loop is closed already, so the garbage collector closes the socket
                 connection.transport.abort()
@@ -159,27 +166,17 @@ async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
             await asyncio.sleep(0)
 
 
-_inherited: Final[list[object]] = []
-"""Keeps the pools inherited in a fork from being garbage-collected: closing them would use the parent's event loop."""
-
-
 class Http:
     """Sends HTTP requests to the nodes, over pooled connections. `tls` names the certificates to use and to trust."""
 
     def __init__(self, tls: Tls) -> None:
-        self.tls, self._context = tls.context, tls.context_once()
-        self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
-        call_after_fork(Http._forget, self)
-
-    def _forget(self) -> None:
-        """After a fork, drop the parent's connections without closing them."""
-        _inherited.append(self._pools)
-        self._pools = {}
+        self.connector = Connector(tls)
+        self._pools: PerProcess[dict[asyncio.AbstractEventLoop, _Pool]] = PerProcess(dict)
 
     async def send(self, request: Send) -> SendOutcome:
         """Send a request and return its outcome."""
-        loop = asyncio.get_running_loop()
-        pool = self._pools.get(loop) or await self._new_pool()
+        loop, pools = asyncio.get_running_loop(), self._pools.get()
+        pool = pools.get(loop) or await self._new_pool()
         connection = None
         try:
             connection = await self._open(pool, request)
@@ -195,17 +192,19 @@ class Http:
                     async with asyncio.timeout(release.answer_s):
                         await self.send(release)
             raise
-        is_open = self._pools.get(loop) is pool  # `close` may have been called while the connection was being made
+        is_open = pools.get(loop) is pool  # `close` may have been called while the connection was being made
         if is_open and connection.responses.is_reusable and not connection.transport.get_write_buffer_size():
             connection.idle_s = time.monotonic()
             pool.idle.setdefault(request.node, []).append(connection)
         else:
-            connection.transport.abort()
+            self._close(connection, pool, request.node)
         return connection.responses.reply()
 
     async def follow(self, request: Send) -> AsyncGenerator[bytes | SendOutcome, None]:
         """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails."""
-        connection = await self._open(self._pools.get(asyncio.get_running_loop()) or await self._new_pool(), request)
+        pools = self._pools.get()
+        pool = pools.get(asyncio.get_running_loop()) or await self._new_pool()
+        connection = await self._open(pool, request)
         if isinstance(connection, NotSent):
             yield connection
             return
@@ -220,29 +219,43 @@ class Http:
             while (part := responses.take_body()) or not responses.is_over:
                 if part:
                     yield part
+                elif self._pools.get() is not pools:
+                    yield Lost(wire.INHERITED)
+                    return
                 else:
                     await connection.read(request.answer_s)
             if responses.failure is not None:
                 yield Lost(responses.failure)
         finally:
-            connection.transport.abort()
+            if self._pools.get() is pools:
+                self._close(connection, pool, request.node)
+
+    def _close(self, connection: Connection, pool: _Pool, node: str) -> None:
+        """Close a connection. After a lost response, prefer the node's other addresses, and close idle connections."""
+        connection.transport.abort()
+        if connection.responses.failure is not None:
+            self.connector.note_failure(connection.peer)
+            for idle in pool.idle.pop(node, []):
+                idle.transport.abort()
 
     async def close(self) -> None:
         """Close all connections."""
-        running = asyncio.get_running_loop()
-        pools, self._pools = self._pools, {}
-        for loop, pool in pools.items():
+        running, pools = asyncio.get_running_loop(), self._pools.get()
+        closing = pools.copy()
+        pools.clear()
+        for loop, pool in closing.items():
             # The pool of a loop in another thread is closed there, once its closer is garbage-collected.
             if loop is running or loop.is_closed():
                 await pool.closer.aclose()
 
     async def _new_pool(self) -> _Pool:
         """Create the connection pool of the running event loop, and close the pools of closed loops."""
-        pool = self._pools[asyncio.get_running_loop()] = _Pool()
+        pools = self._pools.get()
+        pool = pools[asyncio.get_running_loop()] = _Pool()
         await anext(pool.closer)
-        for loop in list(self._pools):
+        for loop in list(pools):
             # Other threads may clean up at the same time; `pop` gives each pool to only one thread.
-            if loop.is_closed() and (ended := self._pools.pop(loop, None)) is not None:
+            if loop.is_closed() and (ended := pools.pop(loop, None)) is not None:
                 await ended.closer.aclose()
         return pool
 
@@ -260,30 +273,19 @@ class Http:
         return connection
 
     async def _connect(self, pool: _Pool, address: wire.Address) -> Connection | NotSent:
-        """Try the addresses of a host in turn, each with its own time limit, as `socket.create_connection` does."""
-        loop, make = asyncio.get_running_loop(), partial(Connection, pool)
-        tls: dict[str, Any] = {"ssl": self._context(), "server_hostname": address.host} if address.is_tls else {}
+        loop, tls = asyncio.get_running_loop(), self.connector.tls_options(address)
+
+        async def open_at(ip_address: str, port: int) -> Connection:
+            _, opened = await loop.create_connection(partial(Connection, pool), ip_address, port, **tls)
+            return opened
+
         try:
-            hosts = await _resolve(address)
+            connection, peer = await connect(self.connector, address, open_at)
         except (OSError, UnicodeError) as error:
             return NotSent(why_failed(error))
-        why = wire.CLOSED
-        for host in hosts:
-            try:
-                async with asyncio.timeout(CONNECT_S_MAX):
-                    _, connection = await loop.create_connection(make, host, address.port, **tls)
-            except OSError as error:
-                why = why_failed(error)
-            else:
-                if not connection.responses.is_over and not connection.transport.is_closing():
-                    connection.join_pool()
-                    return connection
-        return NotSent(why)
-
-
-async def _resolve(address: wire.Address) -> list[str]:
-    """Return the IP addresses of a node. A literal address skips the DNS lookup, which would need a thread."""
-    with suppress(ValueError):
-        return [str(ip_address(address.host))]
-    found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    return in_order_to_try([str(each[-1][0]) for each in found])
+        if connection.responses.is_over or connection.transport.is_closing():
+            connection.transport.abort()
+            self.connector.note_failure(peer)
+            return NotSent(wire.CLOSED)
+        connection.join_pool(peer)
+        return connection

@@ -43,7 +43,7 @@ JOB_BYTES_MAX: Final = 65_536
 _OK: Final = range(200, 300)
 _FULL: Final = frozenset(("queue_full", "keys_full"))
 """Errors that a smaller batch may avoid."""
-SHARED_CODES: Final = retry.MISDIRECTED | {"http_401", "unauthenticated", "invalid_token"}
+SHARED_CODES: Final = retry.MISDIRECTED | {"http_401", "unauthenticated", retry.INVALID_TOKEN}
 """Error codes that no single job causes, so that splitting the batch would not help."""
 
 _read_one: Final = jobs.enqueue().read
@@ -139,14 +139,10 @@ _NONE: Final = Batch([], "")
 
 
 class Batches:
-    """Assigns the enqueue calls of a client, or of one event loop, to batches. Thread-safe."""
+    """Assigns the enqueue calls of a client in one process, or in one event loop, to batches. Thread-safe."""
 
     def __init__(self, policy: RetryPolicy) -> None:
         self._policy = policy
-        self.reset()
-
-    def reset(self) -> None:
-        """Forget all calls, which belong to the parent process after a fork."""
         self._lock = Lock()
         self._calls = 0
         self._open: Batch | None = None

@@ -14,11 +14,13 @@ from typing import Final
 from weakref import finalize
 
 from cqueue.client import wire
-from cqueue.client.connections import Tls, call_after_fork, why_failed
-from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, release_of
+from cqueue.client.connections import Connector, Peer, why_failed
+from cqueue.client.credentials import Tls
+from cqueue.client.per_process import PerProcess
+from cqueue.client.retry import Lost, NotSent, Send, SendOutcome, release_of
 from cqueue.client.wire import PIECE_BYTES
 from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
-from cqueue.system.sockets import connect, is_readable
+from cqueue.system.sockets import is_readable
 
 CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
@@ -31,12 +33,12 @@ _ARRIVED_S: Final = 0.05
 
 
 class Connection:
-    """One HTTP connection to a node. `idle_s` is when it was returned to the pool, on the monotonic clock."""
+    """One HTTP connection to the address `peer`. `idle_s` is when it returned to the pool, on the monotonic clock."""
 
-    __slots__ = ("__weakref__", "_answer_s", "idle_s", "responses", "socket")
+    __slots__ = ("__weakref__", "_answer_s", "idle_s", "peer", "responses", "socket")
 
-    def __init__(self, connected: socket.socket) -> None:
-        self.socket, self.responses = connected, wire.Responses()
+    def __init__(self, connected: socket.socket, peer: Peer) -> None:
+        self.socket, self.peer, self.responses = connected, peer, wire.Responses()
         self._answer_s = self.idle_s = 0.0
         # A client need not be closed, so Python must not warn of its sockets. Exit functions may still use them.
         finalize(self, connected.close).atexit = False
@@ -76,17 +78,12 @@ class Http:
     """Sends HTTP requests to the nodes, over pooled connections. `tls` names the certificates to use and to trust."""
 
     def __init__(self, tls: Tls) -> None:
-        self.tls, self._context = tls.context, tls.context_once()
-        self._idle: dict[str, list[Connection]] = {}
-        call_after_fork(Http._forget, self)
-
-    def _forget(self) -> None:
-        """After a fork, drop the parent's connections. Closing a copied socket does not disturb the parent."""
-        self._idle = {}
+        self.connector = Connector(tls)
+        self._idle: PerProcess[dict[str, list[Connection]]] = PerProcess(dict)
 
     def send(self, request: Send) -> SendOutcome:
         """Send a request and return its outcome."""
-        idle = self._idle
+        idle = self._idle.get()
         connection = None
         try:
             connection = self._open(request)
@@ -107,6 +104,8 @@ class Http:
             pool.append(connection)
         else:
             connection.socket.close()
+            if isinstance(reply, Lost):
+                self._leave(request.node, connection.peer)
         return reply
 
     def follow(self, request: Send) -> Generator[bytes | SendOutcome, None, None]:
@@ -114,7 +113,7 @@ class Http:
 
         The first part may be empty: it shows that the response has begun.
         """
-        idle, connection = self._idle, self._open(request)
+        idle, connection = self._idle.get(), self._open(request)
         if isinstance(connection, NotSent):
             yield connection
             return
@@ -124,25 +123,31 @@ class Http:
                 connection.read()
             if responses.status != _OK:
                 connection.read_all()
+                if responses.failure is not None:
+                    self._leave(request.node, connection.peer)
                 yield responses.reply()
                 return
             yield responses.take_body()
             while not responses.is_over:
-                if self._idle is not idle:
-                    yield Lost("it was opened by another process")
+                if self._idle.get() is not idle:
+                    yield Lost(wire.INHERITED)
                     return
                 connection.read()
                 if part := responses.take_body():
                     yield part
             if responses.failure is not None:
+                self._leave(request.node, connection.peer)
                 yield Lost(responses.failure)
 
     def close(self) -> None:
         """Close idle connections."""
-        for pool in list(self._idle.values()):
-            with suppress(IndexError):
-                while True:
-                    pool.pop().socket.close()
+        for pool in list(self._idle.get().values()):
+            _close_all(pool)
+
+    def _leave(self, node: str, peer: Peer) -> None:
+        """After a lost response, prefer the node's other addresses. Its idle connections might hang, too."""
+        self.connector.note_failure(peer)
+        _close_all(self._idle.get().get(node, []))
 
     def _open(self, request: Send) -> Connection | NotSent:
         """Send a request on an idle connection, or on a new one."""
@@ -157,7 +162,7 @@ class Http:
         return connection
 
     def _take_idle(self, node: str) -> Connection | None:
-        pool = self._idle.get(node)
+        pool = self._idle.get().get(node)
         while pool:
             try:
                 connection = pool.pop()
@@ -169,16 +174,18 @@ class Http:
         return None
 
     def _connect(self, address: wire.Address) -> Connection | NotSent:
-        context = self._context() if address.is_tls else None
+        tls = self.connector.tls_options(address)
+
+        def shake_hands(plain: socket.socket) -> socket.socket:
+            return tls["ssl"].wrap_socket(plain, server_hostname=tls["server_hostname"]) if tls else plain
+
         try:
-            connected = connect(address.host, address.port, CONNECT_S_MAX)
-            try:
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return Connection(
-                    context.wrap_socket(connected, server_hostname=address.host) if context else connected
-                )
-            except BaseException:
-                connected.close()
-                raise
+            return Connection(*self.connector.connect(address, shake_hands))
         except (OSError, UnicodeError) as error:
             return NotSent(why_failed(error))
+
+
+def _close_all(pool: list[Connection]) -> None:
+    with suppress(IndexError):
+        while True:
+            pool.pop().socket.close()

@@ -1,59 +1,161 @@
-"""Connection helpers that the blocking and the asyncio client share: TLS certificates, and a reset after a fork.
+"""Opens the connections of both clients and their streams: which address of a name to use, and with which certificates.
 
-A forked process drops the connections of its parent and opens its own. Otherwise both would read from one socket, and
-could receive each other's responses.
+The addresses of a name are tried as RFC 8305 says: IPv6 and IPv4 alternate, and the next attempt starts when one has
+failed or has taken `NEXT_ADDRESS_S`. The first connection wins. An address that has failed goes last from then on, also
+if it accepted a connection and then hung, as a frozen node does.
+
+`Connector.connect` blocks, and uses only calls that gevent and eventlet make cooperative. Its twin for asyncio is in
+`async_connections`, so that a blocking program does not load asyncio.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping
-from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
-from weakref import WeakKeyDictionary
+import selectors
+import socket
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
-from cqueue import system
+from cqueue.client.credentials import Tls
+from cqueue.client.retry import CONNECT_S_MAX
+from cqueue.client.wire import Address
 from cqueue.system import sockets
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
+NEXT_ADDRESS_S: Final = 0.25
+"""How long an attempt to connect runs alone before the next address is tried, too. Source: RFC 8305, 5."""
+FAILURES_MAX: Final = 256
+"""How many failed addresses a client remembers. Beyond this number, the oldest failure is forgotten."""
 
-class Tls(NamedTuple):
-    """The paths of the client's PEM files for TLS.
+T = TypeVar("T")
 
-    ca_file: the CA certificates to trust. With None, the system's certificates are trusted.
-    cert_file: the client certificate. With None, the client presents no certificate.
-    key_file: the certificate's private key. With None, the key is read from `cert_file`.
-    """
 
-    ca_file: str | None = None
-    cert_file: str | None = None
-    key_file: str | None = None
+class Peer(NamedTuple):
+    """One of the addresses of a node's name. `address` is the IP address and the port, as a socket takes them."""
 
-    def context(self) -> SSLContext | None:
-        """Create a TLS context from the files. Returns None if no file is set, so that the default context applies.
+    family: int
+    address: tuple[Any, ...]
+
+
+class Connector:
+    """Opens the connections of one client, and remembers which addresses have failed."""
+
+    def __init__(self, tls: Tls) -> None:
+        self._tls = tls
+        self._context: SSLContext | None = None
+        self._failed: list[Peer] = []
+
+    def tls_options(self, address: Address) -> dict[str, Any]:
+        """The arguments `ssl` and `server_hostname` for a new connection, or no arguments if the node has no TLS.
 
         Raises:
-            OSError: a file cannot be used.
+            OSError: the files with the certificates have never been usable.
         """
-        if self == Tls():
-            return None
-        import ssl  # noqa: PLC0415 - only needed with certificates of one's own
+        if not address.is_tls:
+            return {}
+        try:
+            self._context = self._tls.context()
+        except OSError:
+            if self._context is None:
+                raise
+        # Certificates have names without the dot that ends an absolute name. Source: RFC 6066, 3.
+        return {"ssl": self._context, "server_hostname": address.host.removesuffix(".")}
 
-        context = ssl.create_default_context(cafile=self.ca_file)
-        if self.cert_file is not None:
-            context.load_cert_chain(self.cert_file, self.key_file, password=str)  # never prompt for a password
-        return context
+    def note_failure(self, peer: Peer) -> None:
+        """Try this address after all others from now on."""
+        self._failed = [*(each for each in self._failed if each != peer), peer][-FAILURES_MAX:]
 
-    def context_once(self) -> Callable[[], SSLContext]:
-        """A function that returns the same context for each connection, and reads the files when it is first called."""
+    def note_winner(self, winner: Peer, peers: list[Peer]) -> None:
+        """Count the addresses before the winner as failed, because they have lost in spite of their head start."""
+        for peer in peers[: peers.index(winner)]:
+            self.note_failure(peer)
 
-        def make() -> SSLContext:
-            import ssl  # noqa: PLC0415 - only needed with TLS
+    def in_order(self, found: Iterable[tuple[Any, ...]]) -> list[Peer]:
+        """Sort the result of `getaddrinfo` into the order in which its addresses are tried."""
+        by_family: dict[int, list[Peer]] = {}
+        for peer in dict.fromkeys(Peer(each[0], each[-1]) for each in found):
+            by_family.setdefault(peer.family, []).append(peer)
+        peers = [peer for turn in zip_longest(*by_family.values()) for peer in turn if peer is not None]
+        ranks = {peer: rank for rank, peer in enumerate(self._failed, 1)}
+        return sorted(peers, key=lambda peer: (ranks.get(peer, 0), not sockets.is_tried_first(peer.address[0])))
 
-            return self.context() or ssl.create_default_context()
+    def connect(self, address: Address, shake_hands: Callable[[socket.socket], T]) -> tuple[T, Peer]:
+        """Connect to a node. Returns the result of `shake_hands`, and the address that was reached.
 
-        return cache(make)
+        `shake_hands` starts TLS or a WebSocket on a new socket. If it raises `OSError`, the next address is tried.
+
+        Raises:
+            OSError: the name is unknown, or all its addresses have failed.
+            UnicodeError: the name is invalid.
+        """
+        peers = self.in_order(socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
+        failures: list[OSError] = []
+        while winner := _race(peers, failures):
+            connected, peer = winner
+            self.note_winner(peer, peers)
+            peers = peers[peers.index(peer) + 1 :]
+            try:
+                connected.settimeout(CONNECT_S_MAX)
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return shake_hands(connected), peer
+            except BaseException as error:
+                connected.close()
+                if not isinstance(error, OSError):
+                    raise
+                self.note_failure(peer)
+                failures.append(error)
+        raise most_telling(failures)
+
+
+def _race(peers: list[Peer], failures: list[OSError]) -> tuple[socket.socket, Peer] | None:
+    """Return the first TCP connection to one of the addresses, or None. Appends the errors of others to `failures`."""
+    untried = peers[::-1]
+    with selectors.DefaultSelector() as attempts:
+        try:
+            while untried or attempts.get_map():
+                if untried:
+                    peer = untried.pop()
+                    try:
+                        attempts.register(_start_connecting(peer), selectors.EVENT_WRITE, peer)
+                    except OSError as error:
+                        failures.append(error)
+                        continue
+                ended = attempts.select(NEXT_ADDRESS_S if untried else CONNECT_S_MAX)
+                if not ended and not untried:
+                    failures.append(TimeoutError())
+                    break
+                for key, _ in ended:
+                    attempt = cast("socket.socket", attempts.unregister(key.fileobj).fileobj)
+                    number = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                    if not number:
+                        return attempt, key.data
+                    attempt.close()
+                    failures.append(sockets.error_of(number))
+        finally:
+            for key in list(attempts.get_map().values()):
+                cast("socket.socket", attempts.unregister(key.fileobj).fileobj).close()
+    return None
+
+
+def _start_connecting(peer: Peer) -> socket.socket:
+    """Return a socket that becomes writable when its attempt to connect has succeeded or failed."""
+    attempt = socket.socket(peer.family, socket.SOCK_STREAM)
+    try:
+        attempt.setblocking(False)
+        with suppress(BlockingIOError):
+            attempt.connect(peer.address)
+    except BaseException:
+        attempt.close()
+        raise
+    return attempt
+
+
+def most_telling(failures: list[OSError]) -> OSError:
+    """The error to report if all addresses have failed. A bad certificate says more than a refused connection."""
+    return next((error for error in failures if hasattr(error, "library")), failures[-1])  # an `ssl.SSLError`
 
 
 def why_failed(error: Exception) -> str:
@@ -61,24 +163,3 @@ def why_failed(error: Exception) -> str:
     if isinstance(error, ConnectionError) and (text := sockets.text_of(error)):
         return text
     return getattr(error, "strerror", None) or str(error) or "timed out"
-
-
-T = TypeVar("T")
-
-_resets: Final[MutableMapping[Any, Callable[[Any], None]]] = WeakKeyDictionary()
-
-
-def call_after_fork(reset: Callable[[T], None], owner: T) -> None:
-    """Call `reset(owner)` in every forked child, before any other code runs there, for as long as `owner` exists.
-
-    `reset` must not write to connections or take locks: the child may lack the thread that holds a lock.
-    """
-    _resets[owner] = reset
-
-
-def _reset_all() -> None:
-    for owner, reset in list(_resets.items()):
-        reset(owner)
-
-
-system.register_at_fork(after_in_child=_reset_all)

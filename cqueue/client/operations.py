@@ -10,11 +10,12 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import wraps
 from inspect import Parameter, Signature, signature
+from os import PathLike
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from cqueue.client import cluster as members
 from cqueue.client import jobs, queries, queues
-from cqueue.client.connections import Tls
+from cqueue.client.credentials import Tls
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.models import Enqueued
 from cqueue.client.request import Request, Seconds
@@ -198,6 +199,7 @@ class Base(Operations):
         self,
         *nodes: str,
         token: str | None = None,
+        token_file: str | PathLike[str] | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
@@ -213,6 +215,8 @@ class Base(Operations):
             nodes: URLs, or `host:port` for plain HTTP, of one or more nodes of one cluster; default: those in
                 `CQUEUE_NODE`, or `http://localhost:3000`. One string may hold several, separated by commas.
             token: API token or JWT, sent as `Authorization: Bearer`.
+            token_file: file with the token, which is read for each request, so that it can be renewed. If `token` is
+                given too, it is used until the file can be read.
             ca_file: PEM file with the CA certificates to trust for `https`; default: the system's.
             cert_file: PEM file with the client certificate, for nodes that require one.
             key_file: PEM file with its private key; default: the key is in `cert_file`.
@@ -227,7 +231,13 @@ class Base(Operations):
             ValueError: an argument is invalid.
         """
         self._policy = self._policy_type(
-            nodes, token=token, consumer=consumer, timeout_s=timeout_s, answer_s=answer_s, keys=keys
+            nodes,
+            token=token,
+            token_file=token_file,
+            consumer=consumer,
+            timeout_s=timeout_s,
+            answer_s=answer_s,
+            keys=keys,
         )
         self._http = self._connections(Tls(ca_file, cert_file, key_file))
         self._batcher = self._batcher_type(self._policy, self._http.send) if batching else None

@@ -1,4 +1,4 @@
-"""The client's retry and failover policy: which node to try, how often, and until when. Does no I/O.
+"""The client's retry and failover policy: which node to try, how often, and until when. Uses no network.
 
 `RetryPolicy.attempts` is a generator. It yields a `Send` or a `Pause`, receives the `SendOutcome` of each `Send`, and
 returns the result of the request. `Client` drives it with blocking calls, `AsyncClient` with awaits.
@@ -8,7 +8,7 @@ returns the result of the request. `Client` drives it with blocking calls, `Asyn
     NotSent                  nothing was done: try the next node at once
     Unavailable              nothing was done: try the next node; after all nodes, pause for their Retry-After
     OutcomeUnknown, Lost     try the next node with the same key; see `RetryMode`
-    Refused                  raise it
+    Refused                  raise it; but if the token was refused and its file has a new one, try again
 
 Only nodes refuse requests. An error response from a proxy is retried, unless it is about the request itself, or no node
 has ever responded: then the address is wrong.
@@ -28,7 +28,8 @@ from msgspec import Struct
 
 from cqueue import logs
 from cqueue.addresses import NODE_VARIABLE
-from cqueue.client.connections import call_after_fork
+from cqueue.client.credentials import TokenFile
+from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Request, RetryMode, Seconds, seconds_of
 from cqueue.client.sessions import KEY, Session, quoted
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
@@ -42,6 +43,8 @@ NO_ANSWER: Final = "no_answer"
 """The error code when a connection was lost or timed out."""
 NOT_UPGRADED: Final = "not_upgraded"
 """The error code when a node of the cluster runs a version that does not support the request."""
+INVALID_TOKEN: Final = "invalid_token"  # noqa: S105 - no secret
+"""The error code when a token is unknown, or has expired."""
 
 FOREIGN: Final = "http_"
 """Starts the error code of a response from a server that is no cqueue node. The status follows: `http_502`."""
@@ -166,6 +169,7 @@ WARN_AFTER_S: Final = 1.0
 
 _OK: Final = range(200, 300)
 _JSON: Final = "application/json"
+_AUTHORIZATION: Final = "Authorization"
 _SILENCE: Final = frozenset((UNREACHABLE, NO_ANSWER))
 
 
@@ -223,6 +227,7 @@ class RetryPolicy:
         nodes: tuple[str, ...],
         *,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         consumer: str | None = None,
         timeout_s: Seconds = TIMEOUT_S_DEFAULT,
         answer_s: Seconds = ANSWER_S_DEFAULT,
@@ -236,24 +241,31 @@ class RetryPolicy:
         if answer_s <= 0:
             raise ValueError("answer_s: expected more than 0")
         self.index = 0
-        self.headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        self.headers = {} if token is None else {_AUTHORIZATION: f"Bearer {token}"}
+        self._token_file = None if token_file is None else TokenFile(token_file, token)
         self.consumer = consumer
         self.answer_s = answer_s
         self.timeout_s, self._keys, self.clock = timeout_s, keys, clock
         self._preferred = 0
+        self._given_up_on: str | None = None
         self._has_answered = False
         self.warns = True
         self._has_warned = False
-        self._forget_keys()
-        call_after_fork(RetryPolicy._forget_keys, self)
+        self._dequeue_keys: PerProcess[list[DequeueKeys]] = PerProcess(list)
 
-    def _forget_keys(self) -> None:
-        """Discard the keys for dequeues. After a fork, the parent process still uses the old keys."""
-        self._dequeue_keys: list[DequeueKeys] = []
+    def with_token(self, headers: dict[str, str]) -> dict[str, str]:
+        """Return the headers with the token that is in `token_file` now. Without such a file, they stay as they are."""
+        if self._token_file is None:
+            return headers
+        return {**headers, _AUTHORIZATION: f"Bearer {self._token_file.read()}"}
+
+    def has_new_token(self, error: CqueueError, sent: dict[str, str]) -> bool:
+        """Whether `error` refuses the token in the headers `sent`, and `token_file` has another token by now."""
+        return error.code == INVALID_TOKEN and self.with_token(sent) != sent
 
     def take_over(self, keys: DequeueKeys) -> None:
         """Use a closed stream's keys for the next dequeue, so that the node releases jobs that never arrived."""
-        self._dequeue_keys.insert(0, keys)
+        self._dequeue_keys.get().insert(0, keys)
 
     def attempts(self, call: Request[T]) -> Attempts[T]:
         """Yield the sends and pauses of a request and its follow-ups; return the result. Raises like `Client.run`."""
@@ -268,7 +280,14 @@ class RetryPolicy:
         return result
 
     def in_order(self) -> Iterator[str]:
-        """Iterate over the nodes, starting with the preferred one. The node reached last becomes the preferred one."""
+        """Iterate over the nodes, starting with the preferred one. The node reached last becomes the preferred one.
+
+        If the previous call has given up on the preferred node, the next node starts. Otherwise calls with a short
+        `timeout_s` would never get past a node that hangs.
+        """
+        if self._given_up_on == self.preferred:
+            self.move_on()
+        self._given_up_on = None
         first = self._preferred
         for number in range(len(self.nodes)):
             self._preferred = (first + number) % len(self.nodes)
@@ -301,12 +320,12 @@ class RetryPolicy:
     def _attempts_of_one(self, call: Request[T]) -> Attempts[T]:
         if not call.leases or call.key is not None:
             return (yield from self._tries_in_session(call, None))
+        own = self._dequeue_keys.get()
         try:
             # Take the keys that have been unused longest, because they may have jobs to release.
-            keys = self._dequeue_keys.pop(0)
+            keys = own.pop(0)
         except IndexError:
             keys = DequeueKeys()
-        own = self._dequeue_keys
         try:
             return (yield from self._tries_in_session(call, keys))
         finally:
@@ -339,21 +358,24 @@ class RetryPolicy:
         while True:
             pauses_s: list[float] = []
             for node in self.in_order():
+                # Another token may name another caller, for whom the node would not recognize the idempotency key.
+                keeps_token = doubt is not None and KEY in headers
+                headers = headers if keeps_token else self.with_token(headers)
                 named = headers if keys is None else {**headers, HEADER: keys.next()}
                 reply = yield Send(node, call.method, call.target, named, call.body, self.answer_s + call.wait_s)
                 result = self._read(call, reply, node, keys)
                 if not isinstance(result, CqueueError):
                     return result
                 error: CqueueError = result
+                is_renewed = self.has_new_token(error, headers)
                 if isinstance(error, OutcomeUnknown):
                     doubt = error
-                    if not may_repeat:
-                        raise error
-                elif isinstance(error, Refused) or error.code == call.final_code:
+                elif not is_renewed and (isinstance(error, Refused) or error.code == call.final_code):
                     raise error
                 elif isinstance(reply, Response) and isinstance(error, Unavailable):
                     pauses_s.append(error.retry_after_s)
-                if self.is_over(until_s):
+                if (doubt and not may_repeat) or (is_renewed and keeps_token) or self.is_over(until_s):
+                    self._given_up_on = node
                     raise doubt or error
             self.warn(error, began_s + call.wait_s)
             self.move_on()

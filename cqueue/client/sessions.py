@@ -15,6 +15,8 @@ import time
 from collections import deque
 from typing import Final
 
+from cqueue.client.per_process import PerProcess
+
 KEY: Final = "Idempotency-Key"
 AWAITED: Final = "Idempotency-Awaited"
 
@@ -39,27 +41,27 @@ def unquoted(value: str) -> str:
 class Session:
     """A source of idempotency keys for one request at a time: a random name, and the number of the last request.
 
-    _process_id: the process that may use the session; a forked child starts new sessions.
+    _pool: the idle sessions of the process that has started this session.
     _idle_since_s: when the session became idle, on the wall clock, which keeps running while a process is frozen.
     """
 
-    __slots__ = ("_idle_since_s", "_name", "_number", "_process_id")
+    __slots__ = ("_idle_since_s", "_name", "_number", "_pool")
 
-    def __init__(self) -> None:
+    def __init__(self, pool: deque[Session]) -> None:
         self._name = os.urandom(16).hex()
         self._number = 0
-        self._process_id = os.getpid()
+        self._pool = pool
         self._idle_since_s = 0.0
 
     @classmethod
     def take(cls) -> Session:
         """Take the most recently used idle session, or create a session if no idle one is usable."""
+        pool = _idle.get()
         try:
-            session = _idle.pop()
+            session = pool.pop()
         except IndexError:
-            return cls()
-        is_usable = session._process_id == os.getpid() and abs(time.time() - session._idle_since_s) <= IDLE_S_MAX
-        return session if is_usable else cls()
+            return cls(pool)
+        return session if abs(time.time() - session._idle_since_s) <= IDLE_S_MAX else cls(pool)
 
     def next_headers(self) -> dict[str, str]:
         """Return the headers with a new idempotency key, which all attempts of one request must use."""
@@ -69,8 +71,8 @@ class Session:
     def give_back(self) -> None:
         """Let another request use the session. Call this only if no attempt with the last key will follow."""
         self._idle_since_s = time.time()
-        _idle.append(self)
+        self._pool.append(self)
 
 
-_idle: Final[deque[Session]] = deque(maxlen=IDLE_SESSIONS_MAX)
+_idle: Final[PerProcess[deque[Session]]] = PerProcess(lambda: deque(maxlen=IDLE_SESSIONS_MAX))
 """The idle sessions. Threads and signal handlers share them without a lock: `append` and `pop` are atomic."""

@@ -18,6 +18,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from msgspec.structs import replace
 
 from cqueue.client import jobs, retry
+from cqueue.client.connections import why_failed
 from cqueue.client.extras import require
 from cqueue.client.job_fields import Status
 from cqueue.client.job_reader import RawJob, jobs_of
@@ -43,8 +44,6 @@ from cqueue.client.values import encode
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
-
     from websockets.http11 import Response as Handshake
 
 # -- jobs that wait here ----------------------------------------------------------------------------
@@ -212,21 +211,17 @@ class StreamProtocol:
         self.policy = policy
         self.failure: Exception | None = None
         self._subscription = encode_fields({"credit": credit, **without_none({"consumer": policy.consumer}), **options})
-        self._lease = options.get("lease_seconds")
         self._has_credit = credit > 0
         self._queues: Any = {name: value for name, value in options.items() if name in {"queue", "queues"}}
         self._last_id = _SUBSCRIBE
         self.is_closed = False
-        self.reset()
-
-    def reset(self) -> None:
-        """Discard all state, which belongs to the parent process after a fork."""
-        self.jobs = WaitingJobs(self._lease, self.policy.clock)
+        self.jobs = WaitingJobs(options.get("lease_seconds"), policy.clock)
         self._keys = DequeueKeys()
         self.answers: dict[int, SendOutcome | None] = {}
         self._tries = 0
         self._until_s: float | None = None
         self._takes_awaited = False
+        self._headers = policy.headers
 
     @property
     def is_ready(self) -> bool:
@@ -247,14 +242,13 @@ class StreamProtocol:
             raise self.failure
         return NotSent("there is no connection just now")
 
-    def connect_options(self, tls: SSLContext | None) -> dict[str, Any]:
+    def connect_options(self, node: str) -> dict[str, Any]:
         """Return the arguments for `websockets`' `connect`, to open the next connection."""
-        uri = f"ws{self.policy.preferred.removeprefix('http')}/stream"
+        self._headers = self.policy.with_token(self.policy.headers)
         return {
-            "uri": uri,
-            "ssl": tls if uri.startswith("wss") else None,
+            "uri": f"ws{node.removeprefix('http')}/stream",
             "subprotocols": [_SUBPROTOCOL],
-            "additional_headers": {**self.policy.headers, HEADER: self._keys.next()},
+            "additional_headers": {**self._headers, HEADER: self._keys.next()},
             "compression": None,
             "proxy": None,
             "open_timeout": CONNECT_S_MAX,
@@ -297,24 +291,29 @@ class StreamProtocol:
         """Remove and return the outcome of the message with this id, which is `Lost` if no response has arrived."""
         return self.answers.pop(message) or Lost("no answer in time")
 
-    def connection_ended(self, error: Exception) -> None:
-        """Handle the error that ended a connection, or prevented it."""
+    def connection_ended(self, error: Exception) -> bool:
+        """Handle the error that ended a connection, or prevented it. Returns whether the node has failed to respond."""
         from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException  # noqa: PLC0415
 
+        if isinstance(error.__cause__, InvalidStatus):  # a redirect, which is not followed
+            error = error.__cause__
         if isinstance(error, ConnectionClosed) and error.rcvd is not None:
             code, reason = error.rcvd.code, error.rcvd.reason
-            if code in _REFUSED and code != _SILENT:
-                problem, _, detail = reason.partition(":")
-                self.failure = Refused(detail.strip() or reason, code=problem)
+            problem, _, detail = reason.partition(":")
+            refusal = Refused(detail.strip() or reason, code=problem)
+            if code in _REFUSED and code != _SILENT and not self.policy.has_new_token(refusal, self._headers):
+                self.failure = refusal
             self._drop_open_messages(f"the connection was closed ({code} {reason})")
         elif isinstance(error, InvalidStatus):
             answer = error.response
             headers = {name.lower(): value for name, value in answer.headers.raw_items()}
             self.handshake_refused(Response(answer.status_code, headers, bytes(answer.body or b"")))
         elif isinstance(error, OSError | WebSocketException):
-            self._failed(OutcomeUnknown(f"{self.policy.preferred}: {error}", code=retry.NO_ANSWER))
+            self._failed(OutcomeUnknown(f"{self.policy.preferred}: {why_failed(error)}", code=retry.NO_ANSWER))
+            return True
         else:
             self.failure = error  # callers that wait for jobs must see it
+        return False
 
     def handshake_refused(self, answer: Response) -> None:
         """Handle a handshake that got an HTTP response instead of an upgrade."""
@@ -421,7 +420,7 @@ class EventReader:
     def request(self) -> Send:
         """The request for the next connection."""
         self._rest = b""
-        headers = dict(self._policy.headers)
+        headers = self._policy.with_token(dict(self._policy.headers))
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
         node = self._policy.preferred

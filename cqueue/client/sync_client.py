@@ -5,19 +5,19 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from importlib import import_module
 from threading import Lock, local
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 
-from cqueue.client import batching
+from cqueue.client import batching, wire
 from cqueue.client.batching import Batches, is_enqueue
 from cqueue.client.blocking_http import Http
-from cqueue.client.connections import call_after_fork
 from cqueue.client.models import AnyPage, Event, Job, Outcome, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions
+from cqueue.client.per_process import PerProcess
 from cqueue.client.queries import JobFilter
 from cqueue.client.request import Request
 from cqueue.client.retry import Attempts, Lost, Pause, RetryPolicy, Send, SendOutcome
@@ -27,6 +27,8 @@ from cqueue.errors import CqueueError
 from cqueue.system.signals import wait_until
 
 if TYPE_CHECKING:
+    from socket import socket
+
     from websockets.sync.client import ClientConnection
 
 T = TypeVar("T")
@@ -57,9 +59,8 @@ class Batcher:
 
     def __init__(self, policy: RetryPolicy, send: Callable[[Send], SendOutcome]) -> None:
         self._policy, self._send = policy, send
-        self._batches = Batches(policy)
+        self._batches = PerProcess(lambda: Batches(policy))
         self._thread = _Thread()
-        call_after_fork(Batches.reset, self._batches)
 
     def run(self, request: Request[T]) -> T:
         """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
@@ -70,14 +71,15 @@ class Batcher:
             return drive(steps, self._send)
         thread.is_calling = True
         try:
-            is_alone = self._batches.begin()
+            batches = self._batches.get()
+            is_alone = batches.begin()
             try:
                 if is_alone or not batching.fits(request):
                     return drive(steps, self._send)
-                call = _Call(self._batches, self._send)
+                call = _Call(batches, self._send)
                 return drive(steps, call.send)
             finally:
-                self._batches.end(call)
+                batches.end(call)
         finally:
             thread.is_calling = False
 
@@ -131,35 +133,23 @@ class _Call(batching.Call):
 class Stream(StreamOperations):
     """A WebSocket on which a node pushes jobs. Open it with `with`, and iterate over it to receive the jobs.
 
-    Report on the jobs with methods such as `conclude_many`. One background thread keeps the connection open and
-    receives messages, and a second thread extends the leases of buffered jobs. The callers' threads wait on a
-    condition.
+    Report on the jobs with methods such as `conclude_many`. A forked process that uses the stream gets a connection
+    and jobs of its own.
     """
 
-    def __init__(self, protocol: StreamProtocol, http: Http) -> None:
+    def __init__(self, new_protocol: Callable[[], StreamProtocol], http: Http) -> None:
+        self._links = PerProcess(lambda: _Link(new_protocol(), http))
         # Before the threads start: two threads that import parts of websockets at the same time can deadlock.
         import_module("websockets.sync.client")
-        self._protocol, self._http = protocol, http
-        self._is_open = False
-        self._reset()
-        call_after_fork(Stream._reset, self)
-
-    def _reset(self) -> None:
-        """Reset to a state without connection and thread."""
-        self._protocol.reset()
-        self._changed = threading.Condition()
-        self._connection: ClientConnection | None = None
-        self._closing = threading.Event()
-        self._keeper: threading.Thread | None = None
+        self._is_opened = self._is_closed = False
 
     def run(self, call: Request[T]) -> T:
         """Send a request over the WebSocket, with retries, and return its result. Raises like `Client.run`."""
-        return drive(self._protocol.policy.attempts(call), self._send)
+        return self._link().run(call)
 
     def __enter__(self) -> Self:
-        self._is_open = True
-        with self._changed:
-            self._connect()
+        self._is_opened = True
+        self._link()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -169,18 +159,61 @@ class Stream(StreamOperations):
         return self
 
     def __next__(self) -> Job:
-        with self._changed:
-            self._connect()
-            wait_until(self._changed, lambda: self._protocol.is_ready)
-            job = self._protocol.next_job()
+        job = None if self._is_closed else self._link().next_job()
         if job is None:
             raise StopIteration
         return job
 
     def close(self) -> None:
         """Close the stream. Buffered jobs return to the queue; jobs that you took stay leased for `grace_seconds`."""
+        self._is_closed = True
+        self._links.get().close()
+
+    def _link(self) -> _Link:
+        """The link of this process, which is started unless the stream is closed."""
+        link = self._links.get()
+        if not self._is_closed:
+            if not self._is_opened:
+                raise RuntimeError("a stream is opened by a `with` statement")
+            link.start()
+        return link
+
+
+class _Link:
+    """The part of a `Stream` that belongs to one process: its connection, its threads, and its buffered jobs.
+
+    One background thread keeps the connection open and receives messages, and a second thread extends the leases of
+    buffered jobs. The callers' threads wait on a condition.
+    """
+
+    def __init__(self, protocol: StreamProtocol, http: Http) -> None:
+        self._protocol, self._http = protocol, http
+        self._changed = threading.Condition()
+        self._connection: ClientConnection | None = None
+        self._closing = threading.Event()
+        self._keeper: threading.Thread | None = None
+
+    def start(self) -> None:
+        """Start the background threads unless they exist."""
         with self._changed:
-            self._is_open = False
+            if self._keeper is None:
+                self._keeper = threading.Thread(target=self._keep, name="cqueue-stream", daemon=True)
+                self._keeper.start()
+                threading.Thread(target=self._keep_leases, name="cqueue-stream-leases", daemon=True).start()
+
+    def run(self, call: Request[T]) -> T:
+        """See `Stream.run`."""
+        return drive(self._protocol.policy.attempts(call), self._send)
+
+    def next_job(self) -> Job | None:
+        """Wait for the next job. Returns None if the stream is closed."""
+        with self._changed:
+            wait_until(self._changed, lambda: self._protocol.is_ready)
+            return self._protocol.next_job()
+
+    def close(self) -> None:
+        """See `Stream.close`."""
+        with self._changed:
             self._protocol.is_closed = True
             self._closing.set()
             self._changed.notify_all()
@@ -190,21 +223,10 @@ class Stream(StreamOperations):
         if self._keeper is not None:
             self._keeper.join()
 
-    def _connect(self) -> None:
-        """Start the background threads unless they exist. That is needed on entering `with`, and after a fork."""
-        if self._keeper is not None or self._closing.is_set():
-            return
-        if not self._is_open:
-            raise RuntimeError("a stream is opened by a `with` statement")
-        self._keeper = threading.Thread(target=self._keep, name="cqueue-stream", daemon=True)
-        self._keeper.start()
-        threading.Thread(target=self._keep_leases, name="cqueue-stream-leases", daemon=True).start()
-
     def _send(self, send: Send) -> SendOutcome:
         from websockets.exceptions import ConnectionClosed  # noqa: PLC0415
 
         with self._changed:
-            self._connect()
             connection = self._connection
             if connection is None:
                 return self._protocol.not_connected()
@@ -259,9 +281,18 @@ class Stream(StreamOperations):
     def _receive(self) -> None:
         from websockets.sync.client import connect  # noqa: PLC0415
 
-        protocol = self._protocol
+        protocol, connector, peer = self._protocol, self._http.connector, None
+        node = protocol.policy.preferred
         try:
-            with connect(**protocol.connect_options(self._http.tls())) as connection:
+            address = wire.address_of(node)
+            options = protocol.connect_options(node) | connector.tls_options(address)
+            with ExitStack() as opened:
+
+                def shake_hands(plain: socket) -> ClientConnection:
+                    plain.settimeout(None)  # websockets has its own time limits
+                    return cast("ClientConnection", opened.enter_context(connect(sock=plain, **options)))
+
+                connection, peer = connector.connect(address, shake_hands)
                 connection.send(protocol.subscription(connection.response))
                 with self._changed:
                     self._connection = connection
@@ -274,7 +305,8 @@ class Stream(StreamOperations):
                         self._changed.notify_all()
         except Exception as error:  # noqa: BLE001 - `connection_ended` classifies the error
             with self._changed:
-                protocol.connection_ended(error)
+                if protocol.connection_ended(error) and peer is not None:
+                    connector.note_failure(peer)
 
 
 class Client(Base):
@@ -341,7 +373,7 @@ class Client(Base):
 
         `credit` is how many unsettled jobs the stream may hold at once. With 0, the node pushes no jobs.
         """
-        return Stream(StreamProtocol(self._policy, credit, wanted), self._http)
+        return Stream(lambda: StreamProtocol(self._policy, credit, wanted), self._http)
 
 
 def _pages(read: Callable[[str | None], AnyPage]) -> Iterator[AnyPage]:

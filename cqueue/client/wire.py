@@ -21,6 +21,7 @@ IDLE_S_MAX: Final = 30.0
 HEAD_BYTES_MAX: Final = 1024 * 1024
 """The limit for the headers of a response. A server that sends more is not a cqueue node."""
 CLOSED: Final = "the connection was closed"
+INHERITED: Final = "the connection was opened by another process"
 SILENT: Final = "timed out"
 PIECE_BYTES: Final = 65_536
 """How many bytes are read or written at a time. A request's timeout applies to each such piece."""

@@ -7,7 +7,7 @@ import select
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -83,8 +83,9 @@ def is_readable(descriptor: int) -> bool:
     has ever read the request.
 
     Windows has no `poll`, and Unix has no `select` for descriptors above 1023. Source: Python, `select`.
+    eventlet removes `poll`, and its own `select` has no such limit.
     """
-    if sys.platform == "win32":
+    if sys.platform == "win32" or not hasattr(select, "poll"):
         return bool(select.select([descriptor], [], [], 0)[0])
     watch = select.poll()
     watch.register(descriptor, select.POLLIN)
@@ -98,22 +99,22 @@ def text_of(error: ConnectionError) -> str | None:
     return os.strerror(error.errno) if error.errno else None
 
 
-def in_order_to_try(addresses: list[str]) -> list[str]:
-    """The IP addresses of a node, in the order in which a client tries them.
+def error_of(number: int) -> OSError:
+    """The exception for the number in a socket's `SO_ERROR`. On Windows, `strerror` knows no errors of sockets."""
+    if sys.platform == "win32":
+        import ctypes  # noqa: PLC0415 - only needed when a connection fails
+
+        return ctypes.WinError(number)
+    return OSError(number, os.strerror(number))
+
+
+def is_tried_first(ip_address: str) -> bool:
+    """Whether a client tries this IP address before the others of its name.
 
     `localhost` is ::1 first, and a node listens on 127.0.0.1 by default. Windows repeats a refused attempt before it
-    gives up, which would delay each new connection. So Windows tries 127.0.0.1 first.
+    gives up, which would delay the first connection of each client. So Windows tries 127.0.0.1 first.
     """
-    return sorted(addresses, key=_LOOPBACK.__ne__) if sys.platform == "win32" else addresses
-
-
-def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Open a TCP connection like `socket.create_connection`. On Windows, `localhost` tries 127.0.0.1 before ::1."""
-    if sys.platform == "win32" and host == "localhost":
-        with suppress(OSError):
-            return socket.create_connection((_LOOPBACK, port), timeout_s)
-        host = "::1"
-    return socket.create_connection((host, port), timeout_s)
+    return sys.platform == "win32" and ip_address == _LOOPBACK
 
 
 # -- Unix sockets ----------------------------------------------------------------------------------

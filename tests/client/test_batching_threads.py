@@ -48,7 +48,7 @@ def wait_for_batch(client: Client, count: int) -> None:
     """Return when `count` calls are in the open batch."""
     assert client._batcher is not None
     until_s = time.monotonic() + DEADLINE_S
-    while (batch := client._batcher._batches._open) is None or len(batch.calls) < count:
+    while (batch := client._batcher._batches.get()._open) is None or len(batch.calls) < count:
         assert time.monotonic() < until_s
         time.sleep(0.001)
 

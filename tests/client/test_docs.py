@@ -10,7 +10,7 @@ import pytest
 
 import cqueue
 from cqueue.addresses import NODE_VARIABLE
-from cqueue.client import batching, blocking_http, retry, wire
+from cqueue.client import batching, blocking_http, connections, retry, wire
 from cqueue.core import limits
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
 from tests.cluster.fixtures import StartNode
@@ -57,6 +57,7 @@ def test_documented_defaults_and_limits_are_correct() -> None:
             (settings, f"| `answer_s` | {retry.ANSWER_S_DEFAULT:g} |"),
             (settings, f"`{NODE_VARIABLE}`", f"`{retry.NODE_DEFAULT}`"),
             ("client.md#connections", blocking_http.CONNECTIONS_MAX, wire.IDLE_S_MAX),
+            ("client.md#connections", f"{connections.NEXT_ADDRESS_S * 1000:g} ms"),
             (combined, "`enqueue`", batching.CALLS_MAX),
             (combined, "bytes", batching.JOB_BYTES_MAX),
         ]

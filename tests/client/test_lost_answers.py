@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from cqueue import Client, Job
-from cqueue.client import blocking_http, jobs
+from cqueue.client import blocking_http, jobs, per_process
 from cqueue.client.retry import Response
 from cqueue.testing import LocalQueue
 from tests.client.test_retry import Drive
@@ -61,11 +62,11 @@ def dequeue_keys(drive: Drive) -> list[list[str]]:
     return [sent.headers["Dequeue-Key"].split(".") for sent in drive.sent]
 
 
-def test_a_forked_process_does_not_return_the_jobs_of_its_parent() -> None:
+def test_a_forked_process_does_not_return_the_jobs_of_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its dequeues have another name."""
     drive = Drive("a")
     drive.run(jobs.dequeue(), [Response(204, {"x-cqueue-index": "7"}, b"")])
-    drive.policy._forget_keys()
+    monkeypatch.setattr(per_process, "os", SimpleNamespace(getpid=lambda: 0))
     drive.run(jobs.dequeue(), [Response(204, {}, b"")])
 
     [first, second] = dequeue_keys(drive)

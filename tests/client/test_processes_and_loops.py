@@ -16,15 +16,18 @@ from cqueue import AsyncClient
 from cqueue.testing import LocalQueue
 
 FORKS = """
-import os, sys
+import ctypes, os, sys
 from contextlib import closing
 from itertools import islice
 from cqueue import Client
 
+# uWSGI calls the C function, so that the hooks of `os.register_at_fork` do not run.
+fork = os.fork if sys.argv[2] == "python" else ctypes.PyDLL(None).fork
+
 def in_children(count, work):
     pids = []
     for number in range(count):
-        pid = os.fork()
+        pid = fork()
         if not pid:
             try:
                 work(number)
@@ -79,9 +82,46 @@ with closing(client.events(after="0.0")) as events:
     work(0)
 """
 
+KEYS = """
+client.enqueue_many([{"queue": "held"}] * 2)
+client.enqueue()
+held = client.dequeue(queue="held")
+in_children(1, lambda number: client.dequeue(queue="held"))
+# With the parent's dequeue keys, the child's job would count as lost on its way, and be handed out again.
+assert client.dequeue(queue="held") is None
+# With the parent's session, the children would send the same idempotency key.
+in_children(3, lambda number: client.enqueue("same", queue="new"))
+assert len(list(client.iter_jobs(queue="new"))) == 3
+"""
+
+ASYNCIO = """
+import asyncio
+from cqueue import AsyncClient
+
+client, loop = AsyncClient(sys.argv[1], answer_s=5, timeout_s=10), asyncio.new_event_loop()
+stream, events = client.stream(credit=0), client.events(after="0.0")
+
+async def use():
+    for enqueue in (client.enqueue, stream.enqueue):
+        added = await enqueue(os.getpid())
+        assert (await client.get(added.id)).payload == os.getpid()
+    await anext(events)
+
+async def use_and_close():
+    await use()
+    await stream.close()
+    await events.aclose()
+    await client.close()
+
+loop.run_until_complete(stream.__aenter__())
+loop.run_until_complete(use())
+in_children(2, lambda number: asyncio.run(use_and_close()))
+loop.run_until_complete(use_and_close())
+"""
+
 BATCHES = """
 import signal, threading
-batches = client._batcher._batches
+batches = client._batcher._batches.get()
 
 def work(number):
     signal.alarm(20)
@@ -96,11 +136,18 @@ assert client.stats().total == 15
 """
 
 
-@pytest.mark.parametrize("program", [CALLS, STREAMS, EVENTS, BATCHES], ids=["calls", "streams", "events", "batches"])
-def test_forked_processes_get_their_own_responses(cqueue_queue: LocalQueue, program: str) -> None:
-    """A client used before the fork works in the parent and in each child."""
+PROGRAMS = {"calls": CALLS, "streams": STREAMS, "events": EVENTS, "keys": KEYS, "asyncio": ASYNCIO, "batches": BATCHES}
+
+
+@pytest.mark.parametrize(
+    ("program", "fork"),
+    # Without its hooks, Python itself cannot safely start threads in the fork of a process that has threads.
+    [(name, "python" if name == "streams" else "c") for name in PROGRAMS],
+)
+def test_forked_processes_get_their_own_responses(cqueue_queue: LocalQueue, program: str, fork: str) -> None:
+    """A client used before the fork works in the parent and in each child, also if Python's hooks have not run."""
     done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", FORKS + program, cqueue_queue.address],
+        [sys.executable, "-W", "ignore", "-c", FORKS + PROGRAMS[program], cqueue_queue.address, fork],
         capture_output=True,
         text=True,
         check=False,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable
 from datetime import timedelta
 from types import SimpleNamespace
@@ -11,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.client import jobs, sessions
+from cqueue.client import jobs, per_process, sessions
 from cqueue.client.request import Request
 from cqueue.client.retry import Attempts, Lost, NotSent, Pause, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.streams import StreamProtocol
@@ -68,7 +67,7 @@ class Drive:
 @pytest.fixture
 def still_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     """The process has no idle sessions at first, and their clock stands still."""
-    monkeypatch.setattr(sessions, "_idle", [])
+    monkeypatch.setattr(sessions, "_idle", per_process.PerProcess(list))
     monkeypatch.setattr(sessions, "time", SimpleNamespace(time=lambda: 0.0))
 
 
@@ -77,7 +76,7 @@ def test_a_forked_process_gets_a_new_session(monkeypatch: pytest.MonkeyPatch) ->
     """Its parent may use the old one."""
     drive = Drive("a")
     drive.run(jobs.enqueue(), [ADDED])
-    monkeypatch.setattr(sessions, "os", SimpleNamespace(getpid=lambda: 0, urandom=os.urandom))
+    monkeypatch.setattr(per_process, "os", SimpleNamespace(getpid=lambda: 0))
     drive.run(jobs.enqueue(), [ADDED])
     assert len({(key or "").partition(".")[0] for key in drive.keys}) == 2
 

@@ -162,15 +162,15 @@ def test_a_release_that_is_cancelled_is_left_to_the_end_of_the_stream(monkeypatc
     job: Any = SimpleNamespace(id=1, lease_token=2)
 
     async def main() -> None:
-        stream = AsyncClient("localhost:1").stream()
-        monkeypatch.setattr(stream, "_release", lambda _request: asyncio.sleep(60))
-        stream._protocol.jobs.dropped = [job]
-        release = asyncio.create_task(stream._release_dropped())
+        link = AsyncClient("localhost:1").stream()._links.get()
+        monkeypatch.setattr(link, "_release", lambda _request: asyncio.sleep(60))
+        link._protocol.jobs.dropped = [job]
+        release = asyncio.create_task(link._release_dropped())
         await asyncio.sleep(0)
-        assert stream._protocol.jobs.dropped == []
+        assert link._protocol.jobs.dropped == []
         release.cancel()
         await asyncio.wait([release])
-        assert stream._protocol.jobs.dropped == [job]
+        assert link._protocol.jobs.dropped == [job]
 
     asyncio.run(main())
 

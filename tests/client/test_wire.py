@@ -15,7 +15,7 @@ import pytest
 
 from cqueue import Client
 from cqueue.client import async_http, blocking_http, wire
-from cqueue.client.connections import Tls
+from cqueue.client.credentials import Tls
 from cqueue.client.retry import Lost, Response, Send, SendOutcome
 from cqueue.testing import LocalQueue
 
