@@ -54,7 +54,7 @@ __all__ = [
     "context",
 ]
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 _NAMES = {
     "cqueue.client.async_client": ("AsyncClient",),

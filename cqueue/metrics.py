@@ -103,7 +103,12 @@ METRICS: Final[dict[str, Metric]] = {
         known=(("idempotency_key",), ("unique_key",)),
     ),
     "cqueue_job_wait_seconds": _of_jobs("Time from when a job is ready until it is first handed out."),
-    "cqueue_job_run_seconds": _of_jobs("Time from a job's last hand-out to its conclusion."),
+    "cqueue_job_run_seconds": _of_jobs(
+        "Run time of concluded jobs: as their consumer reported it, or else the time since the last hand-out."
+    ),
+    "cqueue_job_consumer_wait_seconds": _of_jobs(
+        "Time that concluded jobs were held without running, if their consumer reported the run time."
+    ),
     "cqueue_consumers_waiting": Metric(
         "gauge", "Consumers that wait for a job.", ("transport",), known=(("http",), ("websocket",))
     ),

@@ -122,15 +122,17 @@ def conclude(
     *,
     result: Any = UNSET,
     enqueue: Iterable[NewJob] = (),
+    run_seconds: Seconds | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
     """Mark a job as done, and store `result`, which may be any JSON value, with the job.
 
     `enqueue` lists up to 1,000 new jobs, which are added if, and only if, this call concludes the job.
+    `run_seconds` tells the statistics how long the work took; the rest of the time since the dequeue counts as waiting.
     """
     fields = ({} if result is UNSET else {"result": result}) | _brought(enqueue)
-    return _settle(job, "conclude", fields, lease_token, key)
+    return _settle(job, "conclude", fields | _ran(run_seconds), lease_token, key)
 
 
 def conclude_many(jobs: Iterable[WhichJob | Settled], *, key: str | None = None) -> Request[list[Outcome]]:
@@ -144,6 +146,7 @@ def fail(
     error: str | None = None,
     retryable: bool | None = None,
     retry_in_seconds: Seconds | None = None,
+    run_seconds: Seconds | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -152,9 +155,10 @@ def fail(
     error: the error text, which is stored with the attempt.
     retryable: with False, the job becomes DEAD at once.
     retry_in_seconds: the delay before the retry, instead of the job's backoff.
+    run_seconds: how long the work took, as in `conclude`.
     """
     fields = without_none({"error": error, "retryable": retryable, "retry_in_seconds": retry_in_seconds})
-    return _settle(job, "fail", fields, lease_token, key)
+    return _settle(job, "fail", fields | _ran(run_seconds), lease_token, key)
 
 
 def fail_many(
@@ -179,6 +183,7 @@ def release(
     enqueue: Iterable[NewJob] = (),
     children: str | None = None,
     offset: int | None = None,
+    run_seconds: Seconds | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -192,9 +197,10 @@ def release(
     enqueue: up to 1,000 new jobs to add with the release.
     children: a step name. The new jobs become children under this step, and the job waits until they have all ended.
     offset: how many children of that step earlier `progress` calls have added.
+    run_seconds: how long the work took, as in `conclude`.
     """
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
-    return _settle(job, "release", fields | _brought(enqueue, children, offset), lease_token, key)
+    return _settle(job, "release", fields | _brought(enqueue, children, offset) | _ran(run_seconds), lease_token, key)
 
 
 def release_many(
@@ -280,6 +286,10 @@ def _reported(
 ) -> dict[str, Any]:
     named = [{"name": name, "value": value} for name, value in steps.items()] if steps else None
     return without_none({"percent": percent, "note": note, "log": log, "steps": named})
+
+
+def _ran(run_seconds: Seconds | None) -> dict[str, Any]:
+    return without_none({"run_seconds": run_seconds})
 
 
 def _brought(jobs: Iterable[NewJob], children: str | None = None, offset: int | None = None) -> dict[str, Any]:

@@ -122,6 +122,8 @@ class Settled(TypedDict, total=False):
     """The token from the dequeue, which proves that the caller holds the job."""
     result: Any
     """For `conclude`: the job's result, as any JSON value."""
+    run_seconds: Seconds
+    """For `conclude`, `fail` and `release`: how long the work on the job took, for the statistics."""
     error: str
     """For `fail`: what went wrong."""
     retryable: bool

@@ -26,19 +26,20 @@ S = TypeVar("S", bound=Struct)
 
 LEVEL_FIRST: Final = 1
 """The level of a new cluster, which every version can read."""
-LEVEL: Final = 6
+LEVEL: Final = 7
 """The highest level that this version can read."""
 V0_3: Final = 3
 V0_4: Final = 4
 V0_5: Final = 5
 V0_6: Final = 6
+V0_7: Final = 7
 """The feature levels of the versions that changed how log entries are applied; see `State.rules`."""
 
 _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
     **dict.fromkeys((ops.Enqueue, ops.Conclude, ops.Fail, ops.Release, ops.Extend), (1, 1, 1, 1)),
     **dict.fromkeys((ops.Progress, ops.Cancel, ops.Redrive, DropQueue), (1, 1, 1, 1)),
-    ops.Conclusion: (3, 3, 3, 3),
-    ops.FailedAttempt: (5, 5, 5, 5),
+    ops.Conclusion: (4, 4, 4, 4),  # `run_ms` needs no level, because lower levels ignore it
+    ops.FailedAttempt: (6, 6, 6, 6),
     ops.Extension: (3, 3, 3, 3),
     ops.Held: (2, 2, 2, 3),
     SetBounds: (2, 2, 2, 3),
@@ -85,6 +86,8 @@ def level_of(operation: ops.Operation) -> int:
         operation = operation.operation
     if isinstance(operation, ops.Spawn):
         return V0_6
+    if isinstance(operation, ops.Outage):
+        return V0_7
     parts: list[object] = []
     if isinstance(operation, ops.Enqueue | ops.SetSchedule):
         news = operation.jobs if isinstance(operation, ops.Enqueue) else [operation.settings.job]
@@ -189,6 +192,8 @@ def _job(new: ops.NewJob) -> tuple[Any, ...]:
 
 def _first_fields(part: Struct) -> tuple[Any, ...]:
     values, count = astuple(part), _FIRST.get(type(part))
+    if isinstance(part, ops.Conclusion | ops.FailedAttempt):
+        return values[:-1]  # A worker repeats its report without `run_ms` if an older node refuses that field.
     if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
         return values[:count]
     added = _ADDED_BY_6.get(type(part))

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from cqueue.core import expiry
 from cqueue.core.expiry import expire_in, set_deadline
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import size
 from cqueue.core.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
 from cqueue.core.queues import Finished, Queue
@@ -137,6 +137,7 @@ RULES_OF: Final[dict[int, dict[JobChange, Rule]]] = {
     V0_4: _RULES_0_4,
     V0_5: RULES,
     V0_6: RULES,
+    V0_7: RULES,
 }
 """The table of changes and their effects for each feature level that `State.rules` can have."""
 

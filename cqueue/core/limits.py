@@ -127,6 +127,8 @@ CONSUMERS_MAX = 2_000
 CONSUMERS_NEW_MAX = 200
 """How many pairs of consumer and queue may exceed `CONSUMERS_MAX` until the excess is forgotten, once a minute."""
 
+GRACE_MS_MAX = 30_000
+"""The longest time that holders get to renew their leases after an outage."""
 LEASE_MS_DEFAULT = 300_000
 LEASE_MS_MIN = 1_000
 LEASE_MS_MAX = 86_400_000

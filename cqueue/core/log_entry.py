@@ -28,10 +28,10 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.operations import Operation
 
-RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6)
+RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7)
 """The feature level that introduced each entry format, from format 1 on. Older versions cannot read the format."""
 FORMAT: Final = len(RULES)
 """The newest format."""

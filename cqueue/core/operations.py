@@ -150,6 +150,17 @@ class SetBounds(Struct, array_like=True, frozen=True, tag=14):
     memory_bytes: Amount = 0
 
 
+class Outage(Struct, array_like=True, frozen=True, tag=27):
+    """The leader reports that the cluster served no requests for `length_ms`, up to the log time `ended_ms`.
+
+    The operation is alone in its entry, and takes effect before the timers that are due; see `cqueue.core.outages`.
+    Answer: `Accepted`.
+    """
+
+    ended_ms: Amount
+    length_ms: Amount
+
+
 # -- enqueue and dequeue ---------------------------------------------------------------------------
 
 
@@ -221,11 +232,16 @@ class Dequeue(Struct, array_like=True, frozen=True, tag=2):
 
 
 class Conclusion(Struct, array_like=True, frozen=True, gc=False):
-    """One job to conclude, with its `result` (JSON text)."""
+    """One job to conclude, with its `result` (JSON text).
+
+    run_ms: how long the handler ran under this lease, for the statistics; None: since the hand-out. Feature levels
+    below 7 ignore it.
+    """
 
     id: int
     lease_token: int | None = None
     result: bytes | None = None
+    run_ms: Amount | None = None
 
 
 class Conclude(Struct, array_like=True, frozen=True, tag=3):
@@ -235,13 +251,17 @@ class Conclude(Struct, array_like=True, frozen=True, tag=3):
 
 
 class FailedAttempt(Struct, array_like=True, frozen=True, gc=False):
-    """The report of one failed attempt. `retry_in_ms` is the delay before the retry; with None, the backoff decides."""
+    """The report of one failed attempt.
+
+    retry_in_ms: the delay before the retry; with None, the backoff decides. run_ms: see `Conclusion`.
+    """
 
     id: int
     lease_token: int | None = None
     error: str | None = None
     retryable: bool = True
     retry_in_ms: Amount | None = None
+    run_ms: Amount | None = None
 
 
 class Fail(Struct, array_like=True, frozen=True, tag=5):
@@ -591,4 +611,4 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
         return 1 + len(getattr(operation, "ids", ()) or getattr(operation, "jobs", ()))
 
 
-Operation = ClientOperation | NotePush | SetBounds | Plan | Idempotent
+Operation = ClientOperation | NotePush | SetBounds | Outage | Plan | Idempotent

@@ -23,6 +23,7 @@ from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, size
 from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, WAITING, Details, GroupKeys, Job
+from cqueue.core.outages import Grace
 from cqueue.core.queue_limits import plan_key_refill, plan_refill
 from cqueue.core.queues import Queue, QueueRecord
 from cqueue.core.relations import Ended, Taken
@@ -83,6 +84,7 @@ class Snapshot(Struct, array_like=True):
     clients: list[ClientSession] = []
     memory_bytes: int = 0
     sweeps: list[Sweep] = []
+    grace: Grace = msgspec.field(default_factory=Grace)
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -117,6 +119,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         keys.dump_sessions(),
         state.memory_bytes,
         list(state.children.sweeps),
+        state.grace,
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -177,7 +180,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state.index, state.now_ms = snapshot.applied_index, snapshot.now_ms
     state.next_id, state.next_token = snapshot.next_id, snapshot.next_token
     state.max_jobs, state.max_bytes, state.memory_bytes = snapshot.max_jobs, snapshot.max_bytes, snapshot.memory_bytes
-    state.rules = snapshot.rules
+    state.rules, state.grace = snapshot.rules, snapshot.grace
     state.statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)

@@ -20,6 +20,7 @@ from cqueue.core.figures import MINUTE_MS
 from cqueue.core.id_ranges import token_at
 from cqueue.core.job_history import CHANGE_BYTES, Usage, add_change, change_of
 from cqueue.core.jobs import ChangeEvent, Job
+from cqueue.core.outages import Grace
 from cqueue.core.queues import Queue
 from cqueue.core.relations import DeadDebounced, Dependencies, OrderKeys, UniqueKeys
 from cqueue.core.results import Refusal
@@ -54,6 +55,7 @@ class State:
         deletable_bytes: memory of the jobs in `Queue.finished` and `Queue.spared`; it decides nothing.
         max_jobs, max_bytes: limits of the cluster. memory_bytes: see `operations.SetBounds`.
         due: when leases end and SCHEDULED jobs become ready.
+        grace: the time that holders get to renew their leases after an outage.
         expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
             queue.
         retention: when to check the finished jobs of a queue.
@@ -71,6 +73,7 @@ class State:
         ready_now: what it made ready.
         finished_now: ids of jobs that finished, were purged unfinished, or became dead letters.
         gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
+        ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
         looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
     """
 
@@ -98,6 +101,7 @@ class State:
     deliveries: Deliveries = field(default_factory=Deliveries)
     type_names: dict[str, str] = field(default_factory=dict)
     due: TimerWheel[int] = field(default_factory=TimerWheel)
+    grace: Grace = field(default_factory=Grace)
     expiries: TimerWheel[int] = field(default_factory=TimerWheel)
     queue_expiries: TimerWheel[str] = field(default_factory=TimerWheel)
     retention: TimerWheel[str] = field(default_factory=TimerWheel)
@@ -113,6 +117,7 @@ class State:
     ready_now: set[Ready] = field(default_factory=set)
     finished_now: list[int] = field(default_factory=list)
     gone_now: dict[int, Job] = field(default_factory=dict)
+    ran_now: dict[int, int] = field(default_factory=dict)
     looked_now: int = 0
     notified_now: int = 0
 
@@ -138,6 +143,8 @@ class State:
             self.finished_now = []
         if self.gone_now:
             self.gone_now = {}
+        if self.ran_now:
+            self.ran_now = {}
 
     def _turn_minutes(self, minutes: int) -> None:
         minute = self.now_ms // MINUTE_MS

@@ -27,14 +27,14 @@ from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
 from cqueue.core.handlers.queue_settings import drop_limit, drop_queue, note_push, set_bounds, set_limit, set_queue
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
-from cqueue.core.handlers.settle import conclude_each, expire_lease, reaches_all, settle
+from cqueue.core.handlers.settle import conclude_each, reaches_all, run_out, settle
 from cqueue.core.idempotency import IdempotencyStore
 from cqueue.core.job_changes import change_rules
 from cqueue.core.jobs import IN_PROGRESS, SCHEDULED
 from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.queries import Query
 from cqueue.core.queue_limits import refill, refresh_key, update_limit
-from cqueue.core.results import Result
+from cqueue.core.results import Accepted, Result
 from cqueue.core.schedules import Outcome
 from cqueue.core.state import State
 from cqueue.core.structures.containers import NEVER_MS
@@ -81,6 +81,7 @@ _HANDLERS: Final[dict[type, Callable[[State, Any], Result]]] = {
     DropLimit: drop_limit,
     NotePush: note_push,
     SetBounds: set_bounds,
+    ops.Outage: lambda _state, _outage: Accepted(),  # `apply` has begun the grace period
     ops.Scoped: _scoped,
     ops.SetSchedule: set_schedule,
     ops.ChangeSchedule: change_schedule,
@@ -192,6 +193,8 @@ class StateMachine:
         state, rules = self.state, log_entry.RULES[data[0] - 1]
         if rules != state.rules:
             change_rules(state, rules)
+        if operations and type(operations[0]) is ops.Outage:
+            state.grace.begin(operations[0], state.now_ms)
         state.begin(index, stamp_ms)
         if state.rules >= V0_6:
             retention.make_room(state, 0, only_concluded=True)  # Results may have exceeded the limit.
@@ -266,7 +269,7 @@ def run_due(state: State) -> None:
     for job_id in state.due.take_due(now_ms, count_max):
         job = state.jobs[job_id]
         if job.status == IN_PROGRESS:
-            expire_lease(state, job)
+            run_out(state, job)
         elif job.status == SCHEDULED:  # an older job with its order key may just have made it BLOCKED
             requeue(state, job, "become_due")
     for job_id in state.expiries.take_due(now_ms, count_max):

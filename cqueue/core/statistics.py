@@ -410,15 +410,17 @@ class Statistics:
 
     Attributes:
         history, failures, consumers: without the jobs in `_concluded`; call `count` before reading them.
+        runs_ms: {job id: how long its handler ran}, as reported with conclusions and failures that are not counted yet.
         _concluded: concluded jobs that are not counted yet.
     """
 
-    __slots__ = ("_concluded", "consumers", "failures", "history")
+    __slots__ = ("_concluded", "consumers", "failures", "history", "runs_ms")
 
     def __init__(self, minute: int) -> None:
         self.history = History(minute)
         self.failures = Failures()
         self.consumers = Consumers([])
+        self.runs_ms: dict[int, int] = {}
         self._concluded: list[Job] = []
 
     def turn(self, minute: int, queues: dict[str, Queue], now_ms: int) -> None:
@@ -471,11 +473,12 @@ class Statistics:
 
     def failed(self, job: Job, event: Event, error: str | None, now_ms: int, *, has_share: bool) -> None:
         """Record an attempt that has just failed, in the history, the failure groups and the consumer's record."""
+        begun_ms = now_ms - run_ms_of(job, now_ms, self.runs_ms.pop(job.id, None))
         self.count()
         figures = self.history.now(job.queue, job.type)
         figures.failed += 1
         figures.dead += job.status == DEAD
-        add_time(figures.waits, job.started_ms - _ready_ms(job), 1)
+        add_time(figures.waits, begun_ms - _ready_ms(job), 1)
         self.failures.add(job, error, now_ms, has_share=has_share)
         consumer = self.consumers.of(job.queue, job.consumer)
         consumer.failed += 1
@@ -513,9 +516,12 @@ class Statistics:
             if at >= end:
                 break
             job = jobs[at - start]
-            add_time(figures.waits, job.started_ms - _ready_ms(job), step)
-            add_time(figures.runs, job.finished_ms - job.started_ms, step)
+            run_ms = run_ms_of(job, job.finished_ms, self.runs_ms.get(job.id))
+            add_time(figures.waits, job.finished_ms - run_ms - _ready_ms(job), step)
+            add_time(figures.runs, run_ms, step)
             at += 1
+        for job in jobs if self.runs_ms else ():
+            self.runs_ms.pop(job.id, None)
 
     def _count_leases(self, queue: str, name: str | None, jobs: list[Job]) -> None:
         """Count concluded jobs that a consumer got at the same time."""
@@ -542,6 +548,12 @@ class Statistics:
         statistics.failures = Failures.load(record.failures)
         statistics.consumers = Consumers(record.consumers)
         return statistics
+
+
+def run_ms_of(job: Job, ended_ms: int, reported_ms: int | None) -> int:
+    """The run time of an attempt: as its consumer reported, but at most the time since the hand-out."""
+    held_ms = ended_ms - job.started_ms
+    return held_ms if reported_ms is None else min(reported_ms, held_ms)
 
 
 def _ready_ms(job: Job) -> int:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.children import groups_of
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
@@ -323,6 +323,10 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
     ids = [job.id for job in jobs]
     for end_ms, ending in grouped([job.due_ms for job in jobs], ids):
         state.due.discard_all(end_ms, ending)
+    if state.grace.allowed_ms:
+        for job_id in ids:
+            state.grace.allowed_ms.pop(job_id, None)
+    note_runs(state, items)
     are_alike = _set_concluded(state, jobs, items)
     state.live -= len(jobs)
     state.deletable_bytes += memory_of(jobs)
@@ -343,6 +347,15 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
                 if job.group_keys is not None:
                     queue_limits.release(state, queue, job.group_keys)
         retention.keep_newest(state, queue, len(concluded))
+
+
+def note_runs(state: State, items: list[Conclusion]) -> None:
+    """Pass on the run times that consumers report for jobs which are about to be concluded."""
+    runs_ms = {item.id: item.run_ms for item in items if item.run_ms is not None}
+    if runs_ms and state.rules >= V0_7:
+        state.ran_now.update(runs_ms)
+        if state.statistics is not None:
+            state.statistics.runs_ms.update(runs_ms)
 
 
 def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bool:
@@ -442,6 +455,7 @@ def _move(state: State, job: Job, event: Event) -> Queue:
 
 def _release_limits(state: State, queue: Queue, job: Job) -> None:
     """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
+    state.grace.allowed_ms.pop(job.id, None)
     if job.details is not None and job.details.unique is not None:
         state.uniques.end_lease(job, job.details.unique)
     if job.group_keys is not None:

@@ -62,6 +62,7 @@ class LogReplication(Histories):
     _acknowledged: (term, index) up to which this node has acknowledged that term's log since it started.
     _quorum: (term, index) up to which both this follower and its leader hold the log, if the two are a majority.
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
+    _served_ms: the log time from which a new leader would count an outage; see `cqueue.raft.outages`.
     _proposer: the follower that proposed an entry last. It is sent entries first, because its clients wait for them.
     """
 
@@ -75,6 +76,7 @@ class LogReplication(Histories):
     _recovering: dict[Peer, int]
     _acknowledged = (0, 0)
     _quorum = (0, 0)
+    _served_ms = 0
     _proposer: Peer | None = None
     _is_synced_by_leader = True
     _outgoing: dict[Peer, _Outgoing]
@@ -126,6 +128,7 @@ class LogReplication(Histories):
                 prevLogTerm=previous.term,
                 entries=entries,
                 log_ms=self._leader_clock.now_ms(),
+                served_ms=self._served_ms,
                 **(unsynced if entries else {}),
             )
             self._sent_commit[peer] = self.commit_index

@@ -25,7 +25,7 @@ from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.configuration import MEMBERS, Configuration
 from cqueue.raft.elections import Recovery
-from cqueue.raft.membership import Membership
+from cqueue.raft.outages import SILENCE_S, Outages
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal, LogCompaction
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
@@ -35,7 +35,7 @@ FULL_TICK_S: Final = 0.02
 _NEVER: Final = 1 << 60
 
 
-class Consensus(Membership):
+class Consensus(Outages):
     """One member of the Raft group.
 
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
@@ -85,6 +85,7 @@ class Consensus(Membership):
         self._journal = journal
         self._snapshots = snapshots
         self._timing = timing
+        self.silence_s_max = timing.heartbeat_s + SILENCE_S
         self._clock = clock
         self._on_apply = on_apply
         self._on_install = on_install
@@ -235,6 +236,8 @@ class Consensus(Membership):
     def tick(self) -> None:
         """Commit, apply and send pending entries; if `is_full_tick` is set, also run elections and other timers."""
         if self.is_full_tick:
+            if self._role == LEADER:
+                self._note_service()
             self._recover()
             self._pre_vote()
             self._advance_change()
@@ -301,8 +304,7 @@ class Consensus(Membership):
         If this node does not lead, the proposal is dropped: the proposer notices, and proposes it again.
         """
         if self._role == LEADER and not self._is_handing_over:
-            stamped = log_entry.stamp(data, self._leader_clock.now_ms(), self.level)
-            self._append(REGULAR + stamped)
+            self._append_stamped(data)
 
     def _receive(self, node: Peer, message: Message) -> None:
         check = self._checks.get(message["type"])

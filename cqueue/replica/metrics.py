@@ -30,6 +30,7 @@ _BY_UNIQUE_KEY: Final[Series] = ("cqueue_deduplicated_total", "unique_key")
 
 _WAITS: Final = "cqueue_job_wait_seconds"
 _RUNS: Final = "cqueue_job_run_seconds"
+_CONSUMER_WAITS: Final = "cqueue_job_consumer_wait_seconds"
 _OTHER: Final = (OTHER, OTHER)
 
 
@@ -133,16 +134,29 @@ class ReplicaMetrics:
         # The entry was this batch, so all jobs it finished were finished by the batch.
         found = machine.state.jobs.find(machine.state.finished_now)
         concluded = [job for job in found if job is not None and job.status == CONCLUDED]
+        reported_ms = machine.state.ran_now
         for (queue, kind), alike in _by_kind(concluded):
-            self._of(queue, kind)[1].observe_all([job.finished_ms - job.started_ms for job in alike], 1000)
+            runs_ms = [job.finished_ms - job.started_ms for job in alike]
+            if reported_ms:
+                waits_ms = []
+                for position, job in enumerate(alike):
+                    if (run_ms := reported_ms.get(job.id)) is not None:
+                        held_ms = runs_ms[position]
+                        runs_ms[position] = run_ms = min(run_ms, held_ms)
+                        waits_ms.append(held_ms - run_ms)
+                labels = self._labels(queue, kind)
+                self._counted.histogram((_CONSUMER_WAITS, *labels)).observe_all(waits_ms, 1000)
+            self._of(queue, kind)[1].observe_all(runs_ms, 1000)
+
+    def _labels(self, queue: str, kind: str) -> tuple[str, str]:
+        """The labels of a queue and job type: their own, unless too many pairs have labels already."""
+        return (queue, kind) if (queue, kind) in self._of_jobs or len(self._of_jobs) < self.labels_max else _OTHER
 
     def _of(self, queue: str, kind: str) -> tuple[Histogram, Histogram]:
         """The histograms of waiting time and of running time for the jobs of this queue and job type."""
-        given = (queue, kind)
-        found = self._of_jobs.get(given)
+        found = self._of_jobs.get((queue, kind))
         if found is None:
-            if len(self._of_jobs) >= self.labels_max:
-                given = _OTHER
+            given = self._labels(queue, kind)
             waits, runs = (self._counted.histogram((name, *given)) for name in (_WAITS, _RUNS))
             found = self._of_jobs[given] = waits, runs
         return found

@@ -212,6 +212,17 @@ def _due_times_match_status(machine: StateMachine) -> Iterator[str]:
             yield f"job {job.id} is {job.status}, but it is due at {job.due_ms}"
 
 
+def _grace_is_for_leased_jobs(machine: StateMachine) -> Iterator[str]:
+    """Only leased jobs have a record of the time that outages may add, and no grace period exceeds its limit."""
+    state = machine.state
+    for job_id, allowed_ms in state.grace.allowed_ms.items():
+        job = state.jobs.get(job_id)
+        if job is None or job.status != IN_PROGRESS or allowed_ms < 0:
+            yield f"outages may prolong the lease of job {job_id} by {allowed_ms} ms, but it has no such lease"
+    if state.grace.ends_ms > state.now_ms + limits.GRACE_MS_MAX:
+        yield f"the grace period ends at {state.grace.ends_ms}, too long after {state.now_ms}"
+
+
 def _cancel_requests_are_for_leased_jobs(machine: StateMachine) -> Iterator[str]:
     """A job with a cancel request is still leased, or CANCELLED."""
     for job in machine.state.jobs:
@@ -645,6 +656,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _attempts_are_bounded,
     _times_have_passed,
     _due_times_match_status,
+    _grace_is_for_leased_jobs,
     _cancel_requests_are_for_leased_jobs,
     _histories_are_bounded,
     _dead_letters_have_moved,

@@ -20,6 +20,7 @@ from cqueue.core.feature_level import LEVEL
 from cqueue.core.handlers import enqueue, queue_settings, schedules, settle, update
 from cqueue.core.handlers import update as moves
 from cqueue.core.jobs import DEAD, Job
+from cqueue.core.outages import Grace
 from cqueue.core.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.raft import log_replication, membership, node, snapshots, sqlite_journal
@@ -329,6 +330,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "own-values-only": (enqueue, "V0_5", LEVEL + 1),
     "pauses-stop-expiry": (expiry, "ends_ms", lambda queue, ready_ms: ready_ms + queue.settings.expires_in_ms),
     "successes-go-first": (retention, "_LINES", dict.fromkeys(retention._LINES, 0)),
+    "time-to-renew": (Grace, "prolong", _always(0)),
     "whatever-stopped-returns": (settle, "may_restart", lambda _state, job: job.status == DEAD),
 }
 """For each rule about jobs, the patch that restores the earlier behaviour: (class or module, attribute, value)."""

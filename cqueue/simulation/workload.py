@@ -396,10 +396,10 @@ class OperationGenerator:
         shown = [(job_id, rng.choice((token, token, None))) for job_id, token in held]
         draw = 0.0 if self._only_original else rng.random()
         if draw < 0.4:  # noqa: PLR2004
-            return ops.Conclude([ops.Conclusion(*each) for each in shown])
+            return ops.Conclude([ops.Conclusion(*each, None, _run_ms(each[0])) for each in shown])
         if draw < 0.6:  # noqa: PLR2004
             wait_ms, again = rng.choice((None, 0, 400, 3_000)), self._chance(0.8)
-            return ops.Fail([ops.FailedAttempt(*each, None, again, wait_ms) for each in shown])
+            return ops.Fail([ops.FailedAttempt(*each, None, again, wait_ms, _run_ms(each[0])) for each in shown])
         if draw < 0.75:  # noqa: PLR2004
             return ops.Release([self._released(*each) for each in shown])
         if draw < 0.8:  # noqa: PLR2004
@@ -548,6 +548,11 @@ class OperationGenerator:
 
     def _chance(self, share: float) -> bool:
         return self._rng.random() < share
+
+
+def _run_ms(job_id: int) -> int | None:
+    """The run time that a consumer reports: none, a short one, or one that exceeds most leases."""
+    return (None, 5, 9_000)[job_id % 3]
 
 
 def _for_child(options: Options) -> Options:

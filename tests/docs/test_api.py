@@ -344,6 +344,7 @@ LIMITS: Final[dict[str, Fact]] = {
     "SLOT_AGAIN_MS": (SCHEDULE, "503", limits.SLOT_AGAIN_MS / 1000),
     "SLOTS_PLANNED_MIN": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MIN),
     "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
+    "GRACE_MS_MAX": ("consistency.md#leases-after-an-outage", limits.GRACE_MS_MAX // 1000),
     "HISTORY_SERIES_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
     "HISTORY_SERIES_NEW_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),
     "FAILURES_MAX": ("api/statistics.md#get-failures", limits.FAILURES_MAX),

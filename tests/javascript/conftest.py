@@ -11,9 +11,9 @@ from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.cluster.fixtures import cleanup, ports, start_node
 from tests.javascript.package import installed
-from tests.versions.conftest import older, without_steps
+from tests.versions.conftest import without_step_errors, without_steps
 
-__all__ = ["cleanup", "older", "ports", "start_node", "without_steps"]
+__all__ = ["cleanup", "ports", "start_node", "without_step_errors", "without_steps"]
 
 
 @pytest.fixture

@@ -152,10 +152,10 @@ def test_a_step_has_retries_of_its_own(q: LocalQueue, run: Run) -> None:
 
 
 def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
-    start_node: StartNode, older: Mapping[str, str], project: Path, cleanup: ExitStack
+    start_node: StartNode, without_step_errors: Mapping[str, str], project: Path, cleanup: ExitStack
 ) -> None:
     """Of two waits, a node of 0.5 gets the first."""
-    node = start_node(variables=older)
+    node = start_node(variables=without_step_errors)
     handler = """
         await context.step("card", () => fail(new Declined())).catch(() => context.step("ask", () => 1));
         await Promise.all([context.waitFor("paid"), context.sleep("nap", { days: 1 })]);

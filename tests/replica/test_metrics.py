@@ -94,6 +94,18 @@ def test_wait_and_run_times_are_counted_on_the_requesting_node(cluster: Cluster)
     assert [observed(tally_of(cluster, node_id), RUN)[0] for node_id in (leader, first)] == [0, 0]
 
 
+def test_a_reported_run_time_leaves_the_rest_as_a_wait_in_the_consumer(cluster: Cluster) -> None:
+    """Job 2 is reported with more than the time since its hand-out, and job 3 with none."""
+    leader, _, _ = leader_and_others(cluster)
+    do(cluster, leader, Enqueue([ONE, ONE, ONE]), Dequeue(3))
+    let_pass(cluster, 3)
+    do(cluster, leader, Conclude([Conclusion(1, run_ms=50), Conclusion(2, run_ms=60_000), Conclusion(3)]))
+    runs, ran_s = observed(tally_of(cluster, leader), RUN)
+    waits, waited_s = observed(tally_of(cluster, leader), ("cqueue_job_consumer_wait_seconds", "default", "A"))
+    assert (runs, waits) == (3, 2)
+    assert ran_s == pytest.approx(0.05 + 2 * (waited_s + 0.05))
+
+
 def test_the_wait_of_a_job_is_counted_once(cluster: Cluster) -> None:
     """Not again after a release, or for a repeated answer to an idempotent dequeue."""
     leader, _, _ = leader_and_others(cluster)

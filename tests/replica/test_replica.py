@@ -177,6 +177,7 @@ OPERATIONS = [
     ops.EndLease([ops.EarlyEnd(4)]),
     SetLimit("api", LimitSettings(1, 2_000)),
     DropLimit("api"),
+    ops.Outage(1, 1),
 ]
 
 

@@ -13,6 +13,7 @@ from cqueue.core.operations import (
     Dequeue,
     NewJob,
     Options,
+    Outage,
     Purge,
     Redrive,
     Rule,
@@ -156,6 +157,15 @@ def redrive_cancelled(queue: Compared) -> None:
     queue.redrive(1)
 
 
+def outlast(queue: Compared) -> None:
+    """The cluster is down for longer than a lease."""
+    queue.enqueue("mail")
+    queue.dequeue()
+    queue.now_ms += 2 * MINUTE_MS
+    queue.perform(Outage(queue.now_ms, 2 * MINUTE_MS))
+    queue.conclude(1)
+
+
 STORIES: Final[dict[str, Callable[[Compared], None]]] = {
     "age-since-ready": delay,
     "ageing-since-ready": age,
@@ -172,6 +182,7 @@ STORIES: Final[dict[str, Callable[[Compared], None]]] = {
     "own-values-only": raise_attempts,
     "pauses-stop-expiry": pause,
     "successes-go-first": succeed,
+    "time-to-renew": outlast,
     "whatever-stopped-returns": redrive_cancelled,
 }
 

@@ -18,7 +18,7 @@ from cqueue.core import operations as ops
 from cqueue.core.jobs import Backoff, GroupKeys, Options, Unique
 from cqueue.core.settings import LimitSettings
 from cqueue.core.state_machine import StateMachine
-from tests.core.driver import Driver
+from tests.core.driver import START_MS, Driver
 
 SMALL: Final = 50
 LARGE: Final = 250
@@ -69,6 +69,7 @@ OPERATIONS: Final[list[ops.Operation]] = [
     ops.Redrive([DEAD]),
     ops.Release([ops.Held(HELD)]),
     ops.Scoped(("default",), ops.Cancel([WAITING])),
+    ops.Outage(START_MS + HOUR_MS, HOUR_MS),
     ops.SetBounds(1, 1),
     ops.SetLimit("smtp", LimitSettings(max_in_progress=9)),
     ops.SetSchedule("hourly", SCHEDULE),

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL, V0_5
+from cqueue.core.feature_level import LEVEL, V0_5, V0_6
 from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.versions.previous import NoHistory, export, previous, variables_of
 
@@ -23,6 +23,12 @@ def older(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
 def without_steps(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The same for version 0.4, the last one without steps."""
     return _version_before(V0_5, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def without_step_errors(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+    """The same for version 0.5, the last one without errors of steps, and without children."""
+    return _version_before(V0_6, tmp_path_factory)
 
 
 def _version_before(level: int, directories: pytest.TempPathFactory) -> Mapping[str, str]:

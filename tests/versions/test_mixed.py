@@ -182,10 +182,10 @@ def test_jobs_with_steps_go_on_after_the_upgrade(
 
 
 def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
-    start_node: StartNode, older: Mapping[str, str], tmp_path: Path
+    start_node: StartNode, without_step_errors: Mapping[str, str], tmp_path: Path
 ) -> None:
     """Waits that the older node does not know are put off. The `null` that it has stored counts as a timeout."""
-    node = start_node(variables=older, data_dir=str(tmp_path / "data"))
+    node = start_node(variables=without_step_errors, data_dir=str(tmp_path / "data"))
     address = f"{node.host}:{node.port}"
     worker = Worker(address)
 

@@ -71,6 +71,11 @@ STEPS: Final[tuple[tuple[str, str, Any], ...]] = (
     ("POST", "/jobs/dequeue", {"queue": "refunds", "lease_seconds": DAY_S}),
     ("POST", "/jobs/15/progress", {"lease_token": TOKEN, "steps": [{"name": "check", "value": {"cents": 1250}}]}),
     ("POST", "/jobs/15/release", {"lease_token": TOKEN, "wait_for": "approval"}),
+    ("PUT", "/jobs/enqueue", {"queue": "albums"}),
+    ("POST", "/jobs/dequeue", {"queue": "albums", "lease_seconds": DAY_S}),
+    ("POST", "/jobs/16/release", {"lease_token": TOKEN, "children": "resize", "enqueue": [{"queue": "photos"}] * 2}),
+    ("POST", "/jobs/dequeue", {"queue": "photos", "lease_seconds": DAY_S}),
+    ("POST", "/jobs/17/conclude", {"lease_token": TOKEN, "result": 640, "enqueue": [{"queue": "photos"}]}),
 )
 
 

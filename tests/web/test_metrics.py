@@ -62,7 +62,7 @@ def given_jobs_counted(replica: StandInReplica, *queues: str) -> None:
     """Report a job of each queue to the replica, with the times that it waited and ran."""
     tally = Tally()
     for queue in queues:
-        for name in ("cqueue_job_wait_seconds", "cqueue_job_run_seconds"):
+        for name in ("cqueue_job_wait_seconds", "cqueue_job_run_seconds", "cqueue_job_consumer_wait_seconds"):
             tally.observe((name, queue, "A"), 0.3)
     replica.tallies.report("test", metrics.encode(tally))
 

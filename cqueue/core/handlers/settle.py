@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cqueue.core import limits, transitions
 from cqueue.core import operations as ops
 from cqueue.core.expiry import as_answer, left
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
@@ -138,7 +138,7 @@ def _current(state: State, job: Job) -> Job:
         job = state.writable(job)
     if job.status == IN_PROGRESS and job.due_ms <= state.now_ms:
         # The timers processed per entry are limited, so that a lease may have run out without having been handled.
-        expire_lease(state, job)
+        run_out(state, job)
     return job
 
 
@@ -235,7 +235,15 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
     ]
 
 
-def expire_lease(state: State, job: Job) -> None:
+def run_out(state: State, job: Job) -> None:
+    """Handle a lease whose time is up: it expires, unless its holder still gets time to renew it after an outage."""
+    if ends_ms := state.grace.prolong(job, state.now_ms):
+        job.due_ms = state.due.move(job.id, job.due_ms, ends_ms)
+    else:
+        _expire_lease(state, job)
+
+
+def _expire_lease(state: State, job: Job) -> None:
     """Handle an expired lease: cancel the job if requested, else requeue it, or let it die if no attempts are left."""
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
@@ -273,6 +281,8 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
         return
     if job.status != IN_PROGRESS and state.rules >= V0_4:
         _undo_failure(state, job)
+    if not job.cancel_requested:
+        transitions.note_runs(state, [item])
     transitions.finish(state, job, "cancel" if job.cancel_requested else "conclude", result=item.result)
 
 
@@ -290,6 +300,8 @@ def _undo_failure(state: State, job: Job) -> None:
 
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
+    if item.run_ms is not None and state.rules >= V0_7 and state.statistics is not None and not job.cancel_requested:
+        state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and state.rules >= V0_3:
         state.bytes += shorten_errors(job)
     if item.error and state.rules >= V0_6 and not make_room(state, len(item.error), only_concluded=True):
@@ -344,6 +356,8 @@ def _extend(state: State, job: Job, item: ops.Extension) -> None:
     # Counted from now, not from the old deadline: otherwise a consumer could accumulate lease time.
     due_ms = state.now_ms + (item.lease_ms or state.queues[job.queue].lease_ms(job))
     job.due_ms = state.due.move(job.id, job.due_ms, due_ms)
+    if state.rules >= V0_7:
+        state.grace.allowed_ms[job.id] = due_ms - state.now_ms
     state.emit("extend", [job])
     if state.statistics is not None:
         state.statistics.is_alive(job, state.now_ms)
@@ -353,7 +367,7 @@ def _end_lease(state: State, job: Job, item: ops.EarlyEnd) -> None:
     if item.in_ms:
         _extend(state, job, ops.Extension(job.id, lease_ms=min(item.in_ms, job.due_ms - state.now_ms)))
     else:
-        expire_lease(state, job)
+        _expire_lease(state, job)
 
 
 def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:

@@ -78,6 +78,9 @@ class Model(State):
         self.rules = max(self.rules, rules) if was_converted else rules
         if rules >= V0_5 and not was_converted:
             convert(self)
+        for outage in [each for each in operations if isinstance(each, ops.Outage)]:
+            length_ms = min(outage.length_ms, outage.ended_ms - self.now_ms)
+            self.outages = self.outages + [(outage.ended_ms, length_ms)] * (length_ms > 0)
         self.index = index
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:
@@ -277,6 +280,7 @@ OPERATIONS: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     DropLimit: rate_limits.drop_limit,
     NotePush: queue_settings.note_push,
     SetBounds: queue_settings.set_bounds,
+    ops.Outage: lambda _state, _outage, _reach: {},
     ops.SetSchedule: timers.set_schedule,
     ops.ChangeSchedule: timers.change_schedule,
     ops.Plan: timers.plan,

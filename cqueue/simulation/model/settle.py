@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
@@ -92,7 +92,7 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         return done("CONCLUDED")
     is_reached = is_within(job["queue"], reach)
     if is_reached and job["status"] == "IN_PROGRESS" and job["due_ms"] <= state.now_ms:
-        state.end_lease(job)
+        state.run_out(job)
         is_reached = is_within(job["queue"], reach)  # it may be in a dead-letter queue now
     if isinstance(operation, Redrive) and returns_to_source(state, job):
         is_reached = is_reached and is_within(job["dead_letter_source"], reach)
@@ -350,13 +350,18 @@ def wake_parents(state: State) -> None:
 
 def extend(state: State, job: Record, item: Any) -> None:
     """Extend the lease, counted from now."""
-    job["due_ms"] = state.now_ms + (item.lease_ms or own_values.value(state, job, "lease_ms"))
+    move_end(state, job, state.now_ms + (item.lease_ms or own_values.value(state, job, "lease_ms")))
+
+
+def move_end(state: State, job: Record, due_ms: int) -> None:
+    """Give a lease a new end. Below feature level 7, its length counts from the hand-out."""
+    job.update(due_ms=due_ms, grace_ms=due_ms - (state.now_ms if state.rules >= V0_7 else job["started_ms"]))
 
 
 def end_lease(state: State, job: Record, item: Any) -> None:
     """Let the lease end early."""
     if item.in_ms:
-        job["due_ms"] = min(job["due_ms"], state.now_ms + item.in_ms)
+        move_end(state, job, min(job["due_ms"], state.now_ms + item.in_ms))
     else:
         state.end_lease(job)
 

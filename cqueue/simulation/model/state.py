@@ -44,6 +44,7 @@ class State:
     notifications: finished and redriven jobs whose dependent jobs have not been notified yet.
     examined, notified: how many dependent jobs the last entry examined and notified.
     planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
+    outages: (end, length) of each time in which the cluster served no requests, in ms.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
     """
@@ -66,6 +67,7 @@ class State:
         self.jobs_max = limits.JOBS_MAX_DEFAULT
         self.bytes_max = limits.BYTES_MAX_DEFAULT
         self.memory_bytes = 0
+        self.outages: list[tuple[int, int]] = []
 
     # -- jobs ----------------------------------------------------------------------------------
 
@@ -238,6 +240,19 @@ class State:
         if was_leased and is_superseded and not is_needed and self.rules >= V0_5:
             why = f"job {job['newer_id']}, which is newer, has taken its unique key"
             self.finish(job, "cancel", "CANCELLED", why)
+
+    def run_out(self, job: Record) -> None:
+        """End a lease whose time is up, or prolong it if an outage was over less than its own length ago.
+
+        The job's `grace_ms` begins as the length of the lease, and limits all such gains together.
+        """
+        allowed_ms = min(job["grace_ms"], limits.GRACE_MS_MAX)
+        ends_ms = max([ended_ms + min(length_ms, limits.GRACE_MS_MAX) for ended_ms, length_ms in self.outages] or [0])
+        ends_ms = min(ends_ms, self.outages[-1][0] + allowed_ms) if self.outages else 0
+        if ends_ms > self.now_ms:
+            job.update(due_ms=ends_ms, grace_ms=allowed_ms - (ends_ms - self.now_ms))
+        else:
+            self.end_lease(job)
 
     def end_lease(self, job: Record) -> None:
         """End the lease of a job: retry it, or finish it if it was cancelled or has no attempts left.

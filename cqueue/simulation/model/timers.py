@@ -24,7 +24,7 @@ def process_due(state: State) -> None:
         state.reach(queue, switch, queue["unreached"][switch])
     for job in due(state, state.jobs, "due_ms", "id"):
         if job["status"] == "IN_PROGRESS":
-            state.end_lease(job)
+            state.run_out(job)
         elif job["status"] == "SCHEDULED":
             job["due_ms"] = 0
             state.change_status(job, "become_due", "QUEUED")

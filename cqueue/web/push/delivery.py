@@ -191,8 +191,11 @@ class Delivery:
                     self._settle(job, operations.Release([held]))
 
     def _settle(self, job: Job, operation: operations.Operation) -> None:
-        """Conclude, fail or release a job, and retry until the replica has answered or the lease has expired."""
-        while not self._is_done(operation) and now_ms() < job.due_ms:
+        """Conclude, fail or release a job, and retry until the replica has answered.
+
+        A lease outlasts an outage, so only a node that shuts down gives up at the time at which the lease would end.
+        """
+        while not self._is_done(operation) and (not self._link.draining or now_ms() < job.due_ms):
             gevent.sleep(AGAIN_S)
 
     def _is_done(self, operation: operations.Operation) -> bool:

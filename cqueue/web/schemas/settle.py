@@ -52,13 +52,19 @@ class HeldBody(Struct, forbid_unknown_fields=True, gc=False):
     lease_token: fields.LeaseToken | UnsetType = UNSET
 
 
-class ConcludeBody(HeldBody):
+class EndBody(HeldBody):
+    """The fields of every request with which a consumer ends its work on a leased job."""
+
+    run_seconds: fields.RunSeconds | UnsetType = UNSET
+
+
+class ConcludeBody(EndBody):
     """The job is done."""
 
     result: fields.Result | UnsetType = UNSET
 
 
-class FailBody(HeldBody):
+class FailBody(EndBody):
     """The attempt failed.
 
     error: what went wrong; of a long text, only the end is kept.
@@ -84,7 +90,7 @@ class WaitBody(Struct, forbid_unknown_fields=True, gc=False):
     number: Annotated[int, Meta(ge=0, le=limits.STEPS_MAX, examples=[0])] = 0
 
 
-class ReleaseBody(HeldBody):
+class ReleaseBody(EndBody):
     """The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
 
     wait_for: the name of a step; the delay ends as soon as the job has a value under this name. With `wait_for` the
@@ -149,13 +155,18 @@ def _token(body: HeldBody) -> int | None:
     return None if body.lease_token is UNSET else body.lease_token
 
 
+def _run_ms(body: EndBody) -> int | None:
+    seconds = body.run_seconds
+    return None if seconds is UNSET else round(seconds * 1000)
+
+
 def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int) -> Conclusion:
     """Convert the request for one job to its entry in a `Conclude` operation."""
     token, raw = body.lease_token, body.result
     result = None if raw is UNSET else bytes(raw)
     if result is not None and len(result) > SHALLOW_BYTES:
         request_body.check_nesting(result, place(position, array), "result")
-    return Conclusion(job_id, None if token is UNSET else token, result)
+    return Conclusion(job_id, None if token is UNSET else token, result, _run_ms(body))
 
 
 def failed(job_id: int, body: FailBody, array: str | None, position: int) -> FailedAttempt:
@@ -164,7 +175,7 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     if retry_in_ms is not None and not body.retryable:
         raise request_body.invalid_field(f"{place(position, array)}/retry_in_seconds", "`retryable` is false")
     error = None if body.error is UNSET else tail(body.error, limits.ERROR_CHARS_MAX)
-    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms)
+    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body))
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:

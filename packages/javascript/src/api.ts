@@ -229,6 +229,8 @@ export interface ClustersAnswer {
 export interface ConcludeBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   /** any JSON value */
   result?: Json;
   /** jobs to add in the same log entry; either both happen, or neither */
@@ -240,6 +242,8 @@ export interface ConcludeBody {
 export interface ConcludeBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   /** any JSON value */
   result?: Json;
   /** a job's id */
@@ -518,6 +522,8 @@ export interface ExtendManyBody {
 export interface FailBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   /** what went wrong */
   error?: string;
   retryable?: boolean;
@@ -535,6 +541,8 @@ export interface FailBody {
 export interface FailBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   /** what went wrong */
   error?: string;
   retryable?: boolean;
@@ -1219,6 +1227,8 @@ export interface RedriveManyBody {
 export interface ReleaseBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
@@ -1245,6 +1255,8 @@ export interface ReleaseBody {
 export interface ReleaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
+  /** how long the handler ran under this lease */
+  run_seconds?: number;
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
