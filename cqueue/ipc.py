@@ -174,6 +174,7 @@ class NodeStatus(Struct, frozen=True):
     last_index, last_term: identify the last entry in this node's log, whether committed or not.
     capacity: the pair (used, allowed) for each limit at which requests are refused.
     refused: the error code, if such a limit has recently refused a request.
+    refused_by_queue: those codes by the queues to which the refused requests would have added jobs, the newest last.
     """
 
     node: NodeId
@@ -197,6 +198,7 @@ class NodeStatus(Struct, frozen=True):
     last_term: int = 0
     capacity: dict[str, tuple[int, int]] = {}
     refused: str | None = None
+    refused_by_queue: dict[str, str] = {}
 
 
 class MemberDigest(Struct, frozen=True):

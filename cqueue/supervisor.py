@@ -143,7 +143,8 @@ def _renew(settings: Settings, access: Access, web: int) -> bool:
     """
     if not (access.is_on or settings.tls_cert):
         return True
-    if _run_in_child(lambda: _reload(settings, access)) != 0:
+    access.reload_failed = _run_in_child(lambda: _reload(settings, access)) != 0
+    if access.reload_failed:
         return False
     os.kill(web, signal.SIGHUP)
     if access.is_on:

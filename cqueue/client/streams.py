@@ -152,8 +152,9 @@ CREDIT_DEFAULT: Final = 100
 _SUBPROTOCOL: Final = "cqueue.v1"
 _SUBSCRIBE: Final = 0
 _REFUSED: Final = range(4400, 4500)
-"""WebSocket close codes after which reconnecting is useless, except for the code `_SILENT`."""
-_SILENT: Final = 4408
+"""WebSocket close codes after which reconnecting is useless, except for those in `_PASSING`."""
+_PASSING: Final = (4401, 4408)
+"""The token has ended, but may have been renewed; the client was silent for too long."""
 _OK: Final = range(200, 300)
 
 
@@ -221,7 +222,6 @@ class StreamProtocol:
         self._tries = 0
         self._until_s: float | None = None
         self._takes_awaited = False
-        self._headers = policy.headers
 
     @property
     def is_ready(self) -> bool:
@@ -244,11 +244,10 @@ class StreamProtocol:
 
     def connect_options(self, node: str) -> dict[str, Any]:
         """Return the arguments for `websockets`' `connect`, to open the next connection."""
-        self._headers = self.policy.with_token(self.policy.headers)
         return {
             "uri": f"ws{node.removeprefix('http')}/stream",
             "subprotocols": [_SUBPROTOCOL],
-            "additional_headers": {**self._headers, HEADER: self._keys.next()},
+            "additional_headers": {**self.policy.with_token(self.policy.headers), HEADER: self._keys.next()},
             "compression": None,
             "proxy": None,
             "open_timeout": CONNECT_S_MAX,
@@ -299,10 +298,9 @@ class StreamProtocol:
             error = error.__cause__
         if isinstance(error, ConnectionClosed) and error.rcvd is not None:
             code, reason = error.rcvd.code, error.rcvd.reason
-            problem, _, detail = reason.partition(":")
-            refusal = Refused(detail.strip() or reason, code=problem)
-            if code in _REFUSED and code != _SILENT and not self.policy.has_new_token(refusal, self._headers):
-                self.failure = refusal
+            if code in _REFUSED and code not in _PASSING:
+                problem, _, detail = reason.partition(":")
+                self.failure = Refused(detail.strip() or reason, code=problem)
             self._drop_open_messages(f"the connection was closed ({code} {reason})")
         elif isinstance(error, InvalidStatus):
             answer = error.response

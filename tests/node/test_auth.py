@@ -6,11 +6,13 @@ import json
 import os
 import signal
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from cqueue import Client
 from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, load
 from cqueue.errors import Unusable
 from cqueue.supervisor import bind
@@ -142,6 +144,32 @@ def test_a_web_socket_ends_with_its_token(start_node: StartNode, callers: Caller
         node.send_signal(signal.SIGHUP)
         code, reason = client.closed()
     assert (code, reason.partition(":")[0]) == (4401, "invalid_token")
+
+
+def test_all_access_ends_when_a_token_is_replaced_under_its_name(start_node: StartNode, callers: Callers) -> None:
+    """A WebSocket, events, a waiting dequeue and a ticket end. A client with a token file takes the new token."""
+    before, file = callers.path.read_text(), callers.path.with_name("bob.token")
+    file.write_text(callers.add("bob", "operator"))
+    node, leaked = start_node(tokens=str(callers.path), workers=1), callers.header("bob")
+    ticket = node.ask("POST", "/tickets", headers=leaked).body["ticket"]
+    with (
+        ThreadPoolExecutor() as pool,
+        StreamClient(node.port, headers=leaked) as web_socket,
+        following(node, **leaked) as events,
+        Client(node.url, token_file=file).stream(credit=0) as renewed,
+    ):
+        renewed.cancel_many([1])
+        waiting = pool.submit(node.ask, "POST", "/jobs/dequeue", {"wait": 60}, leaked)
+        eventually(lambda: node.ask("GET", "/cluster", headers=leaked).body["consumers_waiting"])
+        callers.path.write_text(before)
+        file.write_text(callers.add("bob", "operator"))
+        node.send_signal(signal.SIGHUP)
+        assert web_socket.closed()[0] == 4401
+        assert events.event()[1]["code"] == "invalid_token"
+        eventually(lambda: not node.ask("GET", "/cluster", headers=callers.header("ann")).body["consumers_waiting"])
+        assert renewed.enqueue().id == 1
+        assert waiting.result().status == 204
+    assert node.ask("GET", f"/events?ticket={ticket}").status == 401
 
 
 def test_a_bad_file_on_sighup_changes_nothing(start_node: StartNode, callers: Callers) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import Worker
+from cqueue import Client, Refused, Worker
 from tests.cluster import preloaded
 from tests.cluster.harness import HOST, Ports, environment
 from tests.node.two_clusters import Two
@@ -151,6 +151,16 @@ def test_both_nodes_report_a_job_that_has_died_outside_the_home_of_its_queue(two
         assert [(each["cluster"], each["dead"]) for each in troubles] == [("north", 1)]
 
 
+def test_a_stream_adds_jobs_with_the_settings_of_their_home(two: Two, parent: int) -> None:
+    """A refusal fails only its own message."""
+    two.south.call("PATCH", "/queues/south-streamed", {"max_attempts": 7})
+    two.south.call("PATCH", "/queues/south-lettered", {"dead_letter_queue": "south-letters"})
+    with Client(two.north.url) as client, client.stream(credit=0) as stream:
+        with pytest.raises(Refused, match="dead-letter queue"):
+            stream.enqueue(queue="south-lettered", depends_on=[parent])
+        assert client.get(stream.enqueue(queue="south-streamed", depends_on=[parent])).max_attempts == 7
+
+
 def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, parent: int) -> None:
     """The status names the silent cluster, and a worker cannot know whether jobs are left."""
     two.south.call("PATCH", "/queues/south-copied", {"max_attempts": 2})
@@ -175,5 +185,12 @@ def test_a_pause_fails_while_a_cluster_with_a_waiting_job_of_the_queue_is_down(t
     try:
         paths = ["south-held/pause", "south-held/pause?cluster=south", "south-other/pause"]
         assert [two.south.ask("POST", f"/queues/{path}").status for path in paths] == [503, 200, 200]
+        # The same holds for the actions of SQS whose result would be wrong without that job.
+        count = {"AttributeNames": ["ApproximateNumberOfMessagesDelayed"]}
+        for action, fields in (("PurgeQueue", {}), ("DeleteQueue", {}), ("GetQueueAttributes", count)):
+            headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
+            bodies = [{"QueueUrl": queue, **fields} for queue in ("south-held", "south-other")]
+            two.south.call("PATCH", "/queues/south-other", {"max_attempts": 2})  # so that it exists
+            assert [two.south.ask("POST", "/", body, headers).status for body in bodies] == [503, 200]
     finally:
         two.start_ready()

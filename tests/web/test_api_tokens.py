@@ -39,7 +39,7 @@ def refusal(path: Path) -> str:
 def test_a_token_in_the_file_has_its_caller_and_its_digest(tmp_path: Path) -> None:
     """The file does not contain the secret."""
     [token] = api_tokens.read(given_file(tmp_path, GOOD))
-    ann = Principal("ann", frozenset(("viewer",)), identity=identity_of("token", "ann"))
+    ann = Principal("ann", frozenset(("viewer",)), None, identity_of("token", "ann"), identity_of("token", DIGEST))
     assert token == api_tokens.Token(ann, bytes.fromhex(DIGEST))
     assert not token.has_expired
 

@@ -183,6 +183,18 @@ def test_operator_requests_are_audited(secured: SecuredApp, caplog: pytest.LogCa
     assert " request_id=" in said[2]
 
 
+def test_a_change_by_filter_is_audited_with_its_filter_and_its_jobs(
+    secured: SecuredApp, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Otherwise the line would not show what was deleted."""
+    secured.call("operator", "PUT", "/jobs/enqueue", [{"queue": "mail"}, {"queue": "mail"}, {}])
+    with caplog.at_level(logging.INFO, AUDIT):
+        secured.call("operator", "POST", "/queues/mail/purge")
+    [line] = [record.getMessage() for record in caplog.records if record.name == AUDIT]
+    assert """filter='{"queue":"mail",""" in line
+    assert line.endswith(" jobs=2")
+
+
 def test_requests_without_authentication_are_audited_as_well(own_web: Web) -> None:
     """Their caller is `anybody`."""
     own_web.send("POST", "/queues/mail/pause")
@@ -246,7 +258,7 @@ def test_a_ticket_expires_after_half_a_minute(monkeypatch: pytest.MonkeyPatch) -
 def test_nodes_of_other_versions_read_the_queues_of_a_ticket() -> None:
     """They read its fields by name, and would take a missing `reach` for all queues."""
     claims = msgspec.msgpack.decode(msgspec.msgpack.encode(Principal("ann", frozenset(("viewer",)), ("mail-*",))))
-    assert claims == {"name": "ann", "roles": ["viewer"], "reach": ["mail-*"], "identity": ""}
+    assert claims.items() >= {"name": "ann", "roles": ["viewer"], "reach": ["mail-*"], "identity": ""}.items()
 
 
 class _Clock:

@@ -85,7 +85,23 @@ def unsigned(header: dict[str, Any], signature: bytes = b"") -> str:
 def test_a_token_of_the_provider_identifies_the_caller(tmp_path: Path, kid: str) -> None:
     """With each kind of key. Unknown roles are ignored, since they may be those of other services."""
     ann = Principal("ann", frozenset(("viewer",)), ("mail-*",), identity_of("jwt", ISSUER, "ann"))
-    assert given_provider(tmp_path).check(signed(kid)) == ann
+    found = given_provider(tmp_path).check(signed(kid))
+    assert (found.name, found.roles, found.queues, found.identity) == (ann.name, ann.roles, ann.queues, ann.identity)
+
+
+def test_the_access_of_a_jwt_ends_with_its_time_or_its_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That holds for its tickets, and for work that goes on after its request."""
+    access = Access(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=given_jwks(tmp_path)))
+    access.load_keys()
+    expires_s = int(time.time()) + 3_600
+    ec, rsa = (access.check(signed(kid, exp=expires_s)) for kid in ("ec", "rsa"))
+    keys = json.loads(Path(given_jwks(tmp_path)).read_text())["keys"]
+    given_jwks(tmp_path, [key for key in keys if key["kid"] != "rsa"])
+    assert access.renew(with_keys=True)
+    assert (access.still_accepts(ec), access.still_accepts(rsa)) == (True, False)
+    ticket, _ = access.tickets.issue(ec)
+    monkeypatch.setattr(time, "time", lambda: expires_s)
+    assert (access.still_accepts(ec), access.redeem(ticket)) == (False, None)
 
 
 def test_a_renewed_token_keeps_the_identity_of_its_subject(tmp_path: Path) -> None:

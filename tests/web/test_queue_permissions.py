@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from cqueue.web.auth.principal import QUEUES_BYTES_MAX, QUEUES_MAX, check_patterns, identity_of
+from cqueue.core.operations import Enqueue, NewJob, Scoped
+from cqueue.web.auth.principal import QUEUES_BYTES_MAX, QUEUES_MAX, Principal, check_patterns, identity_of
 from cqueue.web.schemas.settle import VERBS
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica
 from tests.web.replica import StandInReplica
@@ -182,6 +183,12 @@ def test_queue_patterns_have_limits(queues: list[str], roles: Any, words: str) -
     """For their number, their size and their characters; an admin always has all queues."""
     with pytest.raises(ValueError, match=words):
         check_patterns(queues, frozenset(roles))
+
+
+def test_every_enqueue_is_checked_against_the_share_of_queues() -> None:
+    """Also a repeated one: the first may have been refused, or the queue may have ended since."""
+    bob, enqueue = Principal("bob", frozenset(("producer",)), ("mail-*",)), Enqueue([NewJob("", b"1", "mail-1")])
+    assert [bob.scope_operation(enqueue) for _ in range(2)] == [Scoped(("mail-*",), enqueue)] * 2
 
 
 def test_a_star_among_the_patterns_stands_for_all_queues() -> None:

@@ -168,7 +168,8 @@ def _principal(body: TokenBody) -> Principal:
     if not 1 <= len(body.name) <= NAME_CHARS_MAX or not body.name.isprintable():
         raise ValueError(f"a name is of 1 to {NAME_CHARS_MAX} printable characters")
     roles = frozenset(body.roles)
-    return Principal(body.name, roles, check_patterns(body.queues, roles), identity_of("token", body.name))
+    queues = check_patterns(body.queues, roles)
+    return Principal(body.name, roles, queues, identity_of("token", body.name), identity_of("token", body.sha256))
 
 
 def _text(text: str) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import binascii
 import hmac
+import mmap
 import os
 import re
 import secrets
@@ -43,7 +44,23 @@ class Access:
         self.is_on = settings.requires_authentication
         """Whether this node requires authentication."""
         self.tickets = Tickets(settings.cluster_secret)
-        self._tokens, self._jwts = self._read()
+        self._use(*self._read())
+        self._reload_failed = mmap.mmap(-1, 1)  # shared with the processes that the supervisor forks
+
+    @property
+    def reload_failed(self) -> bool:
+        """Whether the node's last reload of its token, JWKS and TLS files has failed, in any of its processes."""
+        return bool(self._reload_failed[0])
+
+    @reload_failed.setter
+    def reload_failed(self, has_failed: bool) -> None:
+        self._reload_failed[0] = has_failed
+
+    def next_expiry_s(self) -> float | None:
+        """When the next API token expires, in seconds since the Unix epoch; None if no valid token has an end."""
+        return min(
+            (each.expires_s for each in self._tokens.values() if each.expires_s and not each.has_expired), default=None
+        )
 
     def load_keys(self) -> None:
         """Prepare to verify JWTs; see `Jwts.load_keys`. Call this only in processes that do so."""
@@ -59,7 +76,7 @@ class Access:
         except Unusable as error:
             log.warning("access_kept", pid=os.getpid(), why=error.detail)
             return False
-        self._tokens, self._jwts = tokens, jwts
+        self._use(tokens, jwts)
         return True
 
     def recall(self, shown: str) -> Principal | None:
@@ -78,18 +95,37 @@ class Access:
             raise InvalidToken("it is unknown here")
         return self._jwts.check(shown)
 
+    def redeem(self, ticket: str) -> Principal | None:
+        """Return the caller of a ticket, or None if the ticket is invalid, or it or its token has ended."""
+        caller = self.tickets.redeem(ticket)
+        if caller is not None and not caller.credential:  # nodes before 0.7 name only the caller, not its token
+            token = self._by_identity.get(caller.identity)
+            if token is None and caller.identity != identity_of("token", caller.name):
+                return caller
+            caller = None if token is None else token.principal
+        return caller if caller is not None and self.still_accepts(caller) else None
+
+    def still_accepts(self, caller: Principal) -> bool:
+        """Whether a caller's credential is still valid. Work that outlasts its request asks this again and again."""
+        if not caller.credential:
+            return True
+        if caller.expires_s is not None:
+            return (
+                time.time() < caller.expires_s
+                and self._jwts is not None
+                and caller.credential in self._jwts.credentials
+            )
+        token = self._by_identity.get(caller.identity)
+        return token is not None and token.principal == caller and not token.has_expired
+
     def check_unchanged(self, caller: Principal) -> None:
-        """Check the token of a caller again, for work that goes on after its request, such as a stream of events.
-
-        JWTs are not checked again: they expire soon, and cannot be withdrawn.
-
-        Raises:
-            Refused: the API token was removed or changed, or has expired.
-        """
-        if caller.identity != identity_of("token", caller.name):
-            return
-        if not any(token.principal == caller and not token.has_expired for token in self._tokens.values()):
+        """Raise `Refused` unless the node `still_accepts` the caller."""
+        if not self.still_accepts(caller):
             raise Refused("the token was removed or changed, or has expired", code="invalid_token")
+
+    def _use(self, tokens: dict[bytes, Token], jwts: Jwts | None) -> None:
+        self._tokens, self._jwts = tokens, jwts
+        self._by_identity = {token.principal.identity: token for token in tokens.values()}
 
     def _read(self) -> tuple[dict[bytes, Token], Jwts | None]:
         """Read the files. Return the API tokens by their SHA-256, and the JWT verifier, or None without a JWKS file."""
@@ -143,6 +179,8 @@ class Tickets:
     def issue(self, principal: Principal) -> tuple[str, int]:
         """A ticket and its expiry, in ms since the Unix epoch."""
         expires_ms = time.time_ns() // 1_000_000 + TICKET_S * 1000
+        if principal.expires_s is not None:
+            expires_ms = int(min(expires_ms, principal.expires_s * 1000))
         claims = _encode(_Claims(expires_ms, principal))
         return urlsafe_b64encode(self._mac(claims) + claims).decode().rstrip("="), expires_ms
 

@@ -20,7 +20,7 @@ from cqueue import logs
 from cqueue.config import EXIT_CONFIG, Settings
 from cqueue.errors import Unusable
 from cqueue.text_input import UnreadableText, parse_json
-from cqueue.web.auth.principal import NAME_CHARS_MAX, Principal, Role, check_patterns, identity_of
+from cqueue.web.auth.principal import EVERYTHING, NAME_CHARS_MAX, Principal, Role, check_patterns, identity_of
 
 if TYPE_CHECKING:
     from jwt import PyJWK
@@ -52,6 +52,7 @@ class InvalidToken(Exception):
 class Jwts:
     """Verifies tokens of one provider.
 
+    credentials: the `Principal.credential` of each key.
     checked: verified tokens, {SHA-256 of the token: (its caller, expiry)}, oldest first.
 
     Raises:
@@ -65,6 +66,7 @@ class Jwts:
         except OSError as error:
             raise _wrong(settings, f"cannot be read: {error.strerror}") from error
         self._keys: Mapping[str | None, PyJWK] = {}
+        self.credentials: frozenset[str] = frozenset()
         self._checked: dict[bytes, tuple[Principal, float]] = {}
 
     def load_keys(self) -> None:
@@ -90,7 +92,7 @@ class Jwts:
             raise _wrong(self._settings, f"there is no key in it to check signatures with{why}")
         for described in unusable:
             log.warning("jwks_key_ignored", key=described)
-        self._keys = keys
+        self._keys, self.credentials = keys, frozenset(map(_credential_of, keys.values()))
 
     def _read_keys(self) -> list[dict[str, Any]]:
         try:
@@ -132,7 +134,7 @@ class Jwts:
             )
         except jwt.InvalidTokenError as error:
             raise InvalidToken(_WHY.get(type(error).__name__, "it is unknown here")) from None
-        principal = self._principal(claims)
+        principal = self._principal(claims, key)
         while len(self._checked) >= CACHE_TOKENS_MAX:
             del self._checked[next(iter(self._checked))]
         self._checked[sha256(token.encode()).digest()] = principal, float(claims["exp"])
@@ -146,17 +148,25 @@ class Jwts:
             raise InvalidToken("its key is not in the JWKS file")
         return key
 
-    def _principal(self, claims: dict[str, Any]) -> Principal:
+    def _principal(self, claims: dict[str, Any], key: PyJWK) -> Principal:
         texts = _texts(claims.get(self._settings.jwt_role_claim))
         roles: frozenset[Any] = frozenset(word for text in texts for word in text.split()) & _ROLES
+        patterns = _texts(claims.get(self._settings.jwt_queues_claim))
+        if EVERYTHING not in patterns:
+            roles -= {"backup"}  # a backup has all queues, so this may be a role for another service
         try:
-            queues = check_patterns(_texts(claims.get(self._settings.jwt_queues_claim)), roles)
+            queues = check_patterns(patterns, roles)
         except ValueError as error:
             raise InvalidToken(f"its claim {self._settings.jwt_queues_claim}: {error}") from None
         subject: str = claims["sub"]
-        return Principal(
-            subject[:NAME_CHARS_MAX], roles, queues, identity_of("jwt", self._settings.jwt_issuer, subject)
-        )
+        identity, expires_s = identity_of("jwt", self._settings.jwt_issuer, subject), float(claims["exp"])
+        if expires_s <= time.time():  # it was accepted because the clocks may differ
+            expires_s += LEEWAY_S
+        return Principal(subject[:NAME_CHARS_MAX], roles, queues, identity, _credential_of(key), expires_s)
+
+
+def _credential_of(key: PyJWK) -> str:
+    return identity_of("jwt", str(key.key_id))
 
 
 def _key(jwk: dict[str, Any]) -> PyJWK | None:

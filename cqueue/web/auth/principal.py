@@ -15,25 +15,29 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cqueue import logs
-from cqueue.core import limits, operations, queries
+from cqueue.core import operations, queries
 from cqueue.core.operations import PerJob, Reach, reaches
 from cqueue.errors import Refused
 from cqueue.web.http import Environ
 
 audit_log: Final = logs.of(logs.AUDIT)
 
-Role = Literal["producer", "consumer", "viewer", "operator", "admin"]
+Role = Literal["producer", "consumer", "viewer", "scheduler", "operator", "backup", "admin"]
 ROLES: Final[tuple[Role, ...]] = get_args(Role)
 
 Roles = frozenset[Role]
 
-EVERYONE: Final[Roles] = frozenset(ROLES)
+EVERYONE: Final[Roles] = frozenset(ROLES) - {"backup"}
 PRODUCERS: Final[Roles] = frozenset(("producer", "operator", "admin"))
 CONSUMERS: Final[Roles] = frozenset(("consumer", "operator", "admin"))
 VIEWERS: Final[Roles] = frozenset(("viewer", "operator", "admin"))
+SCHEDULERS: Final[Roles] = frozenset(("scheduler", "operator", "admin"))
 OPERATORS: Final[Roles] = frozenset(("operator", "admin"))
+BACKUP_MAKERS: Final[Roles] = frozenset(("backup", "admin"))
 ADMINS: Final[Roles] = frozenset(("admin",))
-"""Each of these sets has the roles that may call one kind of route."""
+"""Each of these sets has the roles that may call one kind of route. The role `backup` may do nothing but backups."""
+AUDITED_ROLES: Final[Roles] = SCHEDULERS | BACKUP_MAKERS
+"""A request is written to the audit log if it needs one of these roles."""
 NAME_CHARS_MAX: Final = 128
 """Longer names from JWTs are truncated."""
 QUEUES_MAX: Final = 16
@@ -44,6 +48,8 @@ EVERYTHING: Final = "*"
 _IDENTITY_BYTES: Final = 16
 PRINCIPAL: Final = "cqueue.principal"
 """Key in the WSGI environment for the caller. Set by `Admission`; missing until the caller is authenticated."""
+AUDIT_FIELDS: Final = "cqueue.audit"
+"""Key in the WSGI environment for a dict with further fields of the request's line in the audit log."""
 _PER_JOB: Final = get_args(PerJob)
 _OF_QUEUE: Final = (queries.GetQueue, queries.ListJobs, queries.GetFigures, queries.ListFailures)
 _WITH_REACH: Final = (
@@ -64,12 +70,16 @@ class Principal(Struct, frozen=True):
     queues: patterns of the queues it may use, or None for all queues. The field is encoded as `reach`, because nodes of
         other versions read it under that name in tickets.
     identity: the unique id from `identity_of`; "" without authentication.
+    credential: tells this API token from others of the same name. For a JWT, it names the key that has signed the JWT.
+    expires_s: when a JWT expires, in seconds since the Unix epoch. For an API token, the file of tokens says that.
     """
 
     name: str
     roles: frozenset[Role]
     queues: Reach | None = field(default=None, name="reach")
     identity: str = ""
+    credential: str = ""
+    expires_s: float | None = None
 
     def check_role(self, route: str, roles: frozenset[Role]) -> None:
         """Check that the caller has one of the roles that may call the route."""
@@ -104,13 +114,10 @@ class Principal(Struct, frozen=True):
             raise Refused(
                 "a shared limit applies to all queues, and your token does not allow all", code="insufficient_scope"
             )
-        queues = _QUEUES_OF[type(operation)](operation)
-        for queue in queues:
+        for queue in _QUEUES_OF[type(operation)](operation):
             self.check_queue(queue)
-        if isinstance(operation, operations.Enqueue) and (not queues <= _known or operation.has_parents):
-            if len(_known) > limits.QUEUES_MAX:
-                _known.clear()
-            _known.update(queues)
+        if isinstance(operation, operations.Enqueue):
+            # Only the state machine knows whether the enqueue creates a queue, of which the caller has a share.
             return operations.Scoped(self.queues, operation)
         if isinstance(operation, operations.SetSchedule | operations.ChangeSchedule | operations.SetQueue):
             return replace(operation, reach=self.queues)
@@ -131,9 +138,6 @@ class Principal(Struct, frozen=True):
             return replace(query, reach=self.queues)
         return queries.ScopedQuery(self.queues, query)
 
-
-_known: Final[set[str]] = set()
-"""Queues that callers limited to some queues have enqueued to. Further enqueues there skip the `Scoped` wrapper."""
 
 ANYBODY: Final = Principal("anybody", frozenset(("admin",)))
 """The caller of every request on a node without authentication."""
@@ -158,8 +162,8 @@ def check_patterns(queues: list[str], roles: frozenset[Role]) -> Reach | None:
     """
     if EVERYTHING in queues:
         return None
-    if "admin" in roles:
-        raise ValueError(f"the role admin requires all queues: {EVERYTHING!r}")
+    if of_all_queues := roles & BACKUP_MAKERS:
+        raise ValueError(f"the role {min(of_all_queues)} requires all queues: {EVERYTHING!r}")
     if len(queues) > QUEUES_MAX or len("".join(queues).encode()) > QUEUES_BYTES_MAX:
         raise ValueError(f"at most {QUEUES_MAX} queues, of {QUEUES_BYTES_MAX} bytes together")
     if not all(queue and queue.isprintable() for queue in queues):

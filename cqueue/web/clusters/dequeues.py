@@ -171,7 +171,8 @@ def _take(
 ) -> tuple[list[Answer], Answer | None]:
     """Ask clusters for jobs, without waiting, until there are enough. Return (answers with jobs, an empty answer).
 
-    The empty answer is None if no cluster gave one. If a cluster refuses the request, only that refusal is returned.
+    The empty answer is None if no cluster gave one. If a cluster refuses the request, that refusal is returned,
+    unless other clusters have handed out jobs already: those are leased, and have to reach the consumer.
     """
     found: list[Answer] = []
     empty: Answer | None = None
@@ -189,7 +190,7 @@ def _take(
             empty = answer or empty
             continue
         if not answer.status.startswith("200"):
-            return [answer], None
+            return found or [answer], None
         found.append(answer)
         count -= 1 if count == 1 else len(jobs_in(answer))
     return found, empty

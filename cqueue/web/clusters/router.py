@@ -44,6 +44,7 @@ from cqueue.clusters import Clusters
 from cqueue.core import operations, queries
 from cqueue.core.operations import Dequeue, Enqueue, NewJob, SetSchedule, Update
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.web.auth.principal import AUDIT_FIELDS
 from cqueue.web.clusters.dequeues import SINCE, answer_dequeue, decode_fields, is_empty, jobs_in
 from cqueue.web.clusters.forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, path_of, without_node
 from cqueue.web.clusters.links import CHOSEN, ENDLESS, FORWARDED, tunnel
@@ -318,32 +319,36 @@ class Router(Forwarder):
         return {name: ask.value if ask.ready() else "it does not answer in time" for name, ask in asks.items()}
 
     def ask_others(self, asked: Environ, queues: tuple[str, ...]) -> list[Answer]:
-        """Send a request about the jobs of `queues` to all other clusters, and return the answers that arrive in time.
+        """Send a request about the jobs of `queues` to all other clusters, and return the successful answers.
 
         Raises:
-            Unavailable: a cluster that may have jobs of the queues does not answer.
+            Unavailable: a cluster that may have jobs of the queues does not answer in time, or answers with an error.
         """
         answers = self.ask_all(self.links, asked)
-        for cluster in self.links.keys() - answers.keys():
+        found = {cluster: answer for cluster, answer in answers.items() if answer.status.startswith("200")}
+        for cluster in self.links.keys() - found.keys():
             for queue in queues:
                 if self.clusters.of_queue(queue) == cluster or self.queues.had(cluster, queue):
-                    raise _silent(cluster, queue)
-        return list(answers.values())
+                    raise _failed(cluster, queue, answers.get(cluster))
+        return list(found.values())
 
     def _having(self, environ: Environ, path: str, home: str) -> dict[str, Answer]:
         """Ask all clusters but `home` for the queue or schedule at `path`; return the answers of those that have it.
 
         Raises:
-            Unavailable: a cluster does not answer, and had the schedule or jobs of the queue when it last reported.
+            Unavailable: a cluster fails to say, and had the schedule or jobs of the queue when it last reported.
         """
         others = [cluster for cluster in self.clusters.by_name if cluster != home]
         answers = self.ask_all(others, for_caller(environ, "GET", path))
         name = path.rpartition("/")[2].encode("latin-1").decode()
-        for cluster in others:
-            if cluster not in answers and self.queues.had(cluster, name):
-                raise _silent(cluster, name)
         # A producer may act on the jobs of a queue that it may not read (403). Then each cluster may have the queue.
-        return {cluster: answer for cluster, answer in answers.items() if answer.status.startswith(("200", "403"))}
+        found = {cluster: answer for cluster, answer in answers.items() if answer.status.startswith(("200", "403"))}
+        for cluster in others:
+            answer = answers.get(cluster)
+            has_said = cluster in found or (answer is not None and answer.status.startswith("404"))
+            if not has_said and self.queues.had(cluster, name):
+                raise _failed(cluster, name, answer)
+        return found
 
     def _find(self, home: str, environ: Environ) -> Answer:
         """Read a queue or schedule from the cluster `home`, or after a 404 from another cluster that has it."""
@@ -380,7 +385,9 @@ class Router(Forwarder):
         answer = self.ask(home, environ)
         if answer.status.startswith("2"):
             for other in others:
-                self.ask(other, for_caller(environ, "DELETE", path))
+                deleted = self.ask(other, for_caller(environ, "DELETE", path))
+                if not deleted.status.startswith(("2", "404")):
+                    return deleted  # the schedule runs in both clusters until the caller has set it again
         return answer
 
     def _change_matching(self, queue: str, environ: Environ) -> Answer:
@@ -393,13 +400,16 @@ class Router(Forwarder):
         total = FilteredAnswer(0, done=True)
         for name in sorted(found, key=lambda name: self.clusters.by_name[name].number):
             answer = self.ask(name, environ)
-            if len(found) == 1 or not answer.status.startswith("200"):
+            if not answer.status.startswith("200"):
                 return answer
             part = _decode_matched(answer.body)
             part.matched += total.matched
             part.refused = dict(Counter(total.refused) + Counter(part.refused))
             part.cancelled_dependents += total.cancelled_dependents
             total = part
+            environ[AUDIT_FIELDS]["jobs"] = total.matched
+            if len(found) == 1:
+                return answer
             if not total.done:
                 break
         return Answer(200, msgspec.json.encode(total))
@@ -471,5 +481,10 @@ def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Ans
     return answer
 
 
-def _silent(cluster: str, name: str) -> Unavailable:
-    return Unavailable(f"the cluster {cluster} may have {name!r}, and does not answer", code="not_ready")
+def _failed(cluster: str, name: str, answer: Answer | None) -> Unavailable:
+    return Unavailable(f"the cluster {cluster} may have {name!r}, and {how_failed(answer)}", code="not_ready")
+
+
+def how_failed(answer: Answer | None) -> str:
+    """The end of a sentence about a cluster that has given this error, or no answer."""
+    return "does not answer" if answer is None else f"answers {answer.status}"

@@ -22,7 +22,7 @@ from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.ipc import OPERATE, PEEK, RESULT, encode
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.clusters.forwarder import Forwarder, for_caller, path_of
-from cqueue.web.clusters.router import ids_of
+from cqueue.web.clusters.router import how_failed, ids_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.schemas.fields import Flag, about
@@ -67,7 +67,7 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
 
     Raises:
         Refused: a setting cannot work in this cluster.
-        Unavailable: the home of a queue does not answer, and this cluster has no copy yet.
+        Unavailable: the home of a queue does not show its settings, and this cluster has no copy yet.
         Problem: this cluster cannot store the settings.
     """
     is_outbox = any(new.type == _MARKER and new.options and new.options.depends_on for new in operation.new_jobs)
@@ -97,8 +97,9 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
     own = _run(forwarder, PEEK, GetQueue(name))
     for _ in range(ROUNDS_MAX):
         answer = forwarder.ask_soon(home, asked)
-        if answer is None and not own.is_explicit:
-            raise Unavailable(f"the cluster {home} has the settings of {name!r}, and does not answer", code="not_ready")
+        if (answer is None or not answer.status.startswith(("200", "404"))) and not own.is_explicit:
+            what = f"the cluster {home} has the settings of {name!r}, and {how_failed(answer)}"
+            raise Unavailable(what, code="not_ready")
         if answer is not None and answer.status.startswith("200"):
             found = msgspec.json.decode(answer.body, type=CopyAnswer)
             settings, is_pushed = msgspec.json.decode(found.settings, type=QueueSettings), found.is_pushed

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import gevent
 import gevent.ssl
@@ -23,6 +23,9 @@ from cqueue.logs import Refusals
 from cqueue.system.sockets import is_established
 from cqueue.tls import TlsFiles, reason_of
 from cqueue.web.http import Environ
+
+if TYPE_CHECKING:
+    from cqueue.web.auth.principal import Principal
 
 log = logs.of(__name__)
 
@@ -147,6 +150,7 @@ class Tls:
     """The TLS configuration of the HTTP port: TLS 1.3, or 1.2 with forward secrecy and authenticated encryption.
 
     Certificates are loaded at the start and on SIGHUP. Open connections keep those they started with.
+    `valid_until` is when the certificate in use expires.
 
     Raises:
         Unusable: the files are invalid. The message names the option and the file.
@@ -168,7 +172,7 @@ class Tls:
 
     def log_certificate(self) -> None:
         """Log which certificate is in use."""
-        log.info("tls_loaded", cert=self._files.cert, valid_until=self._valid_until.isoformat())
+        log.info("tls_loaded", cert=self._files.cert, valid_until=self.valid_until.isoformat())
 
     def accept(self, client: Any) -> TlsSocket:
         """Wrap a new connection in a TLS socket, without a handshake yet. `client` must not be used afterwards."""
@@ -211,7 +215,7 @@ class Tls:
         # certificates.
         context.num_tickets = 0
         self._files.equip(context)
-        self._valid_until = own.not_valid_after_utc
+        self.valid_until = own.not_valid_after_utc
         return context
 
 
@@ -230,15 +234,17 @@ class ClientConnection:
     same, and counts as gone too: HTTP clients do not do that. Over TLS, readable data on the socket may be just a
     protocol message such as the closing alert, so the TLS layer is asked instead.
 
+    caller: the sender of the client's last request, if the node authenticates callers.
     rests_until_s: the monotonic time before which an overloaded node has asked the client not to retry.
     wanted: the queues of the client's last dequeue. It is set only if there are several clusters.
     connection: gevent's socket, or None if the server provides none. The client then always counts as connected.
     """
 
-    __slots__ = ("_connection", "_is_tls", "_socket", "rests_until_s", "wanted")
+    __slots__ = ("_connection", "_is_tls", "_socket", "caller", "rests_until_s", "wanted")
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
+        self.caller: Principal | None = None
         self.rests_until_s = 0.0
         self.wanted: tuple[str, ...] = ()
         self._is_tls = isinstance(connection, TlsSocket)

@@ -28,7 +28,7 @@ from cqueue.web.clusters.forwarder import HANDED
 from cqueue.web.clusters.links import FORWARDED, REPEATED
 from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ, request_body
-from cqueue.web.http.connection import ClientConnection
+from cqueue.web.http.connection import ClientConnection, client_of
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.link import Ask, Handling, ReplicaLink, ReplicaReply
 from cqueue.web.schemas import dequeue, job, parameters, queues
@@ -142,7 +142,8 @@ class ReplicaClient:
         if self.router is not None:
             self.router.check(environ, query)
         kind = self.kind_of(given or parameters.read(environ, QueryParameters))
-        return result_of(decode, self.link.ask(kind, encode(principal_of(environ).scope_query(query)), wait_ms))
+        scoped = encode(principal_of(environ).scope_query(query))
+        return result_of(decode, self.link.ask(kind, scoped, wait_ms, client_of(environ) if wait_ms else None))
 
     def pages(
         self, environ: Environ, query: ListJobs, given: QueryParameters, time_s_max: float

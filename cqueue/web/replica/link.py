@@ -378,6 +378,12 @@ class WaitingClients:
         found += [(request_id, client, since_s) for request_id, (client, since_s, _) in self._watched.items()]
         return [each for each in found if each[0] in self._consumers]
 
+    def stop_where(self, is_over: Callable[[ClientConnection], bool]) -> None:
+        """End the waits of the clients for which `is_over` is true, as if they had disconnected."""
+        for request_id, (client, _, _) in list(self._watched.items()):
+            if is_over(client):
+                self._on_left(request_id)
+
     def close(self) -> None:
         """Stop the timer that starts to watch the connections of newly waiting clients."""
         self._timer.stop()

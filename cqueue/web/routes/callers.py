@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cqueue.web.auth.authenticator import TICKET_CHARS_MAX, Ticket, Tickets
-from cqueue.web.auth.principal import EVERYONE, Role, principal_of
+from cqueue.web.auth.principal import EVERYONE, ROLES, Role, principal_of
 from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
@@ -33,7 +33,9 @@ class TicketAnswer(Struct):
     expires_at: TimeText
 
 
-WHO: Final = RouteSpec({200: ResponseSpec("the caller", (WhoAnswer,), headers=())}, ("invalid_field",), roles=EVERYONE)
+WHO: Final = RouteSpec(
+    {200: ResponseSpec("the caller", (WhoAnswer,), headers=())}, ("invalid_field",), roles=frozenset(ROLES)
+)
 ISSUE: Final = RouteSpec(
     {200: ResponseSpec("a ticket", (TicketAnswer,), headers=())},
     ("invalid_field", "origin_not_allowed", "overloaded"),

@@ -20,7 +20,7 @@ from cqueue import ipc
 from cqueue.addresses import is_address
 from cqueue.core.queries import GetStats
 from cqueue.system import files
-from cqueue.web.auth.principal import ADMINS, EVERYONE, VIEWERS
+from cqueue.web.auth.principal import ADMINS, BACKUP_MAKERS, EVERYONE, VIEWERS
 from cqueue.web.clusters.links import FORWARDED, HERE
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.connection import STALLED_S_MAX, client_of
@@ -298,7 +298,7 @@ TAKE_BACKUP: Final = read_spec(
     ResponseSpec("the state as of the index", (), (INDEX, "Content-Disposition"), ("application/octet-stream",)),
     "busy",
     "backup_failed",
-    roles=ADMINS,
+    roles=BACKUP_MAKERS,
     shed="never",
 )
 COMPARE: Final = node_spec(

@@ -22,7 +22,7 @@ from cqueue.core.queries import (
     ListJobs,
 )
 from cqueue.core.results import Room
-from cqueue.web.auth.principal import CONSUMERS, EVERYONE
+from cqueue.web.auth.principal import CONSUMERS, EVERYONE, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.http import Environ
@@ -101,7 +101,7 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
         others: list[Answer] = []
         if replica.router is not None and FORWARDED not in environ:
             others = replica.router.ask_others(for_caller(environ, "POST", "/jobs/left", data), wanted.queues)
-        return Answer(200, job.left_json(left, [each.body for each in others if each.status.startswith("200")]), index)
+        return Answer(200, job.left_json(left, [each.body for each in others]), index)
 
 
 def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
@@ -164,8 +164,12 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
         given = parameters.read(environ, parameters.ChildrenParameters)
         query = GetChildren(job_id, given.name or "", parameters.cursor_id(given.cursor), given.limit)
         page, index = replica.query(environ, job.decode_page, query, given)
+        # A child in a queue that the caller may not use looks as if it did not exist.
+        has_queue = principal_of(environ).has_queue
+        shown = [child for child in page.jobs if has_queue(child.queue)]
+        gone = sorted([*page.gone, *(child.id for child in page.jobs if not has_queue(child.queue))])
         cursor = parameters.cursor_of(page.next)
-        return Answer(200, job.page_json(page.jobs, cursor, gone=page.gone, unfinished=page.unfinished), index)
+        return Answer(200, job.page_json(shown, cursor, gone=gone, unfinished=page.unfinished), index)
 
     @route(app, "GET /jobs/<id:job_id>/graph", _of_job("the jobs", job.GraphAnswer))
     def get_graph(environ: Environ, job_id: int) -> Answer:

@@ -17,7 +17,7 @@ from flask import Flask, Request, Response, request
 from werkzeug.exceptions import NotFound
 from werkzeug.routing import BaseConverter, MapAdapter, Rule
 
-from cqueue.web.auth.principal import OPERATORS, VIEWERS, Roles
+from cqueue.web.auth.principal import AUDITED_ROLES, OPERATORS, VIEWERS, Roles
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.link import Handling
 from cqueue.web.schemas.fields import ID_MAX
@@ -133,8 +133,8 @@ class RouteSpec:
 
     @property
     def is_audited(self) -> bool:
-        """Whether calls are written to the audit log: true if only operators or admins may call the route."""
-        return self.roles is not None and self.roles <= OPERATORS
+        """Whether calls are written to the audit log: true unless a producer, consumer or viewer may call it."""
+        return self.roles is not None and self.roles <= AUDITED_ROLES
 
 
 def read_spec(

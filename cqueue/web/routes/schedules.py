@@ -8,7 +8,7 @@ from typing import Final, Literal
 from cqueue.core.operations import ChangeSchedule
 from cqueue.core.queries import GetSchedule, ListSchedules
 from cqueue.core.results import ScheduleFound
-from cqueue.web.auth.principal import principal_of
+from cqueue.web.auth.principal import SCHEDULERS, VIEWERS, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
@@ -34,20 +34,23 @@ _TO_SCHEDULE: Final = links_by_name(
     "get_schedule", "pause_schedule", "resume_schedule", "run_schedule", "delete_schedule"
 )
 _ADDED: Final = ResponseSpec("the job was added", (enqueue.EnqueuedAnswer,), (INDEX, LOCATION))
+_READERS: Final = VIEWERS | SCHEDULERS
 
 SET: Final = change_spec(
     replace(_SCHEDULE, links=_TO_SCHEDULE),
     *("too_many_schedules", "not_found", "disk_full"),
     bodies=(schedules.Body,),
     body_required=True,
+    roles=SCHEDULERS,
 )
 RUN: Final = change_spec(
     {201: _ADDED, 200: replace(_ADDED, meaning="nothing was added: another job has the unique key")},
     *("schedule_not_found", "not_found", "last_unfinished", "too_many_queues", "queue_full", "disk_full"),
     bodies=(NothingBody,),
+    roles=SCHEDULERS,
 )
-PAUSE: Final = change_spec(_SCHEDULE, "schedule_not_found", "not_found", bodies=(NothingBody,))
-DROP: Final = change_spec(DELETED, "schedule_not_found", "not_found", bodies=(NothingBody,))
+PAUSE: Final = change_spec(_SCHEDULE, "schedule_not_found", "not_found", bodies=(NothingBody,), roles=SCHEDULERS)
+DROP: Final = change_spec(DELETED, "schedule_not_found", "not_found", bodies=(NothingBody,), roles=SCHEDULERS)
 
 
 def add_routes(app: Application, replica: ReplicaClient) -> None:
@@ -56,7 +59,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
     @route(
         app,
         "GET /schedules",
-        read_spec(ResponseSpec("some schedules", (schedules.SchedulesAnswer,)), query=PageParameters),
+        read_spec(ResponseSpec("some schedules", (schedules.SchedulesAnswer,)), query=PageParameters, roles=_READERS),
     )
     def list_schedules(environ: Environ) -> Answer:
         """Lists schedules by name."""
@@ -65,7 +68,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         page, index = replica.query(environ, schedules.decode_schedules, query, given)
         return Answer(200, schedules.schedules_json(page.schedules, parameters.cursor_of(page.next)), index)
 
-    @route(app, "GET /schedules/<name>", read_spec(_SCHEDULE, "schedule_not_found", "not_found"))
+    @route(app, "GET /schedules/<name>", read_spec(_SCHEDULE, "schedule_not_found", "not_found", roles=_READERS))
     def get_schedule(environ: Environ, name: str) -> Answer:
         """Shows one schedule."""
         found, index = replica.query(environ, schedules.decode_schedule, GetSchedule(_checked(name)))

@@ -21,8 +21,8 @@ from cqueue.core.operations import Reach, reaches
 from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs
 from cqueue.core.results import QueueState
 from cqueue.error_lines import failure_id, last_line
-from cqueue.ipc import STATUS, WAITS, decode_status, decode_waits
-from cqueue.web.auth.principal import principal_of
+from cqueue.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits
+from cqueue.web.auth.principal import Principal, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.clusters.router import Router
@@ -70,7 +70,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
             tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
             len(states),
             _near_limits(node.capacity),
-            node.refused,
+            _refused(node, principal_of(environ)),
             dead_letters=sum([job.is_dead_letter for job in found.jobs]),
             is_partial=not found.is_all,
         )
@@ -138,6 +138,13 @@ def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters)
         return f"it has answered {answer.status}"
 
     return {name: report_of(ask.value) for name, ask in asks.items()}
+
+
+def _refused(node: NodeStatus, caller: Principal) -> str | None:
+    """The code of the last refusal at a limit. A caller with only some queues learns only of refusals in those."""
+    if caller.queues is None:
+        return node.refused
+    return next((code for queue, code in reversed(node.refused_by_queue.items()) if caller.has_queue(queue)), None)
 
 
 def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:

@@ -23,7 +23,7 @@ from cqueue.web.auth.authenticator import Access, bearer_of
 from cqueue.web.auth.jwt import InvalidToken
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL, Principal
 from cqueue.web.http import Environ
-from cqueue.web.http.connection import parse_address
+from cqueue.web.http.connection import client_of, parse_address
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.routes.route_spec import Application, Route, RouteSpec
@@ -71,7 +71,7 @@ class Admission:
         is_open = spec.roles is None
         # Browsers send CORS preflights without a token (Fetch, CORS-preflight). They change nothing.
         if self._access.is_on and not is_open and environ["REQUEST_METHOD"] != "OPTIONS":
-            principal = environ[PRINCIPAL] = self._caller(environ, spec)
+            principal = environ[PRINCIPAL] = client_of(environ).caller = self._caller(environ, spec)
             if route.name:
                 principal.check_role(route.name, spec.roles or frozenset())
         # An SDK of SQS gives up after a few tries. A message that it could not delete is delivered again.
@@ -85,7 +85,7 @@ class Admission:
             shown = parse_qs(environ["QUERY_STRING"]).get("ticket") if takes_ticket else None
             if shown is None:
                 raise Problem("unauthenticated", f"authentication required: {_HINT}")
-            principal = self._access.tickets.redeem(shown[0])
+            principal = self._access.redeem(shown[0])
             if principal is None:
                 raise self._refusal(environ, "ticket", "the ticket is invalid or has expired")
             return principal

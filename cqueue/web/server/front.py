@@ -29,10 +29,10 @@ from cqueue.config import Settings
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access
-from cqueue.web.auth.principal import PRINCIPAL, Principal
+from cqueue.web.auth.principal import AUDIT_FIELDS, PRINCIPAL, Principal
 from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.http import Environ, problems
-from cqueue.web.http.connection import client_of, set_client_address
+from cqueue.web.http.connection import ClientConnection, client_of, set_client_address
 from cqueue.web.http.problems import Problem, path_of, safe_request_id
 from cqueue.web.http.response import STATUS_LINES, Answer
 from cqueue.web.replica.client import METHODS, ReplicaClient
@@ -88,6 +88,12 @@ class Front:
         self._shedder = LoadShedder(self.link)
         self._is_logged = settings.access_log
         self._routes = app.routes
+        self._access = access
+        if access.is_on:
+            self.link.on_sweep.add(partial(self.link.clients.stop_where, self._has_lost_access))
+
+    def _has_lost_access(self, client: ClientConnection) -> bool:
+        return client.caller is not None and not self._access.still_accepts(client.caller)
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         """Answer a request."""
@@ -98,9 +104,12 @@ class Front:
         return complete(self.link, self.steps(environ, *self.find(environ)))
 
     def answer_part(self, environ: Environ) -> Answer:
-        """Answer an internal request made on behalf of a client, without checking the client's access again."""
+        """Answer an internal request made on behalf of a client, whose role and rate are not checked again."""
         route, values = self.find(environ)
         try:
+            if PRINCIPAL in environ:  # a dequeue from several clusters makes such requests for as long as it waits
+                client_of(environ).caller = environ[PRINCIPAL]
+                self._access.check_unchanged(environ[PRINCIPAL])
             return complete(self.link, (route.steps or self._ask_flask)(environ, *values))
         except Exception as error:  # noqa: BLE001 - every error becomes an error response
             return _answer_error(error, environ, route)
@@ -326,4 +335,5 @@ def _audit_request(environ: Environ, route: Route, answer: Answer) -> None:
     principal: Principal | None = environ.get(PRINCIPAL)
     if principal is not None:
         what, address = f"{route.name} {path_of(environ)}", environ.get("REMOTE_ADDR", "-")
-        principal.audit(what, answer.status[:3], address, **_log_fields_of(environ, answer))
+        fields = _log_fields_of(environ, answer) | environ.get(AUDIT_FIELDS, {})
+        principal.audit(what, answer.status[:3], address, **fields)

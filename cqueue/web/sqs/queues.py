@@ -13,8 +13,9 @@ from cqueue.core import limits
 from cqueue.core.jobs import FINISHED, STATUSES, Status
 from cqueue.core.operations import DropQueue, Purge
 from cqueue.core.queries import ListJobs
-from cqueue.core.results import QueueState
+from cqueue.core.results import Done, QueueState
 from cqueue.errors import Refused, Unavailable
+from cqueue.web.auth.principal import AUDIT_FIELDS
 from cqueue.web.http.problems import Problem
 from cqueue.web.schemas import job as job_queries
 from cqueue.web.schemas import outcomes, parameters, queues
@@ -229,13 +230,15 @@ def _purge(call: Call, name: str, statuses: tuple[Status, ...], until_s: float) 
     """Delete the jobs of a queue that existed at the start. until_s: when to give up, on the monotonic clock."""
     after: int | None = 0
     newest = 0
+    audited = call.environ.setdefault(AUDIT_FIELDS, {"jobs": 0})
     while after is not None:
         if time.monotonic() >= until_s:
             raise Unavailable("the queue has more messages than can be deleted in one request")
         query = ListJobs(after, newest, limits.PAGE_JOBS_MAX, name, statuses)
         page = call.query(job_queries.decode_page, query)
         if page.jobs:
-            call.operate(outcomes.decode, Purge([job.id for job in page.jobs], force=True))
+            settled = call.operate(outcomes.decode, Purge([job.id for job in page.jobs], force=True))
+            audited["jobs"] += sum([isinstance(outcome, Done) for outcome in settled.outcomes])
         after, newest = page.next, newest or page.newest
 
 

@@ -1692,7 +1692,7 @@ export interface WaitBody {
 /** The caller. queues: patterns of the queues it may use; null: all queues. routes: the routes it may call. */
 export interface WhoAnswer {
   name: string;
-  roles: ("admin" | "consumer" | "operator" | "producer" | "viewer")[];
+  roles: ("admin" | "backup" | "consumer" | "operator" | "producer" | "scheduler" | "viewer")[];
   queues: string[] | null;
   routes: string[];
 }
