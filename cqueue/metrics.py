@@ -147,6 +147,13 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_clock_offset_seconds": Metric(
         "gauge", "How far the node's clock is ahead of the other members' clocks; negative if behind.", known=()
     ),
+    "cqueue_certificate_expiry_timestamp_seconds": Metric(
+        "gauge", "When the node's certificate for the port `http` or `raft` expires, as Unix time.", ("port",), known=()
+    ),
+    "cqueue_token_expiry_timestamp_seconds": Metric(
+        "gauge", "When the next API token expires, as Unix time. Missing if no valid token has an end.", known=()
+    ),
+    "cqueue_reload_failed": Metric("gauge", "Whether the last reload of certificates, tokens and keys failed: 1 or 0."),
     "cqueue_snapshot_seconds": Metric(
         "histogram", "Duration of making a snapshot, in the background.", bounds=SNAPSHOT_S
     ),

@@ -166,3 +166,34 @@ tests:
             exp_annotations:
               summary: The clock of b of queue is off by 1h 0m 0s.
               runbook: docs/operations.md#cqueueclockoff
+
+  - name: a certificate and a token expire in a day, and a reload has failed
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_certificate_expiry_timestamp_seconds{job="queue", instance="a", port="http"}', values: "86400x20"}
+      - {series: 'cqueue_certificate_expiry_timestamp_seconds{job="queue", instance="a", port="raft"}', values: "864000x20"}
+      - {series: 'cqueue_token_expiry_timestamp_seconds{job="queue", instance="a"}', values: "86400x20"}
+      - {series: 'cqueue_reload_failed{job="queue", instance="a"}', values: "1x20"}
+      - {series: 'cqueue_reload_failed{job="queue", instance="b"}', values: "0x20"}
+    alert_rule_test:
+      - alertname: CqueueCertificateExpires
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, instance: a, port: http}
+            exp_annotations:
+              summary: The http certificate of a of queue expires within a week.
+              runbook: docs/operations.md#cqueuecertificateexpires
+      - alertname: CqueueTokenExpires
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue}
+            exp_annotations:
+              summary: An API token of queue expires within a week.
+              runbook: docs/operations.md#cqueuetokenexpires
+      - alertname: CqueueReloadFailed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, instance: a}
+            exp_annotations:
+              summary: a of queue cannot reload its certificate, tokens or keys.
+              runbook: docs/operations.md#cqueuereloadfailed

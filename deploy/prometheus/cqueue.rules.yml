@@ -111,3 +111,27 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} of {{ $labels.job }} is off by {{ $value | humanizeDuration }}."
           runbook: docs/operations.md#cqueueclockoff
+
+      - alert: CqueueCertificateExpires
+        expr: cqueue_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} of {{ $labels.job }} expires within a week."
+          runbook: docs/operations.md#cqueuecertificateexpires
+
+      - alert: CqueueTokenExpires
+        expr: min by (job) (cqueue_token_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An API token of {{ $labels.job }} expires within a week."
+          runbook: docs/operations.md#cqueuetokenexpires
+
+      - alert: CqueueReloadFailed
+        expr: cqueue_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} cannot reload its certificate, tokens or keys."
+          runbook: docs/operations.md#cqueuereloadfailed

@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,11 @@ from cqueue import Client
 from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, load
 from cqueue.errors import Unusable
 from cqueue.supervisor import bind
+from cqueue.web.auth import api_tokens
 from tests.cluster import preloaded
 from tests.cluster.fixtures import StartCluster, StartNode
 from tests.cluster.harness import HOST, Node, environment
+from tests.node.https import DevCa
 from tests.node.test_events import following
 from tests.node.test_refusing_to_start import Situation, refused
 from tests.support import eventually
@@ -192,6 +195,29 @@ def test_a_bad_file_on_sighup_changes_nothing(start_node: StartNode, callers: Ca
     callers.add("bob", "viewer")
     node.send_signal(signal.SIGHUP)
     eventually(lambda: status(node, callers, "bob") == 200)
+
+
+def test_metrics_show_when_credentials_expire_and_that_a_reload_has_failed(
+    start_node: StartNode, callers: Callers, tmp_path: Path
+) -> None:
+    """A token that has expired already does not count."""
+    now, ca = datetime.now(UTC).replace(microsecond=0), DevCa(tmp_path / "ca")
+    for days in (-1, 3, 9):
+        api_tokens.append(callers.path, api_tokens.new(f"for {days}", ["viewer"], ["*"], now + timedelta(days))[1])
+    node = start_node(tokens=str(callers.path), workers=1, tls=ca.trust(ca), **ca.flags)
+
+    def metric(series: str) -> float:
+        text = node.ask("GET", "/metrics", headers=callers.header("ann")).data.decode()
+        return float(text.partition(f"\n{series} ")[2].partition("\n")[0])
+
+    assert metric("cqueue_token_expiry_timestamp_seconds") == (now + timedelta(3)).timestamp()
+    assert metric('cqueue_certificate_expiry_timestamp_seconds{port="http"}') > now.timestamp()
+    good = callers.path.read_text()
+    for content, has_failed in ((good + "[[token]]\n", True), (good, False)):
+        assert metric("cqueue_reload_failed") != has_failed
+        callers.path.write_text(content)
+        node.send_signal(signal.SIGHUP)
+        eventually(lambda has_failed=has_failed: metric("cqueue_reload_failed") == has_failed)
 
 
 def test_sighup_is_ignored_without_authentication(start_node: StartNode) -> None:

@@ -21,8 +21,8 @@ from tests.support import eventually
 
 PROGRAM: Final = shutil.which("prometheus")
 EVERY: Final = "200ms"
-_NOT_HERE: Final = re.compile(r" [=>]=? ?0$|^cqueue_clock_offset_seconds")
-"""Such an expression finds something only when something is wrong, or where other nodes have clocks, too."""
+_NOT_HERE: Final = re.compile(r" [=>]=? ?0$|^cqueue_clock_offset_seconds|_expiry_")
+"""Such an expression has data only when something is wrong, with other nodes, or with credentials that expire."""
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="no prometheus on this machine")
 

@@ -81,7 +81,8 @@ def test_every_metric_of_the_table_is_shown_with_its_labels(web: Web, replica: S
     for name, metric in METRICS.items():
         family = families[name.removesuffix("_total") if metric.kind == "counter" else name]
         assert (family.type, family.documentation) == (metric.kind, metric.help)
-        assert {label for sample in family.samples for label in sample.labels} - {"le"} == set(metric.labels), name
+        if name != "cqueue_certificate_expiry_timestamp_seconds":  # tests/node/test_auth.py has a node with TLS
+            assert {label for sample in family.samples for label in sample.labels} - {"le"} == set(metric.labels), name
 
 
 def test_the_metrics_of_a_queue_agree_with_the_state(web: Web, replica: StandInReplica) -> None:

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import accumulate, chain
+from pathlib import Path
 from typing import Final, TypeVar
 
 import gevent
@@ -19,12 +21,15 @@ from msgspec import structs
 
 import cqueue
 from cqueue import metrics
+from cqueue.config import Settings
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import QueueState
 from cqueue.ipc import STATUS, TALLY, NodeStatus, decode_status
 from cqueue.metrics import METRICS, OTHER, Histogram, Metric, Series, Tally
+from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import VIEWERS, principal_of
 from cqueue.web.http import Environ
+from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.routes.route_spec import REPLICA, Application, ResponseSpec, node_spec, route
 from cqueue.web.schemas import queues
@@ -61,8 +66,8 @@ TOTALS: Final[dict[str, tuple[str, ...]]] = {
 """The counters of a queue, and the events that each one counts."""
 
 
-def add_routes(app: Application, replica: ReplicaClient, *, labels_max: int, data_dir: str) -> None:
-    """Add the route to `app`. `labels_max` queues get a label of their own. `data_dir` is "" if the node has none."""
+def add_routes(app: Application, replica: ReplicaClient, settings: Settings, access: Access, tls: Tls | None) -> None:
+    """Add the route to `app`. `access` and `tls` have the credentials whose ends the metrics show."""
     response = ResponseSpec("the metrics", (), (), (PROMETHEUS, OPEN_METRICS))
 
     @route(app, "GET /metrics", node_spec(response, *REPLICA, roles=VIEWERS))
@@ -70,8 +75,14 @@ def add_routes(app: Application, replica: ReplicaClient, *, labels_max: int, dat
         """Metrics of this node and its queues for Prometheus; docs/metrics.md describes each one."""
         replica.counts.report()
         tally, status = metrics.decode(replica.ask(TALLY)[0]), decode_status(replica.ask(STATUS)[0])
-        states = [] if status.leader is None else _queues(replica, environ, labels_max)
-        simple = chain(_of_queues(states), _of_node(status), _of_disk(data_dir), _counted(tally, status))
+        states = [] if status.leader is None else _queues(replica, environ, settings.metrics_labels_max)
+        simple = chain(
+            _of_queues(states),
+            _of_node(status),
+            _of_disk(settings.data_dir),
+            _of_credentials(settings, access, tls),
+            _counted(tally, status),
+        )
         histograms = _histograms(tally, principal_of(environ).queues)
         is_open = OPEN_METRICS in environ.get("HTTP_ACCEPT", "")
         text = _in_turns(_parts(simple, histograms, is_open=is_open))
@@ -161,6 +172,20 @@ def _of_disk(data_dir: str) -> Iterator[Simple]:
     found = os.statvfs(data_dir) if data_dir else None
     yield "cqueue_disk_free_bytes", [((), found.f_bavail * found.f_frsize)] if found else []
     yield "cqueue_disk_size_bytes", [((), found.f_blocks * found.f_frsize)] if found else []
+
+
+def _of_credentials(settings: Settings, access: Access, tls: Tls | None) -> Iterator[Simple]:
+    ends = {} if tls is None else {"http": tls.valid_until}
+    if settings.raft_tls_cert:
+        from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 - only needed with TLS
+
+        # The replica reads this file for each new link. It may be missing for a moment while it is renewed.
+        with suppress(OSError, ValueError):
+            ends["raft"] = load_pem_x509_certificate(Path(settings.raft_tls_cert).read_bytes()).not_valid_after_utc
+    yield "cqueue_certificate_expiry_timestamp_seconds", [((port,), end.timestamp()) for port, end in ends.items()]
+    expiry_s = access.next_expiry_s()
+    yield "cqueue_token_expiry_timestamp_seconds", [] if expiry_s is None else [((), expiry_s)]
+    yield "cqueue_reload_failed", [((), int(access.reload_failed))]
 
 
 def _counted(tally: Tally, status: NodeStatus) -> Iterator[Simple]:

@@ -8,6 +8,7 @@ from cqueue.web import sqs, ui
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.clusters.router import Router
+from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.routes import callers, cluster, events, job_queries, jobs, metrics, queues, schedules, statistics
@@ -17,8 +18,13 @@ from cqueue.web.server.front import Front
 from cqueue.web.stream import session
 
 
-def create_app(link: ReplicaLink, settings: Settings, access: Access | None = None) -> Application:
-    """Build the application. `access` has the credentials to accept; by default they are loaded as `settings` says."""
+def create_app(
+    link: ReplicaLink, settings: Settings, access: Access | None = None, tls: Tls | None = None
+) -> Application:
+    """Build the application. `access` has the credentials to accept; by default they are loaded as `settings` says.
+
+    `tls` has the certificate that the server presents, if it has one.
+    """
     body_bytes_max = settings.body_bytes_max
     app = Application(body_bytes_max)
     access = access or Access(settings)
@@ -34,7 +40,7 @@ def create_app(link: ReplicaLink, settings: Settings, access: Access | None = No
     cluster.add_routes(app, replica, spool_dir=settings.data_dir or None)
     events.add_routes(app, replica, access)
     session.add_routes(app, replica, access, message_bytes_max=body_bytes_max, silence_s=settings.stream_silence_s)
-    metrics.add_routes(app, replica, labels_max=settings.metrics_labels_max, data_dir=settings.data_dir)
+    metrics.add_routes(app, replica, settings, access, tls)
     callers.add_routes(app, access.tickets, router)
     openapi.add_routes(app)
     ui.add_routes(app, settings.node_urls, "" if known is None else known.own)
