@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from cqueue.client.sync_client import Client
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
     from cqueue.tasks.app import App
+    from cqueue.tasks.calls import Call, Handle
     from cqueue.tasks.contexts import TaskContext, context
-    from cqueue.tasks.task import Call, Handle
     from cqueue.worker.children import ChildFailed, ChildrenFailed
     from cqueue.worker.context import Context
     from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended
@@ -64,7 +64,7 @@ _NAMES = {
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
     "cqueue.tasks.app": ("App",),
     "cqueue.tasks.contexts": ("TaskContext", "context"),
-    "cqueue.tasks.task": ("Call", "Handle"),
+    "cqueue.tasks.calls": ("Call", "Handle"),
     "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),
     "cqueue.worker.context": ("Context",),
     "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended"),

@@ -54,7 +54,7 @@ from cqueue.web.server.app import create_app
 from cqueue.worker.children import Gathering
 from cqueue.worker.context import NoWorker, done
 from cqueue.worker.settings import Connection
-from cqueue.worker.steps import NewStep
+from cqueue.worker.stored_steps import NewStep
 
 if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIEnvironment

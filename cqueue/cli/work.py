@@ -18,7 +18,8 @@ from cqueue.cli.command import Command, Exit, log_level_option, number_option
 from cqueue.cli.job_selection import queues_option, types_option
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused, Unusable
-from cqueue.worker.supervisor import RunningSessions, Supervisor
+from cqueue.system.sessions import RunningSessions
+from cqueue.worker.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from cqueue.worker.worker import Worker
@@ -102,6 +103,7 @@ def work(  # noqa: PLR0917 - click passes them by name
             grace_s=grace,
             cleanup_s=kill_after + 1,
             token=nodes.token,
+            token_file=nodes.token_file,
             ca_file=nodes.ca,
             cert_file=nodes.cert,
             key_file=nodes.key,
@@ -115,11 +117,11 @@ def work(  # noqa: PLR0917 - click passes them by name
         from cqueue.system.job_objects import JobObjects  # noqa: PLC0415 - only Windows needs it
 
         # By its name alone, Windows finds only a program that ends in .exe.
-        worker.job(*types)(Program((program, *command[1:]), kill_after, variables, JobObjects(), Event()).run)
+        Program((program, *command[1:]), kill_after, variables, JobObjects(), Event()).register(worker, types)
         sys.exit(_run(worker, until_empty=until_empty))
     # Track more programs than `concurrency`, so that new jobs can start while cancelled ones are being stopped.
     running, stopping = RunningSessions(4 * concurrency), Event()
-    worker.job(*types)(Program(command, kill_after, variables, running, stopping).run)
+    Program(command, kill_after, variables, running, stopping).register(worker, types)
 
     def stop() -> None:
         stopping.set()

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from cqueue import logs
-from cqueue.cli.client import secret_in
+from cqueue.cli.client import token_and_file
 from cqueue.cli.command import Command, Decorator, Exit
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.client.extras import require
@@ -210,7 +210,8 @@ def _configure(found: Worker, *, node: str | None, token_file: str | None, **set
     if node is not None:
         connection = connection._replace(nodes=(node,))
     if token_file is not None:
-        connection = connection._replace(token=secret_in(Path(token_file).expanduser(), "--token-file"))
+        token, token_file = token_and_file(token_file)
+        connection = connection._replace(token=token, token_file=token_file)
     try:
         found.configure(connection, **{name: value for name, value in settings.items() if value not in (None, (), {})})
     except ValueError as error:

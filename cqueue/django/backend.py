@@ -37,7 +37,9 @@ from cqueue.errors import CqueueError, Refused
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
 
-CLIENT_OPTIONS: Final = frozenset(("nodes", "token", "ca_file", "cert_file", "key_file", "timeout_s", "answer_s"))
+CLIENT_OPTIONS: Final = frozenset(
+    ("nodes", "token", "token_file", "ca_file", "cert_file", "key_file", "timeout_s", "answer_s")
+)
 """The keys in the backend's `OPTIONS` that are passed to the client."""
 JOB_OPTIONS: Final = RunOptions.__optional_keys__
 """The keys in the backend's `OPTIONS` that are default options for the job of every task."""

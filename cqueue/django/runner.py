@@ -25,7 +25,7 @@ from cqueue.client.models import Change, Job
 from cqueue.django import tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
-from cqueue.worker.context import Context
+from cqueue.worker.context import Context, Entry
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, summary_of
 
 log = logs.of(__name__)
@@ -112,6 +112,10 @@ class TaskRunner:
         """The `TaskResult` and the context of each running job, by the id of the job."""
         _pass_context_to_threads()
 
+    def entry(self) -> Entry:
+        """The handler, for `Worker.register`."""
+        return Entry(self, is_async=False, timeout_s=None, may_retry=self.may_retry, on_timeout=self.timed_out)
+
     def __call__(self, job: Job, context: Context) -> Any:
         """Run the task of a job, and return its result."""
         reset_queries()
@@ -178,12 +182,12 @@ class TaskRunner:
             self._finish(job, result, context, status=base.TaskResultStatus.SUCCESSFUL, _return_value=value)
             return value
         finally:
-            if context.reason != "timed_out":
+            if context.firm_reason != "timed_out":
                 self._running.pop(job.id, None)
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
         """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
-        if context.reason in {None, "stopping"} and self._running.pop(job.id, None) is not None:
+        if context.firm_reason in {None, "stopping"} and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)
 

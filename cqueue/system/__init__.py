@@ -8,7 +8,9 @@ client, the commands that call a node, and a worker with one process. docs/insta
     processes      the end of a child with its parent; forks on macOS; the CPU time and memory of a process
     signals        waiting for signals; asking a child to stop; Ctrl-C during a wait
     terminal       encodings of the standard streams; single keys
-    job_objects    ending a command with all of its processes, on Windows
+    programs       ending the programs that a hanging handler has started
+    sessions       ending a command with all of its processes, on Unix
+    job_objects    the same on Windows
 
 Each function says what a system lacks, and names the documentation that the call was checked against. Manual pages and
 headers of macOS are those of Apple's kernel, xnu-11417. "Python" is the library reference, and "Microsoft" is the

@@ -137,7 +137,7 @@ class Status(NamedTuple):
 def status_of(pid: int) -> Status | None:
     """The status of a process; None if the process is gone, or if the system has no /proc."""
     try:
-        fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+        fields = read_file(f"/proc/{pid}/stat").rpartition(b")")[2].split()
     except OSError:
         return None
     return Status(fields[0] in {b"Z", b"X"}, int(fields[1]), int(fields[11]) + int(fields[12]))
@@ -170,7 +170,7 @@ def resident_bytes() -> int:
         task = _task_info(os.getpid())
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss if task is None else task[1]
     try:
-        return int(_read("/proc/self/statm").split()[1]) * resource.getpagesize()
+        return int(read_file("/proc/self/statm").split()[1]) * resource.getpagesize()
     except OSError:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
@@ -203,12 +203,13 @@ def _sizes_in(path: str) -> dict[str, int]:
     import re  # noqa: PLC0415 - see the module's docstring
 
     with suppress(OSError):
-        found = re.findall(rb"\n(RssAnon|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB", _read(path))
+        found = re.findall(rb"\n(RssAnon|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB", read_file(path))
         return {name.decode(): int(kib) * 1024 for name, kib in found}
     return {}
 
 
-def _read(path: str) -> bytes:
+def read_file(path: str) -> bytes:
+    """Read a file in /proc."""
     with open(path, "rb") as file:  # noqa: PTH123 - pathlib takes longer to import than this runs
         return file.read()
 

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from inspect import isasyncgenfunction, isgeneratorfunction
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
-from cqueue.client.async_client import AsyncClient
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.request import Seconds
 from cqueue.client.retry import TIMEOUT_S_DEFAULT
-from cqueue.client.sync_client import Client
-from cqueue.tasks.schedules import SCHEDULE_OPTIONS, timetable_of
-from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Call, Handle, Running, Task, check_options
+from cqueue.tasks.calls import Call, Handle
+from cqueue.tasks.clients import Clients
+from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
+from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, check_options
 from cqueue.worker.context import Lifespan, Middleware, is_async
-from cqueue.worker.settings import Connection, WorkerSettings, check_timeout
+from cqueue.worker.settings import Connection, WorkerSettings, absolute, check_timeout
 
 if TYPE_CHECKING:
     from cqueue.tasks.app_worker import AppWorker
@@ -23,14 +24,12 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 A = TypeVar("A")
 T = TypeVar("T")
-C = TypeVar("C", Client, AsyncClient)
 M = TypeVar("M", bound=Middleware)
 L = TypeVar("L", bound=Lifespan)
 
 BATCH_MAX: Final = 10_000
 WAIT_S_DEFAULT: Final = 1.0
 WAIT_S_MAX: Final = 3_600
-NAME_DEFAULT: Final = "default"
 
 
 class TaskOptions(JobOptions, total=False):
@@ -74,7 +73,7 @@ class _BatchDecorator(Protocol):
     def __call__(self, function: Callable[[list[A]], Sequence[T | Exception]], /) -> BatchTask[A, T]: ...
 
 
-class App:
+class App(Clients):
     """The tasks of a program. Creating an app connects to nothing.
 
     Args:
@@ -84,11 +83,8 @@ class App:
         timeout_s: for how many seconds a request to the nodes is retried.
         token, ca_file, cert_file, key_file: as for `Client`; default: `CQUEUE_TOKEN`, `CQUEUE_CA`, `CQUEUE_CERT` and
             `CQUEUE_KEY`.
+        token_file: as for `Client`, a file with the token, which may change while the program runs.
     """
-
-    test_nodes: ClassVar[list[Connection]] = []
-    """The connections to the open test queues of `cqueue.testing`. While there are any, all apps use the newest."""
-    _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
 
     def __init__(
         self,
@@ -97,15 +93,15 @@ class App:
         queue: str = "default",
         timeout_s: Seconds = TIMEOUT_S_DEFAULT,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
     ) -> None:
-        self.name, self._queue, self._timeout_s = name, queue, timeout_s
+        super().__init__(Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file)), timeout_s)
+        self.name, self._queue = name, queue
         self.tasks: dict[str, BaseTask[..., Any]] = {}
         """The tasks by name."""
-        self._connection = Connection(nodes, token, ca_file, cert_file, key_file)
-        self._clients: dict[type, tuple[Connection, Any]] = {}
         self._middleware: list[Middleware] = []
         self._lifespan: Lifespan | None = None
 
@@ -163,7 +159,7 @@ class App:
         """
         from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - a program that only enqueues needs no worker
 
-        worker = AppWorker(self, **settings)
+        worker = AppWorker(self, self.name, list(self.tasks.values()), **settings)
         for middleware in self._middleware:
             worker.middleware(middleware)
         if self._lifespan is not None:
@@ -181,34 +177,6 @@ class App:
         listed = list(calls)
         added = await self.async_client.enqueue_many([call.job for call in listed], key=key) if listed else []
         return list(map(Call.handle, listed, added))
-
-    @property
-    def connection(self) -> Connection:
-        """The addresses and credentials that the app uses; while a test queue is open, those of that queue."""
-        return self.test_nodes[-1] if self.test_nodes else self._connection
-
-    @connection.setter
-    def connection(self, connection: Connection) -> None:
-        if not self.test_nodes:
-            self._connection = connection
-
-    @property
-    def client(self) -> Client:
-        """The app's `Client`, for requests that tasks have no method for, such as `app.client.answer(…)`."""
-        return self._client_of(self._client_types[0])
-
-    @property
-    def async_client(self) -> AsyncClient:
-        """The app's `AsyncClient`, for requests from async code that tasks have no method for."""
-        return self._client_of(self._client_types[1])
-
-    def _client_of(self, kind: type[C]) -> C:
-        """Return the client of this class. It is made on first use, as environment variables may be set late."""
-        connection, known = self.connection, self._clients.get(kind)
-        if known is None or known[0] is not connection:
-            made = kind(*connection.nodes, **connection.completed().credentials, timeout_s=self._timeout_s)
-            known = self._clients[kind] = connection, made
-        return cast("C", known[1])
 
 
 def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exception], ...], int, float]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final, Unpack
+from typing import Any, Final, Unpack
 
 from cqueue import logs
 from cqueue.client.sync_client import Client
 from cqueue.errors import OutcomeUnknown, Unavailable
-from cqueue.tasks.app import NAME_DEFAULT, App
-from cqueue.tasks.schedules import set_schedules
+from cqueue.tasks.clients import Clients
+from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
+from cqueue.tasks.task import BaseTask
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
@@ -22,10 +23,12 @@ SCHEDULES_S: Final = 3.0
 class AppWorker(Worker):
     """Runs the tasks of an app. Set `sets_schedules` to False if another worker or an operator sets the schedules."""
 
-    def __init__(self, app: App, **settings: Unpack[WorkerSettings]) -> None:
-        if not app.tasks:
+    def __init__(
+        self, app: Clients, name: str, tasks: list[BaseTask[..., Any]], **settings: Unpack[WorkerSettings]
+    ) -> None:
+        if not tasks:
             raise ValueError("the app has no tasks: import the modules that define them before the worker is made")
-        self._app, self._tasks = app, list(app.tasks.values())
+        self._app, self._name, self._tasks = app, name, tasks
         self.sets_schedules = True
         super().__init__()
         queues = {task.options["queue"]: 1 for task in self._tasks}
@@ -66,7 +69,7 @@ class AppWorker(Worker):
 
     def _set_schedules(self) -> None:
         """Set the app's schedules in the queue, and retry until a node answers or the worker is stopped."""
-        app = self._app.name
+        app = self._name
         prefix = "" if app == NAME_DEFAULT else f"{app}."
         schedules = {prefix + task.name: task.running.schedule for task in self._tasks if task.running.schedule}
         with Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S) as client:

@@ -13,15 +13,13 @@ import msgspec
 
 from cqueue.client.job_fields import BackoffOptions, Job, NewJob
 from cqueue.client.values import encode
+from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.signatures import result_type
 from cqueue.worker.children import ChildFailed
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.step_methods import RetryingSteps, StepMethods
 from cqueue.worker.steps import Retries
-
-if TYPE_CHECKING:
-    from cqueue.tasks.task import Call
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -72,8 +70,6 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
     Raises:
         Dead: the function returns the handle of a job, which would be added although the step cannot be stored.
     """
-    from cqueue.tasks.task import Handle  # noqa: PLC0415 - that module imports this one
-
     kind = result_type(function, f"the step {name}")
     if get_origin(kind) is Handle:
         raise Dead(f"the step {name} would return a handle, which cannot be stored: use `enqueue_next` or `gather`")

@@ -15,6 +15,8 @@ from cqueue.errors import CqueueError, Refused
 
 log = logs.of(__name__)
 
+NAME_DEFAULT: Final = "default"
+"""The name of an app that was given none. The names of its schedules have no prefix."""
 APP_TAG: Final = "app"
 """The tag of a schedule's job that names the app which has set the schedule."""
 SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"}

@@ -1,35 +1,28 @@
-"""The task that `@app.task` makes of a function, its prepared calls, and the handles of its enqueued jobs."""
+"""The task that `@app.task` makes of a function: how it is enqueued, and how a worker runs it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from difflib import get_close_matches
 from functools import cache, update_wrapper
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
-import msgspec
-
-from cqueue.client.job_fields import Job, JobOptions, NewJob, Status
-from cqueue.client.job_reader import DecodeError
-from cqueue.client.models import Enqueued
-from cqueue.client.request import Seconds
-from cqueue.client.values import encode
+from cqueue.client.job_fields import Job, JobOptions, NewJob
+from cqueue.client.queues import Timetable
+from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
+from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
+from cqueue.tasks.clients import Clients
 from cqueue.tasks.contexts import TaskContext, current
 from cqueue.tasks.signatures import Signature
 from cqueue.worker.batches import BatchContext
 from cqueue.worker.context import Batching, Entry, is_async
 from cqueue.worker.outcomes import Dead
 
-if TYPE_CHECKING:
-    from cqueue.client.queues import Timetable
-    from cqueue.tasks.app import App
-
 P = ParamSpec("P")
 A = TypeVar("A")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 JOB_OPTIONS: Final = JobOptions.__optional_keys__ - {"type"}
 """The options of a task's jobs. Their `type` is always the name of the task."""
@@ -40,80 +33,6 @@ def check_options(options: Mapping[str, Any], known: frozenset[str]) -> None:
     for name in options.keys() - known:
         similar = ["name"] if name == "type" else get_close_matches(name, known, 1)
         raise TypeError(f"there is no option {name}" + (f"; did you mean {similar[0]}?" if similar else ""))
-
-
-@dataclass(frozen=True, slots=True)
-class Handle(Generic[T_co]):
-    """Refers to the job of an enqueued task, to wait for its result, read its status, or cancel it.
-
-    duplicate: True if no job was added, because the existing job with this `id` has the same `unique_key`.
-    """
-
-    id: int
-    task: BaseTask[..., Any] = field(repr=False)
-    duplicate: bool = False
-
-    def result(self, timeout_s: Seconds | None = 60.0) -> T_co:
-        """Wait up to `timeout_s` for the job's result, and return it as the task's annotated return type.
-
-        With `timeout_s=None`, the wait has no limit.
-
-        Raises:
-            JobFailed: the job has ended without a result. The exception's text has the job's last error.
-            JobNotFinished: the job had no result in time. This is also a `TimeoutError`.
-            DecodeError: the result does not fit the annotation.
-        """
-        return self._converted(self.task.app.client.result(self.id, timeout_s))
-
-    def job(self) -> Job:
-        """Read the whole job, with its progress, errors and steps."""
-        return self.task.app.client.get(self.id)
-
-    def status(self) -> Status:
-        """Read the status of the job."""
-        return self.job().status
-
-    def cancel(self) -> Job:
-        """Cancel the job if it waits, or ask the task to stop if it runs."""
-        return self.task.app.client.cancel(self.id)
-
-    async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
-        """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
-        return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
-
-    async def job_async(self) -> Job:
-        """Read the whole job, with its progress, errors and steps, from async code."""
-        return await self.task.app.async_client.get(self.id)
-
-    async def status_async(self) -> Status:
-        """Read the status of the job, from async code."""
-        return (await self.job_async()).status
-
-    async def cancel_async(self) -> Job:
-        """Cancel the job if it waits, or ask the task to stop if it runs, from async code."""
-        return await self.task.app.async_client.cancel(self.id)
-
-    def _converted(self, result: Any) -> T_co:
-        data, decode = encode(result), self.task.signature().decode_result
-        try:
-            return cast("T_co", decode(data))
-        except msgspec.ValidationError as error:
-            raise DecodeError(f"the result of job {self.id} ({self.task.name})", data, str(error)) from None
-
-
-@dataclass(frozen=True, slots=True)
-class Call(Generic[T_co]):
-    """A task with checked arguments that is not enqueued yet, for `App.enqueue_many`, `gather` or `enqueue_next`.
-
-    job: the fields of the job to enqueue, as `Client.enqueue_many` takes them.
-    """
-
-    task: BaseTask[..., Any]
-    job: NewJob
-
-    def handle(self, added: Enqueued) -> Handle[T_co]:
-        """The handle of the job that was added for this call."""
-        return Handle(added.id, self.task, added.duplicate)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,13 +50,13 @@ class BaseTask(Generic[P, T]):
     """A function that can be enqueued as a job. `P` are its parameters, and `T` is the result of its job."""
 
     def __init__(
-        self, app: App, function: Callable[..., Any], name: str, options: JobOptions, running: Running
+        self, app: Clients, function: Callable[..., Any], name: str, options: JobOptions, running: Running
     ) -> None:
         update_wrapper(self, function, updated=())  # type: ignore[arg-type] # each subclass is callable
         self.app, self.function, self.name, self.options, self.running = app, function, name, options, running
         self._key: str | None = None
         # Made on first use, because annotations may name classes that the module defines later.
-        self.signature = cache(lambda: Signature(name, function, is_batch=running.batch > 0))
+        self.signature: Callable[[], Signature] = cache(lambda: Signature(name, function, is_batch=running.batch > 0))
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"

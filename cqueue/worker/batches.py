@@ -18,7 +18,8 @@ from inspect import isawaitable
 from typing import Any
 
 from cqueue.worker import processes
-from cqueue.worker.context import Attempt, Batching, Context, Owner
+from cqueue.worker.attempts import Attempt, Attempts
+from cqueue.worker.context import Batching, Context
 from cqueue.worker.outcomes import Dead
 
 
@@ -36,7 +37,7 @@ class BatchContext(Context):
         """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
         self.check()
         for member in self.members:
-            if member.reason is None:
+            if member.firm_reason is None:
                 member.progress(percent, note)
 
     def log(self, text: str) -> None:
@@ -72,11 +73,13 @@ class Collector:
     """Collects the jobs of one handler into batches, and runs them. Call its methods in the handlers' event loop.
 
     running_max: how many batches run at a time.
-    add_room: tells the executor that it may start this many more jobs.
+    give_up_room: stops counting a job against `concurrency`, so that the executor starts another job.
     """
 
-    def __init__(self, batching: Batching, running_max: int, owner: Owner, add_room: Callable[[int], None]) -> None:
-        self._batching, self._running_max, self._owner, self._add_room = batching, running_max, owner, add_room
+    def __init__(
+        self, batching: Batching, running_max: int, held: Attempts, give_up_room: Callable[[Attempt], None]
+    ) -> None:
+        self._batching, self._running_max, self._held, self._give_up_room = batching, running_max, held, give_up_room
         self._waiting: list[_Batch] = []
         """The batches that have not begun, oldest first. All but the last one are full."""
         self._running = 0
@@ -94,9 +97,9 @@ class Collector:
             asyncio.get_running_loop().call_later(self._batching.wait_s, self._make_due, self._waiting[-1])
         batch = self._waiting[-1]
         batch.items[attempt] = item
-        self._owner.mark_collected(attempt, is_collected=True)
+        self._held.move(attempt, "collected")
         if not self._is_full(batch):
-            self._add_room(self._owner.give_up_room(attempt))
+            self._give_up_room(attempt)
         if self._is_full(batch) or self._is_hurried:
             self._begin_soon()
         while not batch.ended.is_set():
@@ -146,9 +149,12 @@ class Collector:
                 return
             del self._waiting[0]
             self._running += 1
-            for attempt in batch.items:
-                self._owner.mark_collected(attempt, is_collected=False)
             batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
+            for attempt in batch.items:
+                self._held.move(attempt, "running")
+                attempt.begun_s = asyncio.get_running_loop().time()
+                if not self._batching.is_async and attempt.context.reason is None:
+                    attempt.watched = batch.context
             batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
             batch.running.add_done_callback(lambda _, batch=batch: self._end(batch))  # type: ignore[misc]
 

@@ -1,56 +1,35 @@
-"""Adds the child jobs of `Context.gather`, in as many requests as it takes, and reads how they have ended.
+"""Runs `Context.gather`: decides when child jobs are added and read, and gives the handler their outcomes.
 
-`Steps.gather` decides when, and docs/steps.md is the guide. packages/javascript/src/children.ts has the same rules.
+Children are stored under the name of their step. The step `NAME#gathered` records that the handler has got their
+outcomes. docs/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import cached_property, partial
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cqueue import logs
-from cqueue.client import jobs, queries
 from cqueue.client.job_fields import TYPE_DEFAULT, NewJob
 from cqueue.client.job_reader import JobFailed
 from cqueue.client.models import Job
 from cqueue.client.request import encode_fields
-from cqueue.client.retry import FOREIGN, NOT_UPGRADED
 from cqueue.error_lines import last_line
-from cqueue.errors import CqueueError
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, code_of, is_decided, summary_of
-
-if TYPE_CHECKING:
-    from cqueue.client.async_client import AsyncClient
-    from cqueue.worker.context import Attempt
-
-log = logs.of(__name__)
+from cqueue.worker.outcomes import RETRY_S_MAX, Dead, summary_of
+from cqueue.worker.step_callers import Caller, Returned
+from cqueue.worker.steps import Steps
+from cqueue.worker.stored_steps import NAME_CHARS_MAX
 
 CHILDREN_MAX: Final = 10_000
 REPORT_JOBS_MAX: Final = 1_000
 """The maximum number of new jobs in one report on a job. Source: docs/api/jobs.md#new-jobs-with-a-report."""
-REPORT_BYTES_MAX: Final = 524_288
-"""The size limit of the child jobs in one request: half of a node's default limit for a request."""
 NAMED_MAX: Final = 5
 """How many failed children the message of `ChildrenFailed` names."""
-NOTE_CHARS: Final = 500
-TRY_S: Final = 5.0
-"""How long the client retries one request, before the worker checks whether it still holds the job."""
-PAUSE_S: Final = 1.0
-NO_ROOM_S: Final = 5.0
-"""How long a job is delayed before it runs again, if the queue had no room for the jobs that it adds."""
-NO_ROOM: Final = frozenset(("queue_full", "disk_full", NOT_UPGRADED))
-"""The codes with which the queue refuses new jobs for the time being."""
-LOST: Final = frozenset(("lease_lost", "gone", "not_found"))
-"""The error codes with which the queue refuses a report because the worker no longer holds the job."""
-_TOO_LARGE: Final = frozenset(("body_too_large", f"{FOREIGN}413"))
-
-T = TypeVar("T")
 
 
 class ChildFailed(Dead):
@@ -122,7 +101,8 @@ class Child(NamedTuple):
         return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
 
 
-class Gathering(NamedTuple):
+@dataclass(frozen=True)
+class Gathering:
     """The child jobs that one call of `gather` needs added or read.
 
     jobs: the JSON of each child.
@@ -134,6 +114,22 @@ class Gathering(NamedTuple):
     jobs: Sequence[bytes]
     stored: int
     must_read: bool
+
+    @cached_property
+    def is_linked(self) -> bool:
+        """Whether children depend on each other. Positions count within one request, so these cannot be divided."""
+        return any(b'"depends_on":' in job and _decode_new(job).depends_on for job in self.jobs)
+
+    def part_from(self, offset: int, count_max: int, bytes_max: int) -> Sequence[bytes]:
+        """The children from `offset` on that fit into one request: at least one, unless none is left."""
+        if offset == len(self.jobs) or self.is_linked:
+            return self.jobs[offset:]
+        sizes = accumulate(map(len, self.jobs[offset : offset + count_max]))
+        return self.jobs[offset : offset + max(sum(size <= bytes_max for size in sizes), 1)]
+
+
+RequestChildren = Callable[[Gathering], Future[list[Child] | None]]
+"""Adds the children that are missing. The future has all children once they have ended, and until then None."""
 
 
 def encoded(news: Iterable[NewJob], count_max: int) -> list[bytes]:
@@ -196,87 +192,71 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
     return outcomes
 
 
-class Gatherer:
-    """Sends the requests that add and read the children of one job, while `is_held` says that the job is leased."""
+async def gather(  # noqa: PLR0917 - `partial` fills them in
+    steps: Steps,
+    request: RequestChildren,
+    name: str,
+    jobs: Sequence[bytes],
+    convert: Callable[[list[Any]], list[Any]],
+    caller: Caller,
+) -> Returned:
+    """Add these child jobs once, and return their results, or `ChildrenFailed` as the error if some failed.
 
-    def __init__(self, client: AsyncClient, attempt: Attempt, is_held: Callable[[], bool]) -> None:
-        self._client, self._attempt, self._job, self._is_held = client, attempt, attempt.job, is_held
+    convert: gets the list of each child's result or `ChildFailed`, and returns the list for the handler.
 
-    async def gather(self, wanted: Gathering) -> list[Child] | None:
-        """Add the children that the job lacks. Returns all children once they have ended, and until then None.
-
-        Raises:
-            Cancelled: the attempt is over.
-            Dead: the queue has refused the children.
-            GivenBack: the queue has no room for them now.
-        """
-        if wanted.stored == len(wanted.jobs):
-            return await self._read(wanted)
-        # Positions count within one request, so children that name each other cannot be divided.
-        is_linked = any(b'"depends_on":' in job and _decode_new(job).depends_on for job in wanted.jobs)
-        offset = wanted.stored
-        while offset < len(wanted.jobs):
-            part = wanted.jobs[offset:] if is_linked else _first_part(wanted.jobs[offset : offset + REPORT_JOBS_MAX])
-            offset += await self._add(wanted.name, offset, part, may_divide=not is_linked)
-        return None
-
-    async def _add(self, name: str, offset: int, part: Sequence[bytes], *, may_divide: bool) -> int:
-        """Add these children, or only a first part if the request is too large. Returns how many were added."""
-        news: Any = list(map(msgspec.Raw, part))
-        call = jobs.progress(self._job, enqueue=news, children=name, offset=offset)
-        try:
-            await self._until_decided(lambda: self._client.run(call._replace(timeout_s=TRY_S, final_code="queue_full")))
-        except CqueueError as error:
-            if error.code in _TOO_LARGE and may_divide and len(part) > 1:
-                return await self._add(name, offset, part[: len(part) // 2], may_divide=True)
-            raise Dead(
-                f"the children of the step {name}, from position {offset} on, were refused: {error.detail}"
-            ) from error
-        return len(part)
-
-    async def _read(self, wanted: Gathering) -> list[Child] | None:
-        children: list[Child] = []
-        cursor = None
-        while True:
-            # Most reads before the end only find out that the job has to wait again.
-            limit = REPORT_JOBS_MAX if cursor or wanted.must_read or len(wanted.jobs) <= REPORT_JOBS_MAX else 1
-            call = queries.children(self._job, wanted.name, cursor=cursor, limit=limit)._replace(timeout_s=TRY_S)
-            page = await self._until_decided(partial(self._client.run, call))
-            if page.unfinished and not wanted.must_read:
-                return None
-            found = [*(Child(job.id, job) for job in page.jobs), *(Child(job_id, None) for job_id in page.gone)]
-            children += sorted(found, key=lambda child: child.id)
-            if (cursor := page.next) is None:
-                return children
-
-    async def _until_decided(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a request while no node answers, as long as the worker holds the job."""
-        while self._is_held():
-            try:
-                return await request()
-            except (CqueueError, msgspec.MsgspecError) as error:
-                code = code_of(error)
-                if code in LOST:
-                    break
-                if code in NO_ROOM:
-                    raise given_back(self._attempt, error) from error
-                if is_decided(error):
-                    raise
-                log.warning("gathering_failed", id=self._job.id, code=code)
-                await asyncio.sleep(PAUSE_S)
-        raise Cancelled("lease_lost")
+    Raises:
+        Cancelled, Dead, GivenBack, Suspended: the attempt ends.
+        ValueError: the name is invalid.
+    """
+    with steps.flow.guarded(name):
+        children = await _children(steps, request, name, jobs, caller)
+        check_same(name, jobs, children)
+    failed = (await steps.step(gathered_name(name), partial(check_all, children), None, caller)).error
+    with steps.flow.guarded(name):
+        if failed is not None and not isinstance(failed, FailedPositions):
+            raise Dead(f"a worker in another language has stored which children of the step {name} have failed")
+        outcomes = convert(outcomes_of(name, children, failed))
+    if failed is None:
+        return Returned(outcomes)
+    error = ChildrenFailed(name, outcomes)
+    error.__cause__ = failed  # If this error ends the attempt, the stored one is removed.
+    return Returned(error=error)
 
 
-def given_back(attempt: Attempt, refusal: Exception) -> GivenBack:
-    """Return the exception that delays a job whose new jobs the queue cannot take now, and note why in its progress."""
-    job, why = attempt.job, getattr(refusal, "detail", "")
-    log.warning("new_jobs_refused", id=job.id, type=job.type, why=why, again_in_seconds=NO_ROOM_S)
-    with suppress(Cancelled):
-        attempt.context.progress(note=f"its new jobs were refused: {why}"[:NOTE_CHARS])
-    return GivenBack(NO_ROOM_S)
+async def _children(
+    steps: Steps, request: RequestChildren, name: str, jobs: Sequence[bytes], caller: Caller
+) -> list[Child]:
+    """Add the child jobs that are missing, and return all children. Suspends the job until all have ended."""
+    stored, flow, gathered = steps.stored, steps.flow, gathered_name(name)
+    step = stored.results.get(name)
+    steps.ask_for(name, is_taken=step is not None and not step.has_children)
+    added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
+    position = (
+        stored.position_of(stored.errors[gathered]) if gathered in stored.errors else stored.positions.get(gathered)
+    )
+    if added > len(jobs) or (position is not None and added != len(jobs)):
+        raise Dead(
+            f"the step {name} has {added:,} children, but the handler now gives {len(jobs):,}: let an earlier step"
+            " make the list"
+        )
+    if not jobs:
+        return []
+    if step is None:
+        await stored.check_new([name], caller)
+    flow.reading.update([position] if position else [])
+    try:
+        with flow.adding(name):
+            await stored.store_errors(caller)
+            children = await caller.wait(request(Gathering(name, jobs, added, position is not None)))
+    finally:
+        flow.reading.discard(position or (-1, -1))
+    caller.check()
+    stored.has_advanced |= added < len(jobs)
+    if children is None:
+        await steps.waits.leave({"names": [name], "seconds": RETRY_S_MAX}, caller)
+    return children or []
 
 
-def _first_part(news: Sequence[bytes]) -> Sequence[bytes]:
-    """As many of the first jobs as fit into one request, and at least one."""
-    sizes = accumulate(map(len, news))
-    return news[: max(sum(size <= REPORT_BYTES_MAX for size in sizes), 1)]
+def gathered_name(name: str) -> str:
+    """The name of the step which stores that the handler has got the outcomes of its children."""
+    return f"{name}#gathered"[-NAME_CHARS_MAX:]

@@ -1,4 +1,4 @@
-"""The `Context` that a handler receives, and the worker's records of its handlers, leased jobs and settings.
+"""The `Context` that a handler receives, and the worker's records of its handlers and settings.
 
 The handler's thread and the engine's thread share a context. Each field is written by only one of the two threads,
 except for the log: see `Context.take_reports`.
@@ -19,15 +19,15 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from cqueue.client.job_fields import NewJob
-from cqueue.client.models import Job, Outcome
-from cqueue.client.options import DequeueOptions, Settled
+from cqueue.client.models import Job
+from cqueue.client.options import DequeueOptions
 from cqueue.client.request import without_none
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
-from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
-from cqueue.worker.outcomes import AttemptOutcome, Cancelled, Dead, text_of
+from cqueue.worker.outcomes import Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.step_methods import StepAndWaitMethods
-from cqueue.worker.steps import NewStep, Steps
+from cqueue.worker.steps import Steps
+from cqueue.worker.stored_steps import NewStep
 
 NOTE_CHARS_MAX: Final = 1_024
 """The longest note in a progress report. Source: docs/api/jobs.md#report-on-a-job."""
@@ -114,7 +114,7 @@ class Context(StepAndWaitMethods):
 
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
-        *("next_jobs", "reason"),
+        *("_is_in_doubt", "firm_reason", "has_seen_doubt", "next_jobs"),
     )
 
     def __init__(
@@ -129,8 +129,9 @@ class Context(StepAndWaitMethods):
         if not isinstance(slot, int):
             link, slot = NoWorker(send_within or cast("Any", link), read_parents or slot), 0
         self._cancelled: threading.Event | None = None
-        self.reason: Reason | None = None
-        """Why the handler must stop, or None if it may continue."""
+        self.firm_reason: Reason | None = None
+        """For frameworks: `reason` without a lease that is only in doubt. Reading this has no effect on the job."""
+        self.has_seen_doubt = self._is_in_doubt = False
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
         self._progress: Mapping[str, Any] | None = None
@@ -142,26 +143,42 @@ class Context(StepAndWaitMethods):
         self._slot, self._job = slot, job
 
     @property
+    def reason(self) -> Reason | None:
+        """Why the handler must stop, or None if it may continue.
+
+        A handler that learns here of a lease in doubt may return early, so its job is given back, whatever it returns.
+        """
+        if self._is_in_doubt:
+            self.has_seen_doubt = True
+        return "lease_lost" if self.has_seen_doubt else self.firm_reason
+
+    @reason.setter
+    def reason(self, reason: Reason | None) -> None:
+        self.firm_reason = reason
+
+    @property
     def cancelled(self) -> threading.Event:
         """An event that is set as soon as the handler must stop, for any reason."""
-        # Created on demand: few handlers use the event, and creating it costs more than the rest of the context. `stop`
-        # sets `reason` first and then checks for the event; this does the reverse, so one of the two always sets it.
+        # Created on demand: few handlers use the event, and creating it costs more than the rest of the context.
         if self._cancelled is None:
             with _creating:
-                self._cancelled = self._cancelled or threading.Event()
-        if self.reason is not None:
-            self._cancelled.set()
+                self._cancelled = self._cancelled or _StopEvent(self)
+                self._update_event()
         return self._cancelled
+
+    def _update_event(self) -> None:
+        if self._cancelled is not None and (self.firm_reason or self._is_in_doubt or self.has_seen_doubt):
+            self._cancelled.set()
 
     @property
     def lease_lost(self) -> bool:
-        """Whether the lease is lost, so that another worker may run the job. The handler's result is then discarded."""
+        """Whether the lease is lost or in doubt, so that another worker may run the job. The result is discarded."""
         return self.reason == "lease_lost"
 
     def check(self) -> None:
         """Raise `Cancelled` if the handler must stop."""
-        if self.reason is not None:
-            raise Cancelled(self.reason)
+        if (reason := self.reason) is not None:
+            raise Cancelled(reason)
 
     def progress(self, percent: int | None = None, note: str | None = None) -> None:
         """Report progress. Does not block; a newer report replaces one that was not sent yet.
@@ -202,10 +219,15 @@ class Context(StepAndWaitMethods):
             Dead: the attempt has more than 1,000 such jobs, or one cannot be encoded; or this is called within a step.
         """
         if self._steps is not None:
-            self._steps.check_outside("enqueue_next")
+            self._steps.flow.check_outside("enqueue_next")
         news = encoded(jobs, REPORT_JOBS_MAX - len(self.next_jobs))
         with _creating:
             self.next_jobs = [*self.next_jobs, *news]
+
+    @property
+    def has_reports(self) -> bool:
+        """For the engine's thread: whether `take_reports` would return any."""
+        return self._progress is not self._sent or bool(self._log)
 
     def take_reports(self) -> list[Mapping[str, Any]]:
         """For the engine's thread: return the progress and log lines since the last call, as fields of requests."""
@@ -230,7 +252,7 @@ class Context(StepAndWaitMethods):
     def has_attempts_left(self) -> bool:
         """For a framework: whether the queue would retry the job if this attempt failed now."""
         job = self._job
-        has_advanced = self._steps is not None and self._steps.has_advanced
+        has_advanced = self._steps is not None and self._steps.stored.has_advanced
         return job is not None and (1 if has_advanced else job.attempt - job.uncounted_attempts) < job.max_attempts
 
     def forbid_retries(self) -> None:
@@ -239,7 +261,7 @@ class Context(StepAndWaitMethods):
 
     def guard_waits(self, why_not: Callable[[], str | None]) -> None:
         """For frameworks: call `why_not` before the job sleeps or waits. If it returns a text, the job is DEAD."""
-        self._own_steps().why_no_wait = why_not
+        self._own_steps().waits.why_no_wait = why_not
 
     def end_steps(self) -> None:
         """Wait until the steps that still run are stored. The worker calls this in a `finally` around the handler.
@@ -259,9 +281,11 @@ class Context(StepAndWaitMethods):
         if self._steps is None:
             with _creating:
                 store = partial(self._link.store_step, self._slot, self._job)
-                gather = partial(self._link.gather_children, self._slot, self._job)
-                self._steps = self._steps or Steps(self._job, self, store, gather)
+                self._steps = self._steps or Steps(self._job, self, store)
         return self._steps
+
+    def _request_children(self, wanted: Gathering) -> Future[list[Child] | None]:
+        return self._link.gather_children(self._slot, self._job, wanted)
 
     def parents(self) -> list[Job]:
         """Read the jobs that this job `depends_on`, its parents, with their results. Blocks until a node responds.
@@ -278,12 +302,38 @@ class Context(StepAndWaitMethods):
 
     def stop(self, reason: Reason) -> bool:
         """Ask the handler to stop, and return True the first time. Only `lease_lost` replaces an earlier reason."""
-        is_new = self.reason is None
-        if is_new or reason == "lease_lost":
-            self.reason = reason
-            if self._cancelled is not None:
-                self._cancelled.set()
+        is_new = self.firm_reason is None and not self.has_seen_doubt
+        if self.firm_reason is None or reason == "lease_lost":
+            with _creating:
+                self.firm_reason = reason
+                self._update_event()
         return is_new
+
+    def doubt_lease(self, *, is_in_doubt: bool) -> None:
+        """Ask the handler to stop because no node extends its lease. False withdraws a request that it has not seen."""
+        with _creating:
+            if self._cancelled is not None and self._is_in_doubt and not (self.firm_reason or self.has_seen_doubt):
+                self._cancelled.clear()
+            self._is_in_doubt = is_in_doubt
+            self._update_event()
+
+
+class _StopEvent(threading.Event):
+    """The event `Context.cancelled`. A handler that finds it set has seen `Context.reason`."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__()
+        self._context = context
+
+    def is_set(self) -> bool:
+        # Without a reason, either the request has just been withdrawn, or the handler has set the event itself.
+        return super().is_set() and (self._context.reason is not None or super().is_set())
+
+    def wait(self, timeout: float | None = None) -> bool:
+        while super().wait(timeout):
+            if self.is_set():
+                return True
+        return False
 
 
 _creating: Final = threading.Lock()
@@ -327,6 +377,9 @@ class Entry:
     timeout_s: the handler's time limit. With None, the worker's time limit applies.
     final: the exceptions after which a job is not retried.
     batching: set if jobs run in batches. The handler is then `async def`, and only prepares a job for its batch.
+    may_retry: says whether a job may be retried after its handler has exceeded the time limit.
+    on_timeout: is called with the job and the error when an attempt fails by its time limit. It must not block.
+    may_report: whether the handler has the lease token, and may report the outcome to a node itself.
     """
 
     handler: Callable[[Job, Any], Any]
@@ -335,146 +388,9 @@ class Entry:
     final: tuple[type[Exception], ...] = ()
     context_class: type[Context] = Context
     batching: Batching | None = None
-
-
-@dataclass(slots=True, eq=False)
-class Attempt:
-    """A job that this worker has leased, with its handler and its context.
-
-    slot: the job's index in `HeldJobs`, the memory that is shared with the lease keeper.
-    taken_s: when the job was received, on the event loop's clock.
-    ending: the outcome to report, or None until it is known.
-    is_reported: whether the outcome is being sent.
-    failed_s: when a report of the outcome has first failed without a decision of a node, or None.
-    is_last_try: whether the worker gives the outcome up if its next report fails, too.
-    """
-
-    job: Job
-    entry: Entry
-    context: Context
-    slot: int
-    taken_s: float
-    ending: AttemptOutcome | None = None
-    is_reported: bool = False
-    failed_s: float | None = None
-    is_last_try: bool = False
-
-    def line(self, fields: Mapping[str, Any]) -> Settled:
-        """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
-        return cast("Settled", {"id": self.job.id, "lease_token": self.job.lease_token, **fields})
-
-
-class Owner(Protocol):
-    """The methods of the worker's engine that executors, batches and reporters call about leased jobs."""
-
-    def begin(self, attempt: Attempt) -> bool:
-        """Record, in the handler's thread, that the handler is about to start. Returns False if it must not run."""
-
-    def has_expired(self, attempt: Attempt) -> bool:
-        """Whether a job has passed its `expires_at` while it waited in this worker."""
-
-    def ended(self, attempt: Attempt, ending: AttemptOutcome) -> bool:
-        """Accept a handler's outcome, in the handler's thread. Returns whether the executor may start another job."""
-
-    def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
-        """Record that a job waits for its batch, so that a crash costs it no attempt; or with False, that it runs."""
-
-    def give_up_room(self, attempt: Attempt) -> bool:
-        """Stop counting a job that waits for its batch against `concurrency`. Returns whether it still counted."""
-
-    def settled(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Accept the queue's response to the reported outcome of an attempt, and stop holding the job."""
-
-    def answered(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Accept the queue's response about a running job, which may say that the job is lost or cancelled."""
-
-    def extended_s(self, attempt: Attempt) -> float:
-        """When a node has last answered an extension of the job's lease, on the event loop's clock."""
-
-    def begin_taking(self) -> int:
-        """Return how many jobs to dequeue now. Unless that is 0, no other dequeue may start before `end_taking`."""
-
-    def end_taking(self, jobs: Sequence[Job]) -> None:
-        """Accept the jobs that a dequeue has returned, and allow the next dequeue."""
-
-
-class Attempts:
-    """The jobs that a worker has leased, oldest first. Each has a slot in the memory that the lease keeper reads."""
-
-    def __init__(self, slots: HeldJobs, link: Link) -> None:
-        self._slots, self._link = slots, link
-        self._free = list(range(slots.slots - 1, -1, -1))
-        self._held: dict[int, Attempt] = {}
-        """The attempts by their index in the shared memory."""
-        self._news = 0
-
-    def __len__(self) -> int:
-        return len(self._held)
-
-    def __contains__(self, attempt: Attempt) -> bool:
-        return self._held.get(attempt.slot) is attempt
-
-    def __iter__(self) -> Iterator[Attempt]:
-        return iter(self._held.values())
-
-    def add(self, job: Job, entry: Entry, now_s: float) -> Attempt:
-        """Make an attempt for a newly leased job, and write the job to a free slot of the shared memory."""
-        slots, slot = self._slots, self._free.pop()
-        attempt = self._held[slot] = Attempt(job, entry, entry.context_class(self._link, slot, job), slot, now_s)
-        slots.ids[slot] = job.id
-        slots.tokens[slot] = job.lease_token or 0
-        slots.taken_s[slot] = now_s
-        slots.answers[slot] = 0
-        slots.states[slot] = TAKEN
-        return attempt
-
-    def begin(self, attempt: Attempt, now_s: float) -> bool:
-        """Mark an attempt as started. Returns False if the lease keeper has claimed it, or has another notice on it.
-
-        now_s: when the handler's time limit starts. It is not used without a time limit.
-        """
-        slots, slot, limit_s = self._slots, attempt.slot, attempt.entry.timeout_s
-        if limit_s is None:
-            slots.limit_s[slot] = 0.0
-        else:
-            slots.begun_s[slot], slots.limit_s[slot] = now_s, limit_s
-        # First write the state, then read the answer: see `HeldJobs`.
-        slots.states[slot] = BEGUN
-        return not slots.answers[slot] or slots.answer_to(slot, attempt.job.lease_token or 0) is None
-
-    def mark_collected(self, attempt: Attempt, *, is_collected: bool) -> None:
-        """Record for the lease keeper that a job waits for its batch to begin, or with False, that it runs."""
-        if attempt in self:
-            self._slots.states[attempt.slot] = COLLECTED if is_collected else BEGUN
-
-    def forget(self, attempt: Attempt) -> None:
-        """Stop holding an attempt, and free its slot."""
-        if attempt in self:
-            del self._held[attempt.slot]
-            self._slots.states[attempt.slot] = FREE
-            self._free.append(attempt.slot)
-
-    def find(self, slot: int, job: Job | None) -> Attempt | None:
-        """The attempt for a job, if it is still held."""
-        attempt = self._held.get(slot)
-        return attempt if attempt is not None and attempt.job is job else None
-
-    def is_waiting(self, attempt: Attempt) -> bool:
-        """Whether the handler has not started."""
-        return attempt.ending is None and self._slots.states[attempt.slot] == TAKEN
-
-    def answers(self) -> list[tuple[Attempt, KeeperNotice]]:
-        """The lease keeper's messages since the last call."""
-        if self._news == self._slots.flags[1]:
-            return []
-        self._news = self._slots.flags[1]
-        each = ((attempt, self._slots.answer_to(attempt.slot, attempt.job.lease_token or 0)) for attempt in self)
-        return [(attempt, answer) for attempt, answer in each if answer is not None]
-
-    def not_extended_since(self, then_s: float) -> list[Attempt]:
-        """Attempts whose leases were last extended before `then_s`."""
-        taken_s = self._slots.taken_s
-        return [each for each in self if taken_s[each.slot] < then_s]
+    may_retry: Callable[[Job], bool] = lambda _job: True
+    on_timeout: Callable[[Job, str], None] = lambda _job, _error: None
+    may_report: bool = False
 
 
 @dataclass(frozen=True, slots=True)

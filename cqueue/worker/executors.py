@@ -15,7 +15,7 @@ import decimal
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent import futures
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -27,9 +27,10 @@ from typing import Any, Final, NoReturn, cast
 
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import failures, outcomes, processes
+from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.batches import Collector
-from cqueue.worker.context import Around, Attempt, Batching, Middleware, Owner, Plan
-from cqueue.worker.outcomes import RELEASED, UNBEGUN, AttemptOutcome, Cancelled
+from cqueue.worker.context import Around, Batching, Middleware, Plan, Reason
+from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled
 from cqueue.worker.processes import BlockingCalls
 from cqueue.worker.step_callers import HANDLER_THREADS
 
@@ -47,10 +48,112 @@ _current: Final[ContextVar[Attempt]] = ContextVar("cqueue_attempt")
 """The attempt whose code runs in the current asyncio task, also in tasks that the handler has started."""
 
 
+class Executors:
+    """Both executors of a worker process, and which attempts count against `concurrency` plus `prefetch`.
+
+    on_outcomes: is called in the engine's thread when there is something for `take_outcomes`.
+    """
+
+    def __init__(self, plan: Plan, held: Attempts, on_outcomes: Callable[[], None]) -> None:
+        self._plan, self.held, self._on_outcomes = plan, held, on_outcomes
+        self._loop = asyncio.get_running_loop()
+        self.coroutines = LoopExecutor(plan, self)
+        self._functions = ThreadExecutor(plan, self, self.coroutines.wait_for)
+        self._rooms: dict[Attempt, None] = {}
+        """The attempts that count, until their handlers end or are written off."""
+        self.limited: dict[Attempt, None] = {}
+        """The attempts that have a time limit, while their handlers run."""
+        self.blocking: Attempt | None = None
+        """The attempt whose handler blocks the event loop of the `async def` handlers; None if no handler does."""
+        self.outcomes: deque[tuple[Attempt, AttemptOutcome | None]] = deque()
+        """The outcomes that the engine has not taken yet. None says that a job of a batch has given up its room."""
+        self._is_scheduled = False
+
+    @property
+    def busy(self) -> int:
+        """How many attempts count. Those that have just ended still do, so that their report takes the next jobs."""
+        return len(self._rooms) + len(self.outcomes)
+
+    @property
+    def has_running(self) -> bool:
+        """Whether a handler runs, or waits to run."""
+        return bool(self._rooms or self.limited)
+
+    def put(self, attempts: Sequence[Attempt]) -> None:
+        """Have the handlers of these attempts run, in this order."""
+        self._rooms.update(dict.fromkeys(attempts))
+        if self._plan.until_empty:
+            self.coroutines.hurry_batches(is_hurried=False)
+        if functions := [attempt for attempt in attempts if not attempt.entry.is_async]:
+            self._functions.put(functions)
+        if len(functions) < len(attempts):
+            self.coroutines.put([attempt for attempt in attempts if attempt.entry.is_async])
+
+    def take_back(self) -> list[Attempt]:
+        """Remove and return the attempts that have not started; they get no outcome here."""
+        return [*filter(self._free_room, [*self._functions.take_back(), *self.coroutines.take_back()])]
+
+    def take_outcomes(self) -> Iterator[tuple[Attempt, AttemptOutcome | None]]:
+        """Remove and yield the items of `outcomes`."""
+        self._is_scheduled = False
+        while self.outcomes:
+            yield self.outcomes.popleft()
+
+    def interrupt(self, attempt: Attempt, reason: Reason) -> None:
+        """Ask a handler to stop. Only the first call cancels an `async def` handler, so that it can clean up."""
+        if attempt.context.stop(reason):
+            self.coroutines.interrupt(attempt)  # a function has to check its context
+
+    def doubt_lease(self, attempt: Attempt) -> None:
+        """Ask a handler to stop because its lease is in doubt, unless it was asked to stop before."""
+        if attempt.context.firm_reason is None and not attempt.watched.has_seen_doubt:
+            attempt.watched.doubt_lease(is_in_doubt=True)
+            self.coroutines.interrupt(attempt)
+
+    def write_off(self, attempt: Attempt) -> None:
+        """Stop counting a handler that does not end, if another job can run beside it."""
+        is_async = attempt.entry.is_async
+        can_run = attempt is not self.blocking if is_async else self._plan.in_main_thread is None
+        if can_run and self._free_room(attempt):
+            (self.coroutines if is_async else self._functions).add_room()
+            self.held.changed.set()
+
+    def close(self) -> None:
+        """Start no more handlers. Running handlers continue."""
+        self._functions.close()
+        self.coroutines.close()
+
+    def begin(self, attempt: Attempt) -> bool:
+        """Record, in the handler's thread, that the handler is about to start. Returns False if it must not run."""
+        may_run = self.held.begin(attempt, self._loop.time())
+        if may_run and attempt.entry.timeout_s is not None:
+            self.limited[attempt] = None
+        return may_run
+
+    def ended(self, attempt: Attempt, ending: AttemptOutcome | None) -> bool:
+        """Pass an outcome from the handler's thread to the engine. Returns whether another job may start instead."""
+        has_room = self._free_room(attempt)
+        if ending is CONCLUDED:
+            # Do not change the state: if the lease was lost, the slot may belong to another job by now.
+            self.held.slots.done[attempt.slot] = attempt.job.lease_token or 0
+        if ending is not None:
+            attempt.ended_s = self._loop.time()
+            self.limited.pop(attempt, None)
+        self.outcomes.append((attempt, ending))
+        # Schedule one call for all attempts that end before the loop runs it. `take_outcomes` clears the flag first.
+        if not self._is_scheduled and not self._loop.is_closed():
+            self._is_scheduled = True
+            self._loop.call_soon_threadsafe(self._on_outcomes)
+        return has_room
+
+    def _free_room(self, attempt: Attempt) -> bool:
+        return self._rooms.pop(attempt, self) is None  # atomic, so that only one caller succeeds
+
+
 class ThreadExecutor:
     """Runs `def` handlers in `plan.concurrency` threads. `wait_for` runs a coroutine that a handler returns."""
 
-    def __init__(self, plan: Plan, owner: Owner, wait_for: WaitFor) -> None:
+    def __init__(self, plan: Plan, owner: Executors, wait_for: WaitFor) -> None:
         self._plan, self._owner, self._wait_for = plan, owner, wait_for
         self._waiting: SimpleQueue[Attempt | None] = SimpleQueue()
         self._started = 0
@@ -119,22 +222,25 @@ class LoopExecutor:
     It is not the engine's loop: a handler that blocks by mistake must not stop the worker from taking jobs.
     """
 
-    def __init__(self, plan: Plan, owner: Owner) -> None:
+    def __init__(self, plan: Plan, owner: Executors) -> None:
         self._room, self._middleware, self._owner = plan.concurrency, plan.middleware, owner
         self._waiting: deque[Attempt] = deque()
         self._tasks: dict[Attempt, asyncio.Task[Any]] = {}
         batchings = {entry.batching for entry in plan.entries.values() if entry.batching}
         self._batches: dict[Batching | None, Collector] = {
-            batching: Collector(batching, plan.concurrency, owner, self._fill) for batching in batchings
+            batching: Collector(batching, plan.concurrency, owner.held, self._give_up_room) for batching in batchings
         }
         self._closing = self._is_over = False
         self._is_silent = False
         """Whether the loop has not run since the last call of `blocking`."""
         self._context = copy_context()
-        self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(BlockingCalls())
         self.ended: futures.Future[None] = futures.Future()
         """Done once the loop is closed, and the tasks that handlers have left could clean up."""
+        self._start_loop()
+
+    def _start_loop(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._loop.set_default_executor(BlockingCalls())
         self._thread = threading.Thread(target=self._run, name="cqueue-handlers", daemon=True)
         self._thread.start()
 
@@ -170,7 +276,7 @@ class LoopExecutor:
         return None
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Cancel the asyncio task of an attempt, if it has one. The caller has set `context.reason` before."""
+        """Cancel the asyncio task of an attempt, if it has one and its context has a reason to stop."""
         self._loop.call_soon_threadsafe(self._cancel, attempt)
 
     def add_room(self) -> None:
@@ -199,8 +305,7 @@ class LoopExecutor:
         async def run() -> Any:
             _current.set(attempt)
             self._tasks[attempt] = asyncio.current_task()  # type: ignore[assignment] # never None within a task
-            if attempt.context.reason is not None:
-                self._cancel(attempt)
+            self._cancel(attempt)
             try:
                 return await coroutine
             finally:
@@ -243,9 +348,12 @@ class LoopExecutor:
             task = self._tasks[attempt] = self._loop.create_task(self._run_attempt(attempt), context=context)
             task.add_done_callback(partial(self._over, attempt))
 
+    def _give_up_room(self, attempt: Attempt) -> None:
+        self._fill(self._owner.ended(attempt, None))
+
     async def _run_attempt(self, attempt: Attempt) -> AttemptOutcome:
         # Another handler may have blocked the event loop since this task was made.
-        if self._owner.has_expired(attempt):
+        if self._loop.time() >= attempt.expires_s:
             return UNBEGUN
         return await run_coroutine(attempt, self._middleware, self._batches.get(attempt.entry.batching))
 
@@ -262,7 +370,7 @@ class LoopExecutor:
 
     def _cancel(self, attempt: Attempt) -> None:
         task = self._tasks.get(attempt)
-        if task is not None:
+        if task is not None and attempt.context.reason is not None:
             task.cancel()
 
     def _close(self) -> None:
@@ -333,17 +441,18 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
 
 
 def timed_out(attempt: Attempt) -> AttemptOutcome:
-    """The failure to report after a time limit. It is final if the handler has a `may_retry(job)` that says no."""
-    may_retry = getattr(attempt.entry.handler, "may_retry", None)
-    final = {} if may_retry is None or may_retry(attempt.job) else {"retryable": False}
+    """The failure to report after a time limit."""
+    final = {} if attempt.entry.may_retry(attempt.job) else {"retryable": False}
     return outcomes.failed(f"timed out after {attempt.entry.timeout_s:g} s", **final)
 
 
 def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
     """The outcome of a handler that has returned. It is a failure if the result cannot be stored."""
+    if attempt.watched.has_seen_doubt:  # It may have returned early, with half of its work done.
+        return RELEASED
     ending = outcomes.concluded(result)
     if ending.verb == "fail":
-        failures.report(attempt, ending)
+        attempt.log_failure(ending)
     return ending
 
 
@@ -351,17 +460,19 @@ def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
     """Turn the exception that a handler has raised into the outcome to report, and log it if it is a failure."""
     if processes.is_fork:
         _leave(error)
-    reason = attempt.context.reason
+    if attempt.watched.has_seen_doubt:
+        return RELEASED
+    reason = attempt.context.firm_reason
     if reason is None or not isinstance(error, Cancelled | asyncio.CancelledError):
         ending = outcomes.raised(error, attempt.entry.final)
         if ending.verb == "fail":
-            failures.report(attempt, ending, error)
+            attempt.log_failure(ending, error)
         return ending
     if reason != "timed_out":
         return RELEASED  # the queue makes a cancelled job CANCELLED whatever is reported
     ending = timed_out(attempt)
     if attempt.entry.is_async and attempt.ending is None:  # `TimeLimits` reports the time limits of functions
-        failures.report(attempt, ending)
+        attempt.log_failure(ending)
     return ending
 
 

@@ -11,14 +11,11 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from cqueue import logs
-from cqueue.worker.outcomes import AttemptOutcome, Dead, Retry, summary_of
-
-if TYPE_CHECKING:
-    from cqueue.client.models import Job
-    from cqueue.worker.context import Attempt
+from cqueue.client.models import Job
+from cqueue.worker.outcomes import Dead, Retry, summary_of
 
 LOGGER: Final = "cqueue.worker.executors"
 """The name of the logger that writes `job_failed`. The logging settings of users' programs may refer to it."""
@@ -31,16 +28,6 @@ _NO_SCOPE: Final = nullcontext()
 
 class AttemptFailed(Exception):
     """The exception that is sent to Sentry for a failure that had no exception, such as an exceeded time limit."""
-
-
-def report(attempt: Attempt, ending: AttemptOutcome, error: BaseException | None = None) -> None:
-    """Log a failed attempt as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
-    context = attempt.context
-    # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
-    counts = attempt.ending is None or attempt.ending is ending
-    counts = counts and context.reason not in {"cancelled", "lease_lost"}
-    is_last = counts and not (ending.fields.get("retryable", True) and context.has_attempts_left)
-    report_job(attempt.job, ending.fields.get("error", ""), error, is_last=is_last)
 
 
 def report_job(job: Job, text: str, error: BaseException | None = None, *, is_last: bool) -> None:
@@ -65,7 +52,7 @@ def report_job(job: Job, text: str, error: BaseException | None = None, *, is_la
 
 
 def _is_logged(error: BaseException | None) -> bool:
-    return getattr(error, "is_logged", False)
+    return isinstance(error, Retry | Dead) and error.is_logged
 
 
 def scope_of(job: Job) -> AbstractContextManager[Any]:

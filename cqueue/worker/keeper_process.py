@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import cqueue
 from cqueue import logs, system
+from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.system.files import memory_file
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.system.signals import ENDING_SIGNALS
@@ -27,7 +28,6 @@ from cqueue.worker.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, Le
 log = logs.of(__name__)
 
 ANSWER_S_MIN: Final = 2.0
-"""The shortest time that a client waits for a node's response, however short the leases are."""
 READY_CHECK_S: Final = 0.005
 
 _DESCRIPTOR: Final = 3
@@ -37,6 +37,11 @@ sys.path[:], descriptor, worker_pid, settings = json.loads(sys.stdin.buffer.read
 from cqueue.worker.lease_keeper import HeldJobs, LeaseKeeper
 LeaseKeeper(HeldJobs(descriptor), worker_pid, **settings).run()
 """
+
+
+def answer_s_of(lease_seconds: int) -> float:
+    """How long a node may stay silent. A worker has to leave a node that hangs before its leases expire."""
+    return min(ANSWER_S_DEFAULT, max(ANSWER_S_MIN, lease_seconds / 3))
 
 
 class KeeperProcess:
@@ -51,16 +56,13 @@ class KeeperProcess:
     ) -> None:
         self._descriptor = lease_keeper.create(slots)
         self.held = HeldJobs(self._descriptor)
+        answer_s = answer_s_of(lease_seconds)
         self._settings: dict[str, Any] = {
             "lease_seconds": lease_seconds,
             "consumer": consumer,
             "is_replaceable": is_replaceable,
             "logs": logs.configured(),
-            "client": {
-                **connection,
-                "timeout_s": min(SETTLE_S_MAX, max(ANSWER_S_MIN, lease_seconds / 3)),
-                "answer_s": max(ANSWER_S_MIN, lease_seconds / 3),
-            },
+            "client": {**connection, "timeout_s": min(SETTLE_S_MAX, answer_s), "answer_s": answer_s},
         }
         self._pid: int | None = None
         self._is_possible = system.IS_UNIX

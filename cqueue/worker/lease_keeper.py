@@ -4,6 +4,7 @@ A handler that holds the GIL stops every thread of its process, so leases need a
 `HeldJobs`, is started by `cqueue.worker.keeper_process`, and ends after the worker.
 
     every sixth of a lease      extend leases older than a sixth of their length, so each is renewed within a third
+    no node has answered        try again every second, for as long as the worker holds the jobs
     the worker is silent        its event loop is blocked: release jobs not started, fail those over their time limit
     the worker is stopped       silent, and using no CPU time: extend nothing, so that its leases expire
     the worker is dead          release the jobs that had not started, and fail the running ones
@@ -26,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from cqueue.system import signals
 from cqueue.system.files import memory_file
 from cqueue.system.processes import processor_time
+from cqueue.system.programs import end_programs, spare_this_process
 
 if TYPE_CHECKING:
     from cqueue.client.models import Outcome
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
     from cqueue.logs import Log
 
 TICK_S: Final = 0.25
+PAUSE_S: Final = 1.0
+"""The pause before a failed request is sent again. After an outage, a node keeps leases only for a short time."""
 SILENT_TICKS: Final = 8
 """After this many checks in which the worker's event loop has not run, the keeper acts in the worker's place."""
 LIMIT_MARGIN_S: Final = 1.0
@@ -96,6 +100,7 @@ class LeaseKeeper:
 
     def run(self) -> None:
         """Extend leases until the worker's process has ended, and then report the jobs that it still held."""
+        spare_this_process()
         pause_s = min(TICK_S, self._lease_seconds / 12)
         if self._lease_seconds < SHORT_LEASE_S:
             self._connect()
@@ -191,7 +196,11 @@ class LeaseKeeper:
         # A cluster that is down takes the whole time limit of the client, so it comes last.
         for number in sorted(groups, key=self._silent_clusters.__contains__):
             outcomes = self._send("extend", groups[number], lease_seconds=self._lease_seconds)
-            (self._silent_clusters.discard if outcomes else self._silent_clusters.add)(number)
+            if len(outcomes) == len(groups[number]):
+                self._silent_clusters.discard(number)
+            else:
+                self._silent_clusters.add(number)
+                self._next_round_s = min(self._next_round_s, now_s + PAUSE_S)
             for lease, outcome in outcomes:
                 if outcome.code is not None:
                     held.answer(lease.slot, lease.token, KeeperNotice.LOST)
@@ -224,12 +233,11 @@ class LeaseKeeper:
         overdue = [
             lease
             for lease in self._leases(BEGUN)
-            if held.limit_s[lease.slot]
-            and now_s > held.begun_s[lease.slot] + held.limit_s[lease.slot] + LIMIT_MARGIN_S
-            and lease not in self._overdue
+            if 0 < held.due_s[lease.slot] < now_s - LIMIT_MARGIN_S and lease not in self._overdue
         ]
         self._overdue.update(overdue)
         if overdue and self._is_replaceable and self._worker_pid == os.getppid():
+            end_programs(self._worker_pid)
             signals.kill(self._worker_pid)
             return
         self._time_out(overdue)
@@ -289,13 +297,15 @@ class LeaseKeeper:
                 lines = [{"id": lease.id, "lease_token": lease.token, **each.get(lease, _NONE)} for lease in some]
                 answered += zip(some, verb_many(lines, **fields), strict=True)
             except Exception as error:  # noqa: BLE001 - the next tick retries, whatever the error
+                from cqueue.worker.decisions import decide  # noqa: PLC0415 - only when needed, like the client
+
                 log, code = self._log(), getattr(error, "code", str(error))
-                if "begun" in fields and code == "invalid_field":  # Nodes before version 0.6 do not know it.
+                if decide(error, has_new_fields="begun" in fields) == "leave_out":
                     answered += self._send(verb, some)
-                elif verb == "extend":
-                    log.warning("extending_failed", jobs=len(some), code=code)
-                else:
+                elif verb != "extend":
                     log.warning("settling_failed", verb=verb, jobs=len(some), code=code)
+                elif some[0].id // IDS_EACH not in self._silent_clusters:  # once for each outage
+                    log.warning("extending_failed", jobs=len(some), code=code)
         return answered
 
 
@@ -358,7 +368,7 @@ class HeldJobs:
     flags: [0] is `STOPPING` once the worker stops; [1] is incremented, modulo 256, for every new notice; [2] is 1 once
     the keeper can extend leases.
     taken_s: when the job was received, or its lease last extended.
-    begun_s, limit_s: when the job's handler started, and its time limit. A limit of 0 means that it has none.
+    due_s, limit_s: when the time limit of the job's handler is over, or 0 if it has none; and the limit's length.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
     """
@@ -370,7 +380,7 @@ class HeldJobs:
         self.slots = (len(memory) - _HEADER_BYTES) // _SLOT_BYTES
         size = 8 * self.slots
         arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
-        self.taken_s, self.begun_s, self.limit_s = (array.cast("d") for array in arrays[:3])
+        self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
         self.ids, self.tokens, self.about, self.done, self.states, self.answers = (
             array.cast("Q") for array in arrays[3:]
         )

@@ -14,16 +14,14 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict, TypeGuard
+from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict
 
 import msgspec
 
 from cqueue.client import values
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Job
-from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.client.values import encode
-from cqueue.errors import CqueueError, Refused
 
 ERROR_CHARS_MAX: Final = 65_536
 """The longest error text that a node accepts. Source: docs/api/jobs.md#report-on-a-job."""
@@ -48,6 +46,9 @@ class Retry(Exception):
         ValueError: `in_seconds` is out of range.
     """
 
+    is_logged = False
+    """For frameworks: True in a subclass says that the failure was logged already."""
+
     def __init__(self, error: str = "", *, in_seconds: float | None = None) -> None:
         super().__init__(error)
         if in_seconds is not None and not 0 <= in_seconds <= RETRY_S_MAX:
@@ -58,6 +59,8 @@ class Retry(Exception):
 
 class Dead(Exception):
     """Raise this in a handler to fail the job without further attempts: it becomes `DEAD`."""
+
+    is_logged = False
 
     def __init__(self, error: str = "") -> None:
         super().__init__(error)
@@ -137,7 +140,7 @@ def concluded(result: Any) -> AttemptOutcome:
     try:
         encoded = encode(result)
     except Exception as error:  # noqa: BLE001 - encoding runs code of the result
-        return refused(traceback_of(error))
+        return failed(f"the result was refused: {traceback_of(error)}", retryable=False)
     return AttemptOutcome("conclude", {"result": msgspec.Raw(encoded)}, len(encoded))
 
 
@@ -146,11 +149,6 @@ def failed(error: str, **fields: Any) -> AttemptOutcome:
     encode(fields)  # a field that cannot be encoded must fail here, not in a batch with other attempts
     text = tail(text_of(error), ERROR_CHARS_MAX)
     return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()))
-
-
-def refused(why: str) -> AttemptOutcome:
-    """The outcome when the result cannot be stored. Not retried: another attempt would produce the same result."""
-    return failed(f"the result was refused: {why}", retryable=False)
 
 
 def waiting(waits: Sequence[Wait]) -> AttemptOutcome:
@@ -246,26 +244,3 @@ _FOLDER: Final = Path(__file__).parent
 _OWN: Final = (f"{_FOLDER}{os.sep}", f"{_FOLDER.with_name('tasks')}{os.sep}", values.__file__)
 _CALLER: Final = str(_FOLDER / "executors.py")
 """The file that calls handlers. Tracebacks leave out its frames and all frames of its callers."""
-
-
-# -- refusals of reports ---------------------------------------------------------------------------
-
-_UNKNOWN: Final = ": unknown field"
-"""The end of the error with which an older node refuses a field that it does not know yet.
-
-The worker itself sends only valid fields, but a handler may put an invalid field into the jobs that it adds.
-"""
-_FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
-"""Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
-
-
-def is_decided(error: Exception) -> TypeGuard[Refused]:
-    """Whether a request was refused permanently. Errors of a proxy in front of a node may be temporary."""
-    return isinstance(error, Refused) and (error.code in _FINAL or not error.code.startswith(FOREIGN))
-
-
-def code_of(error: Exception) -> str:
-    """The error code of a failed request. An undecodable response counts as a 200 from a server that is no node."""
-    if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN) and not error.detail.startswith("/enqueue/"):
-        return NOT_UPGRADED
-    return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import atexit
 import logging
+import os
+import queue
 import signal
 import socket
 import sys
@@ -21,8 +23,10 @@ from functools import partial
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 from cqueue import system
+from cqueue.errors import Unusable
 from cqueue.processes import exit_now
 from cqueue.system import signals
+from cqueue.system.programs import end_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import failures
 
@@ -175,18 +179,21 @@ def wait_for_threads() -> None:
             thread.join()
 
 
-def leave(code: int) -> NoReturn:
-    """Run the `atexit` functions, and then exit with this code without waiting for threads."""
+def leave(code: int, *, hangs: bool = False) -> NoReturn:
+    """Run the `atexit` functions, and exit without waiting for threads. If one `hangs`, end this process's programs."""
     try:
         atexit._run_exitfuncs()
+        if hangs:
+            end_programs(os.getpid())
     finally:
         exit_now(code)
 
 
-def limit_exit(left: Collection[threading.Thread], until_s: float, code: int) -> None:
+def limit_exit(left: Collection[threading.Thread], until_s: float, code: int, hangs: Callable[[], bool]) -> None:
     """Make the later exit of this process wait for the threads in `left` only until `until_s` (monotonic seconds).
 
     Other threads are waited for as usual. If a thread is abandoned, the process exits with `code`.
+    hangs: says whether a handler still runs, whose programs then have to end with this process.
     """
     is_exiting = threading.Event()
 
@@ -203,11 +210,13 @@ def limit_exit(left: Collection[threading.Thread], until_s: float, code: int) ->
         is_exiting.set()
         with suppress(TimeoutError):
             waiting.result(max(until_s - time.monotonic(), 0.0) + EXIT_S)
+            if hangs():
+                end_programs(os.getpid())
             return
         for thread in threading.enumerate():
             if not thread.daemon and thread not in left and thread is not threading.main_thread():
                 thread.join()
-        leave(code)
+        leave(code, hangs=True)
 
     # Registered last, so called first: before Python waits for executors.
     threading._register_atexit(wait)  # type: ignore[attr-defined]
@@ -220,6 +229,17 @@ def limit_exit(left: Collection[threading.Thread], until_s: float, code: int) ->
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+def require_real_threads() -> None:
+    """Raise `Unusable` if gevent or eventlet has replaced threads or their queues, with which a worker would hang."""
+    for used in (threading.get_ident, queue.SimpleQueue):
+        if (library := used.__module__.partition(".")[0]) in {"gevent", "eventlet"}:
+            raise Unusable(
+                f"a worker needs real threads, but {library} has patched this process. Do not patch it;"
+                " to run many handlers at a time, raise concurrency or write them with `async def`",
+                exit_code=2,
+            )
 
 
 def start(call: Callable[[], T], name: str | None = None) -> Future[T]:

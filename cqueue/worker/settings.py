@@ -51,6 +51,7 @@ class Connection(NamedTuple):
     ca_file: str | None = None
     cert_file: str | None = None
     key_file: str | None = None
+    token_file: str | None = None
 
     @property
     def credentials(self) -> dict[str, Any]:
@@ -59,9 +60,16 @@ class Connection(NamedTuple):
 
     def completed(self) -> Connection:
         """Return a copy whose missing credentials come from environment variables, such as `CQUEUE_TOKEN`."""
-        missing = [name for name, value in self.credentials.items() if value is None]
+        missing = [
+            name for name in _VARIABLES if self.credentials[name] is None and not (name == "token" and self.token_file)
+        ]
         found: dict[str, Any] = {name: os.environ.get(_VARIABLES[name], "").strip() or None for name in missing}
         return self._replace(**found)
+
+
+def absolute(path: str | os.PathLike[str] | None) -> str | None:
+    """A path that stays valid if the program changes its working directory; None for None."""
+    return None if path is None else os.path.abspath(path)  # noqa: PTH100 - a token file may be a link that changes
 
 
 def check_timeout(timeout_s: float | None) -> None:

@@ -1,19 +1,20 @@
 """The methods of `Context` for steps (calls whose results are stored in the job), sleeps, waits and child jobs.
 
-`cqueue.worker.steps` implements them.
+The modules `steps`, `waits` and `children` implement them.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.request import Seconds
-from cqueue.worker.children import CHILDREN_MAX, ChildrenFailed, encoded
+from cqueue.worker.children import CHILDREN_MAX, Child, ChildrenFailed, Gathering, encoded, gather
 from cqueue.worker.step_callers import Returned, TaskCaller, complete
 from cqueue.worker.steps import Retries, Steps
 
@@ -108,7 +109,7 @@ class StepAndWaitMethods(StepMethods):
         The handler ends here, and is later called again from the beginning. Then this call returns at once.
         """
         steps = self._own_steps()
-        complete(steps.wait([name], duration, steps.blocking, is_sleep=True))
+        complete(steps.waits.wait([name], duration, steps.blocking, is_sleep=True))
 
     def sleep_until(self, name: str, time: datetime) -> None:
         """Pause the job until `time`, which needs a time zone; see `sleep`. A time in the past ends it at once."""
@@ -131,13 +132,13 @@ class StepAndWaitMethods(StepMethods):
     def wait_for_any(self, names: Sequence[str], timeout: Seconds | None = None) -> tuple[str, Any] | None:
         """Wait for the first answer under any of these names. Returns its name and value, or None after `timeout`."""
         steps = self._own_steps()
-        return complete(steps.wait(_several(names), timeout, steps.blocking))
+        return complete(steps.waits.wait(_several(names), timeout, steps.blocking))
 
     async def sleep_async(self, name: str, duration: Seconds) -> None:
         """Pause the job of an `async def` handler for `duration`, without occupying a worker; see `sleep`."""
         steps = self._own_steps()
         with steps.branches.quietly():
-            await steps.wait([name], duration, TaskCaller(steps.branches), is_sleep=True)
+            await steps.waits.wait([name], duration, TaskCaller(steps.branches), is_sleep=True)
 
     async def sleep_until_async(self, name: str, time: datetime) -> None:
         """Pause the job of an `async def` handler until `time`, which needs a time zone; see `sleep_until`."""
@@ -157,7 +158,7 @@ class StepAndWaitMethods(StepMethods):
         """Await the first answer under any of these names. Returns its name and value, or None after `timeout`."""
         steps = self._own_steps()
         with steps.branches.quietly():
-            return await steps.wait(_several(names), timeout, TaskCaller(steps.branches))
+            return await steps.waits.wait(_several(names), timeout, TaskCaller(steps.branches))
 
     def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
         """Add up to 10,000 child jobs, wait until all have ended, and return their results in the same order.
@@ -170,13 +171,17 @@ class StepAndWaitMethods(StepMethods):
             Dead: the queue has refused the children, or they differ from the children stored under this name.
         """
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        return _results_of(complete(steps.gather(name, news, convert, steps.blocking)), return_errors=return_errors)
+        returned = complete(gather(steps, self._request_children, name, news, convert, steps.blocking))
+        return _results_of(returned, return_errors=return_errors)
 
     async def gather_async(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
         """Add child jobs from an `async def` handler, wait for all, and return their results; see `gather`."""
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        returned = await _in_branch(steps, partial(steps.gather, name, news, convert))
+        returned = await _in_branch(steps, partial(gather, steps, self._request_children, name, news, convert))
         return _results_of(returned, return_errors=return_errors)
+
+    @abstractmethod
+    def _request_children(self, wanted: Gathering) -> Future[list[Child] | None]: ...
 
     def _children_of(self, _name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
         """Return the JSON of each child job, and the function that converts their results for the handler."""

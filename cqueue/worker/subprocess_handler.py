@@ -32,9 +32,10 @@ import msgspec
 from cqueue import system
 from cqueue.client.models import Job
 from cqueue.system import signals, terminal
-from cqueue.worker.context import Context
+from cqueue.system.sessions import POLL_S
+from cqueue.worker.context import Context, Entry
 from cqueue.worker.outcomes import ERROR_CHARS_MAX, Dead, Retry
-from cqueue.worker.supervisor import POLL_S
+from cqueue.worker.worker import Worker
 
 EXIT_RETRY: Final = 75
 EXIT_DEAD: Final = 65
@@ -89,6 +90,11 @@ class Program:
         self._command, self._kill_after_s, self._variables = command, kill_after_s, variables
         self._running, self._stopping = running, stopping
 
+    def register(self, worker: Worker, types: Sequence[str]) -> None:
+        """Make this the worker's handler of these job types, or without types, of all jobs."""
+        for name in types or (None,):
+            worker.register(name, Entry(self.run, is_async=True, timeout_s=None, may_report=True))
+
     async def run(self, job: Job, context: Context) -> Any:
         """Run the command for a job, and return its stdout as the job's result.
 
@@ -114,8 +120,6 @@ class Program:
                 await self._end(pid)
                 raise
         return _result_of(code, bytes(io.output), io.error_text())
-
-    run.may_report = True  # type: ignore[attr-defined] # The command has the lease token, and may release its job.
 
     async def _start(self, job: Job, record: Callable[[int], None]) -> tuple[int, _CommandIO]:
         try:

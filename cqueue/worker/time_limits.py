@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from cqueue import logs
-from cqueue.worker import executors, failures
-from cqueue.worker.context import Attempt
-
-if TYPE_CHECKING:
-    from cqueue.worker.engine import Engine
+from cqueue.worker.attempts import Attempt
+from cqueue.worker.executors import Executors, timed_out
+from cqueue.worker.outcomes import AttemptOutcome
 
 log = logs.of("cqueue.worker.engine")
 
@@ -25,7 +23,7 @@ BLOCKED_S_MAX: Final = 30.0
 _Step = Callable[[Attempt, float], None]
 
 
-class TimeLimits(dict[Attempt, tuple[float, _Step]]):
+class TimeLimits:
     """Enforces the time limits of handlers: the attempt fails, and a handler that does not end is replaced.
 
         at the limit         ask the handler to stop; the attempt of a blocking one fails, and its thread is replaced
@@ -37,78 +35,81 @@ class TimeLimits(dict[Attempt, tuple[float, _Step]]):
     Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
     holds for an event loop that a coroutine blocks. While it is blocked, the limits of other coroutines are paused.
 
-    The dict maps each running attempt that has a limit to its next deadline, and to the method to call then.
+    end: gives an attempt its outcome.
+    replace: has a new process replace this one because of a hanging handler, and returns whether that is possible.
     """
 
-    def __init__(self, engine: Engine, cleanup_s: float) -> None:
-        super().__init__()
-        self._engine, self._cleanup_s = engine, max(cleanup_s, CLEANUP_S_MIN)
+    def __init__(
+        self,
+        executors: Executors,
+        end: Callable[[Attempt, AttemptOutcome], None],
+        replace: Callable[[Attempt], bool],
+        cleanup_s: float,
+    ) -> None:
+        self._executors, self._end_attempt, self._replace = executors, end, replace
+        self._cleanup_s = max(cleanup_s, CLEANUP_S_MIN)
+        self._next: dict[Attempt, tuple[float, _Step]] = {}
+        """For each running attempt that has a limit: its next deadline, and the method to call then."""
         self._checked_s = 0.0
         self._failing: set[Attempt] = set()
         """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
 
-    def begin(self, attempt: Attempt, over_s: float) -> None:
-        """Record that a handler starts, and that its time is up at `over_s`. Called in the handler's thread."""
-        self[attempt] = over_s, self._stop
-
     def end(self, attempt: Attempt) -> None:
         """Record that a handler has ended."""
-        self.pop(attempt, None)
+        self._next.pop(attempt, None)
         if attempt in self._failing:
             self._fail(attempt)
 
-    def enforce(self, now_s: float, blocking: Attempt | None) -> None:
-        """Act on all deadlines that have passed. `blocking` is the attempt that blocks the handlers' loop, if any.
+    def enforce(self, now_s: float) -> None:
+        """Act on all deadlines that have passed.
 
         Raises:
             RuntimeError: too many handlers hang, or one blocks the others for too long.
         """
-        waiting = set() if blocking is None else {*self._engine.coroutines()} - {blocking}
-        for attempt, (due_s, step) in self.copy().items():
+        coroutines = self._executors.coroutines
+        blocking = self._executors.blocking = coroutines.blocking()
+        waiting = set() if blocking is None else {*coroutines.running()} - {blocking}
+        for attempt in list(self._executors.limited):
+            due_s, step = self._next.get(attempt) or (attempt.due_s, self._stop)
             if attempt in waiting:
-                self[attempt] = due_s + now_s - self._checked_s, step
+                self._next[attempt] = due_s + now_s - self._checked_s, step
             elif due_s <= now_s:
                 step(attempt, now_s)
         self._checked_s = now_s
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
-        self[attempt] = now_s + self._cleanup_s, self._hang
+        self._next[attempt] = now_s + self._cleanup_s, self._hang
         # Look first: an interrupted coroutine may end at once in its own thread, and then reports the failure itself.
-        is_coroutine = attempt in self._engine.coroutines()
-        self._engine.interrupt(attempt, "timed_out")
+        is_coroutine = attempt in self._executors.coroutines.running()
+        self._executors.interrupt(attempt, "timed_out")
         if is_coroutine:
             return
         if attempt.job.order_key:
             self._failing.add(attempt)
-            self._engine.write_off(attempt)
+            self._executors.write_off(attempt)
         else:
             self._fail(attempt)
 
     def _hang(self, attempt: Attempt, now_s: float) -> None:
-        self[attempt] = now_s + BLOCKED_S_MAX, self._end
+        self._next[attempt] = now_s + BLOCKED_S_MAX, self._end
         self._fail(attempt)
-        hanging = sum(step == self._end for _, step in self.values())
+        hanging = sum(step == self._end for _, step in self._next.values())
         job = attempt.job
         log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=hanging)
-        if not self._engine.replace(attempt) and hanging >= HUNG_MAX:
+        if not self._replace(attempt) and hanging >= HUNG_MAX:
             raise RuntimeError(f"{HUNG_MAX} handlers hang: start this process again")
 
     def _end(self, attempt: Attempt, _now_s: float) -> None:
-        self[attempt] = math.inf, self._end
-        if attempt is self._engine.blocking and not self._engine.replace(attempt):
+        self._next[attempt] = math.inf, self._end
+        if attempt is self._executors.blocking and not self._replace(attempt):
             raise RuntimeError(f"a handler of {attempt.job.type} blocks all coroutines: start this process again")
 
     def _fail(self, attempt: Attempt) -> None:
-        """Fail an attempt that is over its time limit, and let another job start in place of its handler.
-
-        If the handler has a method `timed_out`, that is called with the job and the error. It must not block.
-        """
+        """Fail an attempt that is over its time limit, and let another job start in place of its handler."""
         self._failing.discard(attempt)
         if attempt.ending is None:
-            ending = executors.timed_out(attempt)
-            failures.report(attempt, ending)
-            self._engine.end(attempt, ending)
-            timed_out = getattr(attempt.entry.handler, "timed_out", None)
-            if timed_out is not None:
-                timed_out(attempt.job, ending.fields["error"])
-        self._engine.write_off(attempt)
+            ending = timed_out(attempt)
+            attempt.log_failure(ending)
+            self._end_attempt(attempt, ending)
+            attempt.entry.on_timeout(attempt.job, ending.fields["error"])
+        self._executors.write_off(attempt)

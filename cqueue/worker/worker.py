@@ -19,14 +19,15 @@ from typing import Any, Final, TypeVar, Unpack, overload
 
 from cqueue import logs, system
 from cqueue.client.options import DequeueOptions
-from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
+from cqueue.system.programs import mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
-from cqueue.worker.engine import Engine, slots_of
+from cqueue.worker.engine import Engine
 from cqueue.worker.executors import around_of
-from cqueue.worker.keeper_process import ANSWER_S_MIN, KeeperProcess
+from cqueue.worker.intake import slots_of
+from cqueue.worker.keeper_process import KeeperProcess, answer_s_of
 from cqueue.worker.lifespans import opened_if_plain
 from cqueue.worker.process_pool import DONE, RETIRES, Processes
 from cqueue.worker.processes import (
@@ -36,9 +37,10 @@ from cqueue.worker.processes import (
     caught_signals,
     leave,
     limit_exit,
+    require_real_threads,
     start,
 )
-from cqueue.worker.settings import RANGES, Connection, WorkerSettings, check_timeout
+from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, check_timeout
 from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of(__name__)
@@ -62,7 +64,7 @@ class Worker:
     """Takes jobs from one or more queues and runs the handler registered for their type.
 
     Args:
-        nodes: addresses of the nodes. These, `token`, `ca_file`, `cert_file` and `key_file` work as in `Client`.
+        nodes: addresses of the nodes. These, `token`, `token_file` and the three files for TLS work as in `Client`.
         queues: the name of a queue; or a list, in which a queue is used only while all earlier queues are empty; or
             names with weights, such as `{"urgent": 5, "mail": 1}`. The default is the queue `default`.
         queue: one queue; use either this or `queues`.
@@ -98,6 +100,7 @@ class Worker:
         max_jobs: int | None = None,
         max_memory_mib: int | None = None,
         token: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
@@ -110,7 +113,8 @@ class Worker:
         self._lifespan: Lifespan | None = None
         self._stop_asked = threading.Event()
         self._stop_engine: Callable[[], object] = int
-        self.connection = Connection(nodes, token, ca_file, cert_file, key_file)
+        self._has_left_handlers: Callable[[], bool] = bool
+        self.connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
         self.settings: WorkerSettings = {}
         self.configure(
             queues=queues or queue or "default",
@@ -218,7 +222,7 @@ class Worker:
         Raises:
             ValueError: there is no handler.
             Refused: a node refuses to give jobs to this worker.
-            Unusable: the settings need several processes, and this system is Windows.
+            Unusable: gevent or eventlet has patched this process, or the settings need to fork on Windows.
             SystemExit: a second signal arrived, or one of several processes ended with an error.
         """
         self.check()
@@ -246,12 +250,13 @@ class Worker:
             sys.exit(code)
 
     def check(self) -> None:
-        """Raise `ValueError` if there is no handler, or `Unusable` if the settings need to fork on Windows.
+        """Raise `ValueError` if there is no handler, or `Unusable` if the worker cannot run in this process.
 
         `run` checks this, too. A framework calls it earlier, before it prepares anything for the run.
         """
         if not self._entries:
             raise ValueError("there is no handler: give a function to `Worker.job`")
+        require_real_threads()
         if self._has_children():
             system.require_unix("A worker with several processes, max_jobs or max_memory_mib")
 
@@ -301,8 +306,7 @@ class Worker:
         )
 
     def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:
-        # Fail over from a node that hangs early enough to report results before their leases expire.
-        answer_s = min(ANSWER_S_DEFAULT, max(ANSWER_S_MIN, self.settings["lease_seconds"] / 3))
+        answer_s = answer_s_of(self.settings["lease_seconds"])
         return WatchedClient(*nodes, **self.connection.credentials, consumer=name, answer_s=answer_s)
 
     def _run_process(self, plan: Plan, retire: Callable[..., None] | None = None) -> None:
@@ -318,6 +322,7 @@ class Worker:
         )
         if retire is not None:
             keeper.fork()
+        mark_programs()
         is_worn_out = has_to_end = False
 
         def give_up_closing() -> None:
@@ -351,7 +356,7 @@ class Worker:
         def stop_calls(_running: object) -> None:
             calls.put(None)
             if in_main_thread is not None and not is_free.wait(EXIT_S):
-                leave(0)  # a handler does not end
+                leave(0, hangs=True)
 
         with caught_signals(process_ends=plan.replace is not None) as numbers:
             running = start(lambda: asyncio.run(self._run(plan, client, keeper, numbers)), "cqueue-worker")
@@ -366,7 +371,7 @@ class Worker:
                 raise
             finally:
                 if end_s is not None and threading.current_thread() is threading.main_thread():
-                    limit_exit(set(threading.enumerate()) - others, end_s, code)
+                    limit_exit(set(threading.enumerate()) - others, end_s, code, self._has_left_handlers)
         return end_s is not None and threading.current_thread() is threading.main_thread(), is_worn_out
 
     async def _run(
@@ -384,6 +389,7 @@ class Worker:
         async with client:
             client.expect()
             engine = Engine(plan, client, keeper)
+            self._has_left_handlers = lambda: engine.has_left_handlers
 
             async def obey_signals(numbers: socket.socket) -> None:
                 nonlocal end_s

@@ -14,7 +14,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from cqueue.worker import steps
+from cqueue.worker import stored_steps
 from cqueue.worker.outcomes import RETRY_S_MAX
 from tests.cluster.fixtures import StartCommand
 from tests.cluster.harness import Ports
@@ -111,5 +111,8 @@ def test_the_programs_do_what_the_guide_describes(  # noqa: PLR0915 - one reader
 def test_the_limits_are_documented() -> None:
     """With their values."""
     assert not unstated(
-        [("steps.md#rules", steps.STEPS_MAX, steps.NAME_CHARS_MAX), ("steps.md#waits", RETRY_S_MAX / DAY_S, "days")]
+        [
+            ("steps.md#rules", stored_steps.STEPS_MAX, stored_steps.NAME_CHARS_MAX),
+            ("steps.md#waits", RETRY_S_MAX / DAY_S, "days"),
+        ]
     )

@@ -20,8 +20,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from cqueue import Cancelled, ChildFailed, ChildrenFailed, Client, Context, Dead, Job, Worker
-from cqueue.worker import steps
+from cqueue.worker import waits
 from cqueue.worker.step_callers import complete
+from cqueue.worker.step_flow import Flow
+from cqueue.worker.stored_steps import StoredSteps
 from tests.handlers.programs import Program
 
 WAIT_S: Final = 3_600
@@ -141,21 +143,21 @@ class Run:
 
 def switch_off(rule: int) -> None:
     """Break a rule that workers keep. Rule 2 is kept by the queue."""
-    begin = steps.Steps.__init__
+    begin = StoredSteps.__init__
 
     def as_old_steps(own: Any, *arguments: Any) -> None:
         begin(own, *arguments)
-        own._of_old_workers = set(own._stored)
+        own._of_old_workers = set(own.results)
 
     def left_unless_stopped(own: Any, error: Any) -> None:
         own._ending = None if isinstance(error, Cancelled) else error
 
     broken: dict[int, tuple[Any, str, Any]] = {
-        1: (steps.Steps, "_send_errors", lambda _: []),
-        3: (steps.Steps, "__init__", as_old_steps),
-        4: (steps.Steps, "_until", lambda *_: steps_not_awaited()),
-        5: (steps.Steps, "_left", property(lambda own: own._ending, left_unless_stopped)),
-        6: (steps, "_numbered", lambda name, _: name),
+        1: (StoredSteps, "send_errors", lambda _: []),
+        3: (StoredSteps, "__init__", as_old_steps),
+        4: (Flow, "until", lambda *_: steps_not_awaited()),
+        5: (Flow, "left", property(lambda own: own._ending, left_unless_stopped)),
+        6: (waits, "_numbered", lambda name, _: name),
     }
     if rule in broken:
         setattr(*broken[rule])

@@ -10,7 +10,7 @@ from typing import get_args
 import pytest
 
 from cqueue import Context, Worker
-from cqueue.worker import context, engine, lease_keeper, outcomes, reporter, subprocess_handler, time_limits, worker
+from cqueue.worker import context, courier, intake, lease_keeper, outcomes, subprocess_handler, time_limits, worker
 from cqueue.worker.settings import RANGES
 from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
@@ -30,11 +30,15 @@ def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
     names = set(inspect.signature(Worker).parameters) - {"nodes"}
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
+        "context.doubt_lease",
         "context.end_steps",
         "context.end_steps_async",
+        "context.firm_reason",
         "context.forbid_retries",
         "context.guard_waits",
         "context.has_attempts_left",
+        "context.has_reports",
+        "context.has_seen_doubt",
         "context.next_jobs",
         "context.stop",
         "context.take_reports",
@@ -50,11 +54,11 @@ def test_documented_defaults_and_limits_are_correct() -> None:
         [
             (settings, f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |", *RANGES["concurrency"]),
             (settings, "| `processes` |", *RANGES["processes"]),
-            (settings, "| `prefetch` |", *RANGES["prefetch"], engine.AHEAD_S, engine.AHEAD_JOBS_MAX, engine.STRANDED_S),
+            (settings, "| `prefetch` |", *RANGES["prefetch"], intake.AHEAD_S, intake.AHEAD_JOBS_MAX, intake.STRANDED_S),
             (settings, f"| `lease_seconds` | {worker.LEASE_S_DEFAULT} |", *RANGES["lease_seconds"]),
             (settings, f"| `grace_s` | {worker.GRACE_S_DEFAULT:g} |", *RANGES["grace_s"]),
             (settings, f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:g} |", *RANGES["cleanup_s"]),
-            (settings, lease_keeper.JOBS_MAX, reporter.REPORT_BYTES_MAX),
+            (settings, lease_keeper.JOBS_MAX, courier.REPORT_BYTES_MAX),
             ("worker.md", "types", worker.TYPES_MAX),
             ("worker.md", "`context.progress(", context.NOTE_CHARS_MAX),
             ("worker.md#time-limits", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),

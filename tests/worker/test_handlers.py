@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from msgspec import UNSET, Raw, UnsetType
+from msgspec import Raw
 
 from cqueue import Client, Context, Dead, Retry, Worker
 from cqueue.client.models import Job
@@ -182,12 +182,7 @@ def test_an_older_node_counts_an_attempt_of_a_job_that_is_given_back(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     """It knows no delay, and no steps. Without a delay, the same worker would get the job again at once."""
-
-    class OldRelease(settle.HeldBody):
-        delay_seconds: UnsetType = UNSET
-        wait_for: UnsetType = UNSET
-
-    old: Any = settle._many(settle.ManyBody, OldRelease)
+    old: Any = settle._many(settle.ManyBody, settle.HeldBody)
     monkeypatch.setattr(settle.VERBS["release"], "_many", msgspec.json.Decoder(old))
     job = done(q, raises(error))
     assert (job.status, job.attempt) == ("SCHEDULED", 1)

@@ -96,7 +96,7 @@ def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue
     """Jobs over their time limit fail; the worker is notified of both."""
     jobs = hold(held, q, TAKEN, BEGUN, BEGUN)
     now_s = time.monotonic()
-    held.begun_s[2], held.limit_s[2] = now_s - 10, 5.0
+    held.due_s[2], held.limit_s[2] = now_s - 5, 5.0
     keeper = keeper_of(held, q)
     for _ in range(lease_keeper.SILENT_TICKS + 3):
         keeper.tick(now_s)

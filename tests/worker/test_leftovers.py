@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from cqueue.cli.command import Exit
+from cqueue.system import sessions
 from cqueue.testing import LocalQueue
-from cqueue.worker import supervisor
 from tests.cli.running import run
 from tests.cluster.fixtures import StartCommand
 from tests.cluster.harness import CQUEUE, Ports, environment
@@ -100,11 +100,11 @@ def test_a_command_that_is_stopped_with_its_worker_has_not_failed(
 
 def test_a_process_group_is_ended_without_proc(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on macOS."""
-    monkeypatch.setattr(supervisor, "all_pids", lambda: None)
+    monkeypatch.setattr(sessions, "all_pids", lambda: None)
     with subprocess.Popen(["sh", "-c", "trap '' TERM; echo; sleep 600; :"], stdout=-1, start_new_session=True) as shell:
         assert shell.stdout is not None
         shell.stdout.readline()
-        for _ in supervisor.end(shell.pid, 0.1):
+        for _ in sessions.end(shell.pid, 0.1):
             shell.poll()
         assert shell.wait() == -signal.SIGKILL
 

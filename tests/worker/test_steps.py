@@ -23,7 +23,7 @@ from cqueue.client.models import Job
 from cqueue.client.request import Request
 from cqueue.core import limits
 from cqueue.testing import LocalQueue
-from cqueue.worker import reporter, steps
+from cqueue.worker import courier, stored_steps
 from cqueue.worker.watched_client import WatchedClient
 from tests.cluster.fixtures import StartCommand
 from tests.worker.running import eventually, running
@@ -73,7 +73,7 @@ def unanswered(monkeypatch: pytest.MonkeyPatch, count: int, other: str = "") -> 
         return await run(client, call)
 
     monkeypatch.setattr(WatchedClient, "run", run_later)
-    monkeypatch.setattr(reporter, "PAUSE_S", 0.01)
+    monkeypatch.setattr(courier, "PAUSE_S", 0.01)
     return requests
 
 
@@ -147,7 +147,7 @@ def test_an_attempt_ends_when_the_step_beside_a_failed_one_is_stored(q: LocalQue
     def send() -> None:
         begun.set()
         failed.wait(PATIENCE_S)
-        eventually(lambda: contexts[0]._steps._is_over)
+        eventually(lambda: contexts[0]._steps.flow.is_over)
 
     def update() -> None:
         begun.wait(PATIENCE_S)
@@ -487,5 +487,5 @@ def test_a_step_that_ends_while_the_worker_stops_is_stored(
 
 def test_the_limits_are_those_of_the_queue() -> None:
     """The worker imports no part of the server."""
-    assert steps.STEPS_MAX == limits.STEPS_MAX
-    assert steps.NAME_CHARS_MAX == limits.STEP_CHARS_MAX
+    assert stored_steps.STEPS_MAX == limits.STEPS_MAX
+    assert stored_steps.NAME_CHARS_MAX == limits.STEP_CHARS_MAX

@@ -6,7 +6,7 @@ import time
 
 from cqueue import Context, Job, Worker
 from cqueue.testing import LocalQueue
-from cqueue.worker.engine import AHEAD_JOBS_MAX, Prefetch
+from cqueue.worker.intake import AHEAD_JOBS_MAX, Prefetch
 from tests.worker.running import eventually
 
 

@@ -98,7 +98,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
                 timeout_s=options["timeout"],
                 grace_s=options["grace"],
             )
-            worker.job(TaskRunner(backend))
+            worker.register(None, TaskRunner(backend).entry())
             worker.check()
         except (TypeError, ValueError, Unusable) as error:
             raise CommandError(str(error)) from error

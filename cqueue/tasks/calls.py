@@ -1,0 +1,101 @@
+"""The prepared calls of a task, and the handles of its enqueued jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Generic, Protocol, TypeVar, cast
+
+import msgspec
+
+from cqueue.client.job_fields import Job, NewJob, Status
+from cqueue.client.job_reader import DecodeError
+from cqueue.client.models import Enqueued
+from cqueue.client.request import Seconds
+from cqueue.client.values import encode
+from cqueue.tasks.clients import Clients
+from cqueue.tasks.signatures import Signature
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class TaskOfCall(Protocol):
+    """What calls and handles use of their task."""
+
+    name: str
+    app: Clients
+    signature: Callable[[], Signature]
+
+
+@dataclass(frozen=True, slots=True)
+class Handle(Generic[T_co]):
+    """Refers to the job of an enqueued task, to wait for its result, read its status, or cancel it.
+
+    duplicate: True if no job was added, because the existing job with this `id` has the same `unique_key`.
+    """
+
+    id: int
+    task: TaskOfCall = field(repr=False)
+    duplicate: bool = False
+
+    def result(self, timeout_s: Seconds | None = 60.0) -> T_co:
+        """Wait up to `timeout_s` for the job's result, and return it as the task's annotated return type.
+
+        With `timeout_s=None`, the wait has no limit.
+
+        Raises:
+            JobFailed: the job has ended without a result. The exception's text has the job's last error.
+            JobNotFinished: the job had no result in time. This is also a `TimeoutError`.
+            DecodeError: the result does not fit the annotation.
+        """
+        return self._converted(self.task.app.client.result(self.id, timeout_s))
+
+    def job(self) -> Job:
+        """Read the whole job, with its progress, errors and steps."""
+        return self.task.app.client.get(self.id)
+
+    def status(self) -> Status:
+        """Read the status of the job."""
+        return self.job().status
+
+    def cancel(self) -> Job:
+        """Cancel the job if it waits, or ask the task to stop if it runs."""
+        return self.task.app.client.cancel(self.id)
+
+    async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
+        """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
+        return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
+
+    async def job_async(self) -> Job:
+        """Read the whole job, with its progress, errors and steps, from async code."""
+        return await self.task.app.async_client.get(self.id)
+
+    async def status_async(self) -> Status:
+        """Read the status of the job, from async code."""
+        return (await self.job_async()).status
+
+    async def cancel_async(self) -> Job:
+        """Cancel the job if it waits, or ask the task to stop if it runs, from async code."""
+        return await self.task.app.async_client.cancel(self.id)
+
+    def _converted(self, result: Any) -> T_co:
+        data, decode = encode(result), self.task.signature().decode_result
+        try:
+            return cast("T_co", decode(data))
+        except msgspec.ValidationError as error:
+            raise DecodeError(f"the result of job {self.id} ({self.task.name})", data, str(error)) from None
+
+
+@dataclass(frozen=True, slots=True)
+class Call(Generic[T_co]):
+    """A task with checked arguments that is not enqueued yet, for `App.enqueue_many`, `gather` or `enqueue_next`.
+
+    job: the fields of the job to enqueue, as `Client.enqueue_many` takes them.
+    """
+
+    task: TaskOfCall
+    job: NewJob
+
+    def handle(self, added: Enqueued) -> Handle[T_co]:
+        """The handle of the job that was added for this call."""
+        return Handle(added.id, self.task, added.duplicate)

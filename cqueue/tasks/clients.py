@@ -1,0 +1,52 @@
+"""`Clients`: the connection of an app to the queue, and the clients that its tasks use."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, TypeVar, cast
+
+from cqueue.client.async_client import AsyncClient
+from cqueue.client.request import Seconds
+from cqueue.client.sync_client import Client
+from cqueue.worker.settings import Connection
+
+C = TypeVar("C", Client, AsyncClient)
+
+
+class Clients:
+    """The part of `App` that reaches the nodes. `timeout_s` says for how long a request is retried."""
+
+    test_nodes: ClassVar[list[Connection]] = []
+    """The connections to the open test queues of `cqueue.testing`. While there are any, all apps use the newest."""
+    _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
+
+    def __init__(self, connection: Connection, timeout_s: Seconds) -> None:
+        self._connection, self._timeout_s = connection, timeout_s
+        self._clients: dict[type, tuple[Connection, Any]] = {}
+
+    @property
+    def connection(self) -> Connection:
+        """The addresses and credentials that the app uses; while a test queue is open, those of that queue."""
+        return self.test_nodes[-1] if self.test_nodes else self._connection
+
+    @connection.setter
+    def connection(self, connection: Connection) -> None:
+        if not self.test_nodes:
+            self._connection = connection
+
+    @property
+    def client(self) -> Client:
+        """The app's `Client`, for requests that tasks have no method for, such as `app.client.answer(…)`."""
+        return self._client_of(self._client_types[0])
+
+    @property
+    def async_client(self) -> AsyncClient:
+        """The app's `AsyncClient`, for requests from async code that tasks have no method for."""
+        return self._client_of(self._client_types[1])
+
+    def _client_of(self, kind: type[C]) -> C:
+        """Return the client of this class. It is made on first use, as environment variables may be set late."""
+        connection, known = self.connection, self._clients.get(kind)
+        if known is None or known[0] is not connection:
+            made = kind(*connection.nodes, **connection.completed().credentials, timeout_s=self._timeout_s)
+            known = self._clients[kind] = connection, made
+        return cast("C", known[1])

@@ -1,0 +1,171 @@
+"""`Attempt`, a job that a worker has leased, with its phases; and `Attempts`, the jobs that a worker holds.
+
+    waiting      the job is leased, and its handler has not begun
+    running      the handler runs
+    collected    the job waits for the function of its batch to be called
+    ended        the attempt has an outcome, which is being reported
+    settled      the queue has responded to the outcome, or the worker has given the report up
+    lost         the queue has said that the lease is over, before the attempt had an outcome
+
+A job is *held* until it is settled or lost. Its handler may run for longer, because a thread cannot be interrupted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from cqueue.client.models import Job
+from cqueue.worker import failures
+from cqueue.worker.context import Context, Entry, Link, Plan
+from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
+from cqueue.worker.outcomes import AttemptOutcome
+
+Phase = Literal["waiting", "running", "collected", "ended", "settled", "lost"]
+
+TRANSITIONS: Final[Mapping[Phase, set[Phase]]] = {
+    "waiting": {"running", "ended", "lost"},
+    "running": {"collected", "ended", "lost"},
+    "collected": {"running", "ended", "lost"},
+    "ended": {"settled"},
+    "settled": set(),
+    "lost": set(),
+}
+"""The phases that may follow each phase. So the first outcome counts, and none is reported after a lost lease."""
+
+_FOR_KEEPER: Final = {"running": BEGUN, "collected": COLLECTED, "settled": FREE, "lost": FREE}
+"""The state that the lease keeper sees in each phase. For the keeper, an attempt that has ended keeps its state."""
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A job that this worker has leased, with its handler. Times are on the clock of the engine's event loop.
+
+    watched: the context at which the program's code looks: `context`, or that of a batch whose plain function runs.
+    slot: the job's index in `HeldJobs`, the memory that is shared with the lease keeper.
+    taken_s, expires_s: when the job was received, and when it reaches its `expires_at`.
+    begun_s, ended_s: when the handler has begun and ended; 0 until then.
+    due_s: when the handler's time limit is over, if it has one.
+    ending: the outcome to report, from the phase `ended` on.
+    """
+
+    job: Job
+    entry: Entry
+    context: Context
+    watched: Context
+    slot: int
+    taken_s: float
+    expires_s: float = math.inf
+    phase: Phase = "waiting"
+    begun_s: float = 0.0
+    ended_s: float = 0.0
+    due_s: float = math.inf
+    ending: AttemptOutcome | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the job is neither settled nor lost."""
+        return bool(TRANSITIONS[self.phase])
+
+    def line(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
+        return {"id": self.job.id, "lease_token": self.job.lease_token, **fields}
+
+    def log_failure(self, ending: AttemptOutcome, error: BaseException | None = None) -> None:
+        """Log a failure as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
+        # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
+        counts = self.ending is None or self.ending is ending
+        counts = counts and self.context.firm_reason not in {"cancelled", "lease_lost"}
+        is_last = counts and not (ending.fields.get("retryable", True) and self.context.has_attempts_left)
+        failures.report_job(self.job, ending.fields.get("error", ""), error, is_last=is_last)
+
+
+class Attempts:
+    """The jobs that a worker holds, oldest first. Each has a slot in `slots`, which the lease keeper reads."""
+
+    def __init__(self, plan: Plan, slots: HeldJobs) -> None:
+        self._plan, self.slots = plan, slots
+        self._free = list(range(slots.slots - 1, -1, -1))
+        self._by_slot: dict[int, Attempt] = {}
+        self._moving = threading.Lock()
+        self._news = 0
+        self.changed = asyncio.Event()
+        """Set when a job is no longer held, or when there may be room for another job."""
+
+    def __len__(self) -> int:
+        return len(self._by_slot)
+
+    def __iter__(self) -> Iterator[Attempt]:
+        return iter(self._by_slot.values())
+
+    def add(self, job: Job, link: Link, now_s: float) -> Attempt:
+        """Make an attempt for a newly leased job, and write the job to a free slot of the shared memory."""
+        slots, slot, entries = self.slots, self._free.pop(), self._plan.entries
+        entry = entries.get(job.type) or entries[None]
+        context = entry.context_class(link, slot, job)
+        attempt = self._by_slot[slot] = Attempt(job, entry, context, context, slot, now_s)
+        if job.expires_at is not None and job.lease_expires_at is not None:
+            # Only durations are used, because the clock of this machine may differ from that of the queue.
+            after_lease_s = (job.expires_at - job.lease_expires_at).total_seconds()
+            attempt.expires_s = now_s + self._plan.lease_seconds + after_lease_s
+        slots.ids[slot] = job.id
+        slots.tokens[slot] = job.lease_token or 0
+        slots.taken_s[slot] = now_s
+        slots.due_s[slot] = 0.0
+        slots.answers[slot] = 0
+        slots.states[slot] = TAKEN
+        return attempt
+
+    def move(self, attempt: Attempt, phase: Phase) -> bool:
+        """Move an attempt to a phase if `TRANSITIONS` allows that, and return whether it does.
+
+        The threads of handlers move attempts to `running` and `collected`, and the engine's thread to the other phases.
+        """
+        with self._moving:
+            if phase not in TRANSITIONS[attempt.phase]:
+                return False
+            attempt.phase, state = phase, _FOR_KEEPER.get(phase)
+            if state is not None:
+                self.slots.states[attempt.slot] = state
+        if state == FREE:
+            del self._by_slot[attempt.slot]
+            self._free.append(attempt.slot)
+            self.changed.set()
+        return True
+
+    def begin(self, attempt: Attempt, now_s: float) -> bool:
+        """Move an attempt to `running`. Returns False if its handler must not begin after all."""
+        if now_s >= attempt.expires_s or attempt.context.reason is not None or not self.move(attempt, "running"):
+            return False
+        # First the state was written, and now the keeper's notice is read: see `HeldJobs`.
+        slots, slot, limit_s = self.slots, attempt.slot, attempt.entry.timeout_s
+        if slots.answers[slot] and slots.answer_to(slot, attempt.job.lease_token or 0) is not None:
+            return False
+        attempt.begun_s = now_s
+        if limit_s is not None:
+            slots.limit_s[slot], attempt.due_s = limit_s, now_s + limit_s
+            slots.due_s[slot] = attempt.due_s + (self._plan.cleanup_s if attempt.job.order_key else 0.0)
+        return True
+
+    def find(self, slot: int, job: Job | None) -> Attempt | None:
+        """The attempt for a job, if it is still held."""
+        attempt = self._by_slot.get(slot)
+        return attempt if attempt is not None and attempt.job is job else None
+
+    def notices(self) -> list[tuple[Attempt, KeeperNotice]]:
+        """The lease keeper's notices, if it has left a new one since the last call."""
+        if self._news == self.slots.flags[1]:
+            return []
+        self._news = self.slots.flags[1]
+        each = ((attempt, self.slots.answer_to(attempt.slot, attempt.job.lease_token or 0)) for attempt in self)
+        return [(attempt, notice) for attempt, notice in each if notice is not None]
+
+    async def until_none(self) -> None:
+        """Wait until no job is held."""
+        while self._by_slot:
+            self.changed.clear()
+            await self.changed.wait()

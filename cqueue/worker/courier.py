@@ -1,0 +1,241 @@
+"""Gets a worker's requests about held jobs to the queue, and carries out what `decide` says after a failure.
+
+Each request has the lease tokens of its jobs, so it can be repeated safely. A `Lane` sends one request at a time, and
+the reports that arrive meanwhile go together in the next request. So a single job is reported without delay, and a
+thousand jobs need few requests. A request that fails or hangs leaves the lane, and holds up no newer report.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from cqueue import logs
+from cqueue.client import jobs
+from cqueue.client.async_client import AsyncClient
+from cqueue.client.models import Outcome
+from cqueue.client.request import Request
+from cqueue.client.retry import NOT_UPGRADED
+from cqueue.errors import Refused
+from cqueue.worker.attempts import Attempt
+from cqueue.worker.decisions import FAILURES, Decision, IfNever, code_of, decide, is_unclear
+from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+
+log = logs.of("cqueue.worker.reporter")
+
+TRY_S: Final = 1.0
+"""How long the client retries a request by itself, and how long newer reports wait for that request."""
+REPORT_BYTES_MAX: Final = 524_288
+"""The size limit of all results, errors or new jobs in one request: half of a node's default. More is sent alone."""
+LOG_AGAIN_S: Final = 10.0
+"""Failed requests of one kind are logged at most this often."""
+NEW_FIELDS: Final = ("run_seconds", "begun", "step_errors")
+"""The fields that a report can do without, in the order in which they are left out for older nodes."""
+OLDER_S: Final = 60.0
+"""How long a lane leaves out `run_seconds` after a node has refused that field, which almost every outcome has."""
+NO_ROOM: Final = frozenset(("queue_full", "disk_full", NOT_UPGRADED))
+"""The codes with which the queue refuses new jobs for the time being."""
+
+T = TypeVar("T")
+
+
+class Undelivered(Exception):
+    """A request has failed, and is not repeated as it is. The text follows words such as "the result was"."""
+
+    def __init__(self, decision: Decision, error: Exception) -> None:
+        self.decision, self.code, self.is_blocked = decision, code_of(error), is_unclear(error)
+        how = "blocked for a whole lease, probably by a proxy" if self.is_blocked else "refused"
+        super().__init__(f"{how}: {error}")
+
+
+@dataclass(slots=True, eq=False)
+class Report:
+    """One job's item in a request.
+
+    then: is called once, with the queue's response for the job, or with the reason why there is none.
+    has_older_form: whether `then` can send something else if a node is too old for this report.
+    blocked_s: since when the report has failed although extensions are answered, or None.
+    """
+
+    attempt: Attempt
+    line: dict[str, Any]
+    then: Callable[[Attempt, Outcome | Undelivered], object]
+    weight_bytes: int = 0
+    if_never: IfNever = "fail_job"
+    has_older_form: bool = False
+    blocked_s: float | None = None
+
+
+class Courier:
+    """Sends requests for a short time each, and finds out why they fail. Use it in the engine's event loop."""
+
+    def __init__(self, client: AsyncClient, lease_seconds: int) -> None:
+        self.client, self._lease_seconds = client, lease_seconds
+        self.loop = asyncio.get_running_loop()
+        self._tasks: asyncio.TaskGroup | None = None
+        self._logged_s: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Run the tasks that `start` gets, until cancelled. Raises if one of these tasks does."""
+        async with asyncio.TaskGroup() as tasks:
+            self._tasks = tasks
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self._tasks = None
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
+        """Run a coroutine in the background. Returns None if the worker has ended."""
+        if self._tasks is None:
+            work.close()
+            return None
+        return self._tasks.create_task(work)
+
+    def send(self, request: Request[T]) -> Awaitable[T]:
+        """Send a request, with the client's retries for `TRY_S`."""
+        return self.client.run(request._replace(timeout_s=TRY_S))
+
+    def extend(self, attempts: Sequence[Attempt]) -> Awaitable[list[Outcome]]:
+        """Extend the leases of jobs of one cluster."""
+        return self.send(jobs.extend_many([each.job for each in attempts], lease_seconds=self._lease_seconds))
+
+    def log_failure(self, event: str, error: Exception, **fields: Any) -> None:
+        """Log a failed request, unless the same event was logged a moment ago."""
+        if self.loop.time() >= self._logged_s.get(event, -math.inf) + LOG_AGAIN_S:
+            self._logged_s[event] = self.loop.time()
+            log.warning(event, **fields, code=code_of(error))
+
+    async def blocked_leases(self, error: Exception, reports: Sequence[Report]) -> float | None:
+        """For how many leases a failed request has been blocked; None if it is not. Updates each `blocked_s`.
+
+        An extension has no text of a user in it, so it shows whether a node can be reached at all.
+        """
+        is_blocked = False
+        if is_unclear(error):
+            with suppress(*FAILURES):
+                is_blocked = bool(await self.extend([reports[0].attempt]))
+        now_s = self.loop.time()
+        since_s = reports[0].blocked_s or now_s
+        for report in reports:
+            report.blocked_s = since_s if is_blocked else None
+        return (now_s - since_s) / self._lease_seconds if is_blocked else None
+
+    async def deliver(self, attempt: Attempt, request: Request[T], event: str, parts: int = 1) -> T:
+        """Send a request about one job, and repeat it while the job is held. `event` names its failures in the log.
+
+        Raises:
+            Undelivered: the request is to be split or can never pass, the job is lost, or new jobs have no room.
+        """
+        report = Report(attempt, {}, lambda *_: None)
+        while attempt.is_held:
+            try:
+                return await self.send(request)
+            except FAILURES as error:
+                blocked_leases = await self.blocked_leases(error, [report])
+                decision = decide(error, parts=parts, blocked_leases=blocked_leases)
+                if decision != "repeat" or code_of(error) in NO_ROOM:
+                    raise Undelivered(decision, error) from error
+                self.log_failure(event, error, id=attempt.job.id)
+            await asyncio.sleep(PAUSE_S)
+        raise Undelivered("give_up", Refused("the lease is over", code="lease_lost"))
+
+
+class Lane:
+    """Sends reports of one kind to one cluster, in batches.
+
+    send: sends one request for these reports, and returns the queue's response for each.
+    event, fields: what is logged if a request fails.
+    """
+
+    def __init__(
+        self, courier: Courier, send: Callable[[list[Report]], Awaitable[list[Outcome]]], event: str, **fields: str
+    ) -> None:
+        self._courier, self._send, self._event, self._fields = courier, send, event, fields
+        self._waiting: deque[Report] = deque()
+        self._sender: asyncio.Task[None] | None = None
+        self._is_older_until_s = 0.0
+
+    def add(self, report: Report) -> None:
+        """Send a report with the next request."""
+        self._waiting.append(report)
+        if self._sender is None:
+            self._start_sender()
+
+    def _start_sender(self) -> None:
+        self._sender = self._courier.start(self._send_waiting()) if self._waiting else None
+
+    async def _send_waiting(self) -> None:
+        sender = self._sender
+        while self._waiting:
+            overtaking = self._courier.loop.call_later(TRY_S, self._start_sender)
+            await self._try(self._next_batch())
+            overtaking.cancel()
+            if self._sender is not sender:
+                return
+        self._sender = None
+
+    def _next_batch(self) -> list[Report]:
+        batch: list[Report] = []
+        weight_bytes = 0
+        while self._waiting and len(batch) < JOBS_MAX:
+            weight_bytes += self._waiting[0].weight_bytes
+            if batch and weight_bytes > REPORT_BYTES_MAX:
+                break
+            batch.append(self._waiting.popleft())
+        return batch
+
+    async def _try(self, reports: list[Report]) -> None:
+        if self._is_older_until_s > self._courier.loop.time():
+            _leave_out(NEW_FIELDS[0], reports)
+        try:
+            outcomes = await self._send(reports)
+        except FAILURES as error:
+            self._courier.start(self._recover(reports, error))
+            return
+        for report, outcome in zip(reports, outcomes, strict=True):
+            report.then(report.attempt, outcome)
+
+    async def _recover(self, reports: list[Report], error: Exception) -> None:
+        first, count = reports[0], len(reports)
+        new = next((name for name in NEW_FIELDS if any(name in report.line for report in reports)), None)
+        decision = decide(
+            error,
+            parts=count,
+            has_new_fields=new is not None or (count == 1 and first.has_older_form),
+            blocked_leases=await self._courier.blocked_leases(error, reports),
+            if_never=first.if_never,
+        )
+        if decision == "leave_out" and new is not None:
+            if new == NEW_FIELDS[0]:
+                self._is_older_until_s = self._courier.loop.time() + OLDER_S
+            _leave_out(new, reports)
+            await self._try(reports)
+        elif decision == "split":
+            await asyncio.gather(self._try(reports[: count // 2]), self._try(reports[count // 2 :]))
+        else:
+            self._courier.log_failure(self._event, error, **self._fields, jobs=count)
+            if decision == "repeat":
+                await self._repeat(reports, is_alone=first.blocked_s is not None or code_of(error) == NOT_UPGRADED)
+            else:
+                first.then(first.attempt, Undelivered(decision, error))
+
+    async def _repeat(self, reports: list[Report], *, is_alone: bool) -> None:
+        """Send reports again after a pause: a blocked report alone, and after an outage all reports together."""
+        await asyncio.sleep(PAUSE_S)
+        for report in reports:
+            if not report.attempt.is_held:
+                report.then(report.attempt, Outcome(report.attempt.job.id, code="lease_lost"))
+            elif is_alone:
+                await self._try([report])
+            else:
+                self.add(report)
+
+
+def _leave_out(name: str, reports: Sequence[Report]) -> None:
+    for report in reports:
+        report.line.pop(name, None)

@@ -1,0 +1,85 @@
+"""Decides what follows when a request about held jobs has failed. Does no I/O.
+
+    the failure                                     the decision
+    a node is too old for the request               leave out its new fields
+    no node can answer now, or accepts the token    repeat it, for as long as that lasts
+    a node refuses it, or it is too large           split it; a single part can never pass
+    unclear, and extensions of leases fail, too     repeat it, because this is an outage
+    unclear, but extensions are answered            split it; a single part can never pass after a whole lease
+
+A failure is unclear if the connection was closed, or if a proxy has answered. packages/javascript has the same
+function, and tests/worker/failed_requests.yaml has the cases for both.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeGuard
+
+import msgspec
+
+from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
+from cqueue.errors import CqueueError, Refused, Unavailable
+
+Decision = Literal["repeat", "split", "leave_out", "fail_job", "give_up"]
+IfNever = Literal["fail_job", "give_up", "drop"]
+"""What follows if a request can never pass. `drop` gives it up, too, but does not wait for a whole lease first."""
+
+FAILURES: Final = (CqueueError, msgspec.MsgspecError)
+"""The exceptions of a request that has failed."""
+
+_BAD_TOKEN: Final = frozenset(("unauthenticated", "invalid_token"))
+_FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
+"""Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
+_UNKNOWN: Final = ": unknown field"
+"""The end of the error with which an older node refuses a field that it does not know yet.
+
+The worker itself sends only valid fields, but a handler may put an invalid field into the jobs that it adds.
+"""
+
+
+def decide(
+    error: Exception,
+    *,
+    parts: int = 1,
+    has_new_fields: bool = False,
+    blocked_leases: float | None = None,
+    if_never: IfNever = "fail_job",
+) -> Decision:
+    """Return what to do about a request that has failed with `error`.
+
+    parts: into how many parts the request can be split.
+    has_new_fields: whether the request has fields that can be left out for older nodes.
+    blocked_leases: for how many leases the request has failed although extensions are answered; None if they are not.
+    """
+    if code_of(error) == NOT_UPGRADED:
+        if has_new_fields:
+            return "leave_out"
+        is_hopeless = if_never == "drop"
+    elif is_decided(error) and error.code not in _BAD_TOKEN:
+        is_hopeless = True
+    elif is_unclear(error) and blocked_leases is not None:
+        is_hopeless = blocked_leases > 0 if if_never == "drop" else blocked_leases >= 1
+    else:
+        return "repeat"
+    if parts > 1:
+        return "split"
+    if is_hopeless:
+        return "fail_job" if if_never == "fail_job" else "give_up"
+    return "repeat"
+
+
+def is_decided(error: Exception) -> TypeGuard[Refused]:
+    """Whether a request was refused permanently. Errors of a proxy in front of a node may be temporary."""
+    return isinstance(error, Refused) and (error.code in _FINAL or not error.code.startswith(FOREIGN))
+
+
+def is_unclear(error: Exception) -> bool:
+    """Whether a failure may be due to an outage as well as to a proxy that blocks this one request."""
+    return not is_decided(error) and not (isinstance(error, Unavailable) and not error.code.startswith(FOREIGN))
+
+
+def code_of(error: Exception) -> str:
+    """The error code of a failed request. An undecodable response counts as a 200 from a server that is no node."""
+    if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN) and not error.detail.startswith("/enqueue/"):
+        return NOT_UPGRADED
+    return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

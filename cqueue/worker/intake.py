@@ -1,0 +1,166 @@
+"""Leases jobs for the engine: as many as there is *room* for, which is `concurrency` to run and `prefetch` to wait.
+
+Only one request for jobs is in flight at a time, a dequeue or a report, so the worker never gets more than its room.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import asdict
+
+from cqueue import logs
+from cqueue.client.async_client import AsyncClient
+from cqueue.client.models import Job, Left
+from cqueue.client.options import DequeueOptions
+from cqueue.errors import Refused
+from cqueue.worker.attempts import Attempts
+from cqueue.worker.context import Plan
+from cqueue.worker.decisions import FAILURES, code_of, is_decided
+from cqueue.worker.executors import Executors
+from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+
+log = logs.of("cqueue.worker.engine")
+
+WAIT_S: Final = 20.0
+"""How long a node may hold a dequeue that finds no job."""
+HELD_BACK_S: Final = 1.0
+"""With `until_empty`: how long a dequeue waits while a limit holds back jobs, before the jobs are counted again."""
+STRANDED_S: Final = 1.0
+"""A prefetched job that waits this long returns to the queue, unless `prefetch` was set explicitly."""
+STALLED_S: Final = 5.0
+"""After prefetched jobs were released for waiting too long, no jobs are taken for this long, unless a handler ends."""
+WINDOW_S: Final = 0.05
+"""The shortest period over which the rate of finished jobs is measured, to decide how many jobs to prefetch."""
+AHEAD_S: Final = 0.25
+"""Prefetch as many jobs as finish in this time."""
+AHEAD_JOBS_MAX: Final = 1_000
+
+
+class Intake:
+    """Takes jobs while there is room, and passes them to `put`."""
+
+    def __init__(self, plan: Plan, held: Attempts, executors: Executors, put: Callable[[Sequence[Job]], None]) -> None:
+        self._plan, self.options, self._held, self._executors, self._put = plan, plan.options, held, executors, put
+        self._loop = asyncio.get_running_loop()
+        self._prefetch = Prefetch(self._loop.time())
+        self._is_taking = False
+        self._stalled_until_s = 0.0
+        self._unreported_max = JOBS_MAX + plan.batched_jobs_max
+        """No jobs are taken while more than this many held jobs wait for their report or their batch."""
+        self.jobs_allowed = math.inf if plan.max_jobs is None else plan.max_jobs
+        """How many more jobs this process may take; 0 once it stops or retires."""
+        self.left: dict[str, int] = {}
+        """With `until_empty`: the numbers of the unfinished jobs that the worker has left in its queues."""
+
+    async def run(self, client: AsyncClient, stop_asked: asyncio.Event) -> None:
+        """Take jobs until `stop_asked` is set, or with `until_empty`, until none are left.
+
+        Raises:
+            Refused: a node permanently refuses to give jobs to this worker.
+        """
+        until_empty, changed = self._plan.until_empty, self._held.changed
+        wait_s = 0.0  # The first request does not wait for jobs, so that it quickly shows whether a node responds.
+        while not stop_asked.is_set():
+            changed.clear()
+            room = self.begin_taking()
+            if not room:
+                await changed.wait()
+                continue
+            options: DequeueOptions = {**self.options, "wait": wait_s}
+            try:
+                jobs = await client.dequeue_many(room, **options)
+            except FAILURES as error:
+                if is_decided(error):
+                    raise
+                log.warning("taking_failed", code=code_of(error))
+                await asyncio.sleep(PAUSE_S)
+                continue
+            finally:
+                self._is_taking = False
+            wait_s = 0.0 if until_empty else WAIT_S
+            if jobs:
+                self._put(jobs)
+            elif until_empty:
+                self._executors.coroutines.hurry_batches()
+                left = await self._count_left(client)
+                if left is None or left.ready:
+                    wait_s = HELD_BACK_S
+                elif self._held or changed.is_set():  # A job that was settled meanwhile may be ready again.
+                    await changed.wait()
+                else:
+                    self.left = {name: jobs for name, jobs in asdict(left).items() if jobs}
+                    return
+
+    async def _count_left(self, client: AsyncClient) -> Left | None:
+        """Count the unfinished jobs in the queues of this worker. Returns None if the request fails for now."""
+        try:
+            return await client.count_left(**self.options)
+        except Refused:  # Nodes before version 0.6 lack the route, and a proxy may not pass it on.
+            return Left(0, 0, 0, 0, 0)
+        except FAILURES as error:
+            log.warning("taking_failed", code=code_of(error))
+            return None
+
+    def begin_taking(self) -> int:
+        """Reserve the only dequeue in flight, and return how many jobs it may ask for; 0 means not to dequeue."""
+        count = 0 if self._is_taking else self._room()
+        self._is_taking = self._is_taking or count > 0
+        return count
+
+    def end_taking(self, jobs: Sequence[Job]) -> None:
+        """Accept the jobs that a report has dequeued, and allow the next dequeue."""
+        self._is_taking = False
+        if jobs:
+            self._put(jobs)
+        self._held.changed.set()
+
+    def _room(self) -> int:
+        plan, now_s, running = self._plan, self._loop.time(), self._executors.busy
+        if len(self._held) - running > self._unreported_max or now_s < self._stalled_until_s:
+            return 0
+        ahead = self._prefetch.ahead(now_s) if plan.prefetch is None else plan.prefetch
+        free_slots = self._held.slots.slots - len(self._held)
+        return max(0, int(min(plan.concurrency + ahead - running, JOBS_MAX, free_slots, self.jobs_allowed)))
+
+    def note_ended(self, jobs: int) -> None:
+        """Count jobs that have given up their room, and take further jobs."""
+        self._prefetch.ended(jobs)
+        self._stalled_until_s = 0.0
+        self._held.changed.set()
+
+    def stall_if_stranded(self, now_s: float) -> bool:
+        """Whether prefetched jobs wait behind slow ones, and should go back. If so, take no jobs for a time."""
+        oldest = next((attempt for attempt in self._held if attempt.phase == "waiting"), None)
+        is_stranded = self._plan.prefetch is None and oldest is not None and now_s - oldest.taken_s >= STRANDED_S
+        if is_stranded:
+            self._stalled_until_s = now_s + STALLED_S
+            self._loop.call_later(STALLED_S, self.note_ended, 0)
+        return is_stranded
+
+
+class Prefetch:
+    """Measures the rate at which jobs finish. All times are monotonic seconds."""
+
+    def __init__(self, now_s: float) -> None:
+        self._since_s, self._ended, self._per_s = now_s, 0, 0.0
+
+    def ended(self, jobs: int) -> None:
+        """Count finished jobs."""
+        self._ended += jobs
+
+    def ahead(self, now_s: float) -> int:
+        """How many jobs to prefetch, from the rate in the last window."""
+        elapsed_s = now_s - self._since_s
+        if elapsed_s >= WINDOW_S:
+            self._per_s = self._ended / elapsed_s
+            self._since_s, self._ended = now_s, 0
+        return min(int(self._per_s * AHEAD_S), AHEAD_JOBS_MAX)
+
+
+def slots_of(plan: Plan) -> int:
+    """The maximum number of held jobs: running, waiting, being received, being reported, and in batches."""
+    return plan.concurrency + max(plan.prefetch or 0, AHEAD_JOBS_MAX) + 2 * JOBS_MAX + plan.batched_jobs_max

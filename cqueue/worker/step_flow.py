@@ -1,0 +1,132 @@
+"""`Flow`: what the steps, waits and gathers of one call of a handler have to know about each other.
+
+They may run side by side, in threads or tasks, called branches. So the state is mostly in sets, which threads can
+change at the same time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, Protocol
+
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Suspended
+from cqueue.worker.step_callers import POLL_S, Caller, Position
+from cqueue.worker.stored_steps import NAME_CHARS_MAX
+
+inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
+"""The `Flow` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""
+
+
+class Host(Protocol):
+    """The part of a handler's `Context` that steps use."""
+
+    @property
+    def reason(self) -> str | None:
+        """Why the handler must stop, or None if it may go on."""
+
+    @property
+    def firm_reason(self) -> str | None:
+        """The same, but a lease that is only in doubt does not count."""
+
+    def log(self, text: str) -> None:
+        """Add a line to the log of the job."""
+
+
+class Flow:
+    """Tracks which steps run or are replayed, and which exception ends the attempt."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.asked: set[str] = set()
+        """The steps that run, or have returned."""
+        self.running: set[str] = set()
+        self.replaying: set[Position] = set()
+        """The positions of stored outcomes that wait until the handler has got the outcomes stored before them."""
+        self.reading: set[Position] = set()
+        """The positions of `gather` calls whose children are being read. Outcomes stored later wait for them."""
+        self.outcomes = 0
+        """Counts the outcomes of steps and waits. After each, a thread or task of the handler may begin a step."""
+        self.dealt_with: set[int] = set()
+        """The ids of the errors in whose `except` blocks the handler has called a step or wait."""
+        self.is_over = False
+        """Whether the handler has ended, so that no step may begin."""
+        self.left: Suspended | Cancelled | Dead | GivenBack | None = None
+        """The exception that ends the attempt, even if the handler catches it."""
+
+    def dead(self, error: str) -> BaseException:
+        """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
+        self.left = self.left or Dead(error)
+        return self.left
+
+    def check_outside(self, what: str) -> None:
+        """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""
+        if inside.get() is self:
+            raise self.dead(f"{what} is called within a step, which does not run again: call it after the step")
+
+    @contextmanager
+    def guarded(self, *names: str) -> Iterator[None]:
+        """Surround a step or wait: check that it may begin, and remember any exception that must end the attempt.
+
+        `Cancelled`, `Dead`, `Suspended` and `GivenBack` end the attempt even if the handler catches them.
+        """
+        if not names or not all(map(_is_name, names)):
+            raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
+        self.dealt_with.add(id(sys.exception()))
+        try:
+            if self.host.reason is not None:
+                raise Cancelled(self.host.reason)  # noqa: TRY301
+            if self.left is not None:
+                raise self.left
+            if inside.get() is self:
+                raise Dead(f"the step {names[0]} is within another step")  # noqa: TRY301
+            yield
+        except (Cancelled, asyncio.CancelledError):
+            if self.host.reason is not None:
+                self.left = self.left or Cancelled(self.host.reason)
+            raise
+        except (Dead, Suspended, GivenBack) as error:
+            self.left = self.left or error
+            raise
+
+    @contextmanager
+    def adding(self, name: str) -> Iterator[None]:
+        """Count a step as running during the `with` block. Raises `Cancelled` if the handler has ended."""
+        self.running.add(name)
+        try:
+            # `Steps.end` sets the flag first, and then looks at the running steps. So no step begins unnoticed.
+            self.check_not_over()
+            yield
+        finally:
+            self.running.discard(name)
+
+    def check_not_over(self) -> None:
+        """Raise `Cancelled` if the handler has ended."""
+        if self.is_over:
+            raise Cancelled("the handler has ended")
+
+    async def take_turn(self, position: Position, caller: Caller) -> None:
+        """Wait until the handler has got the outcomes that were stored before the one at `position`."""
+        self.replaying.add(position)
+        try:
+            await caller.take_turn(position)
+            while any(other < position for other in list(self.reading)):
+                await caller.sleep(POLL_S)
+                await caller.take_turn(position)
+        finally:
+            self.replaying.discard(position)
+            self.outcomes += 1
+
+    async def until(self, is_done: Callable[[], bool], sleep: Callable[[float], Awaitable[None]]) -> None:
+        """Poll until `is_done`, or until the job is lost, cancelled or timed out. A stopping worker keeps waiting."""
+        pause_s = POLL_S / 16
+        while not is_done() and self.host.firm_reason in {None, "stopping"}:
+            await sleep(pause_s)
+            pause_s = min(2 * pause_s, POLL_S)
+
+
+def _is_name(name: object) -> bool:
+    return isinstance(name, str) and 0 < len(name) <= NAME_CHARS_MAX and name.isprintable()

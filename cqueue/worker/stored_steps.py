@@ -1,0 +1,133 @@
+"""`StoredSteps`: the results and errors of steps that a job has, and the requests that add to them."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import Final, NamedTuple
+
+from cqueue.client.models import Job
+from cqueue.client.values import encode
+from cqueue.worker.outcomes import Dead
+from cqueue.worker.step_callers import POLL_S, Caller, Position
+from cqueue.worker.step_errors import ErrorRecord, read_record
+
+STEPS_MAX: Final = 1_000
+NAME_CHARS_MAX: Final = 128
+"""The longest name of a step. Source: docs/api/jobs.md#report-on-a-job."""
+ASKED_S: Final = 1.0
+"""How long a new step waits for parallel branches to replay all steps that a worker of version 0.5 has stored."""
+NAMED_MAX: Final = 10
+"""How many names of steps an error or a log line lists at most."""
+
+
+class NewStep(NamedTuple):
+    """The result or the error of a step, as JSON to be stored in the job.
+
+    An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
+    """
+
+    name: str
+    result: bytes | None = None
+    error: bytes | None = None
+    will_retry: bool = False
+
+
+class StoredSteps:
+    """The steps of a job, as one call of its handler finds them and adds to them. Threads may use it at the same time.
+
+    store: sends a step to the queue. Its future says whether the queue can store errors of steps.
+    """
+
+    def __init__(self, job: Job | None, store: Callable[[NewStep], Future[bool]]) -> None:
+        self.store = store
+        steps, errors = ((), ()) if job is None else (job.steps, job.step_errors)
+        self.results = {step.name: step for step in steps}
+        """The results, answers and children that the job had when this call began, in the order of their storing."""
+        self.positions = {name: (index, 0) for index, name in enumerate(self.results)}
+        self.errors = {each.name: read_record(each.error) for each in errors}
+        """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
+        self._newest = next(reversed(self.results), "")
+        is_own = job is not None and job.dead_letter_source is None  # dead letters may have another handler
+        of_handler = [*(step.name for step in steps if not step.timed_out), *self.errors]
+        self.unasked = dict.fromkeys(of_handler if is_own else ())
+        """The names of the stored results, errors and answers that this call of the handler has not asked for."""
+        self._of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
+        self._names = {*self.results, *self.errors}
+        """All names that count for `STEPS_MAX`."""
+        self._unsent: dict[str, NewStep] = {}
+        """Errors of steps that are not sent yet, because they are stored only if the handler goes on after them."""
+        self._sent: list[Future[bool]] = []
+        self._lock = threading.Lock()
+        self.has_advanced = False
+        """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
+
+    def error_of(self, name: str) -> ErrorRecord | None:
+        """The last error of a step, even if the step has a result by now."""
+        return self.errors.get(name) or self.errors.get(errors_name(name))
+
+    def position_of(self, record: ErrorRecord) -> Position:
+        """The position of an error in the order of stored outcomes."""
+        return self.positions.get(record.after, (-1, 0))[0], record.number + 1
+
+    async def check_new(self, names: Sequence[str], caller: Caller) -> None:
+        """Raise `Dead` if a new step is one too many, or if the handler has skipped steps that version 0.5 stored."""
+        self._names.update(names)
+        if len(self._names) > STEPS_MAX:
+            raise Dead(f"the step {names[0]} is one too many: a job has up to {STEPS_MAX:,}")
+        # Version 0.5 stored no errors. So a step that looks new may have failed then, and must not run again.
+        for _ in range(round(ASKED_S / POLL_S)):
+            if not (unasked := [name for name in list(self.unasked) if name in self._of_old_workers]):
+                return
+            await caller.sleep(POLL_S)
+        raise Dead(
+            f"the program no longer fits the steps of this job: {names[0]} would be a new one, but the handler has not"
+            f" asked for {listed(unasked)}, which an earlier attempt has stored"
+        )
+
+    async def add_result(self, name: str, data: bytes, caller: Caller) -> None:
+        """Store the JSON of a step's result, and wait until the queue has it."""
+        # Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
+        # queue keeps an error by itself, but not the record of a retry.
+        last = self.errors.get(name)
+        earlier = last.before if last is not None and last.tries else None
+        self._names.update([errors_name(name)] if last is not None and last.calls else ())
+        self.has_advanced |= await caller.wait(self.store(NewStep(name, data, encode(earlier) if earlier else None)))
+        self._newest = name
+        self.errors.pop(name, None)
+
+    def add_error(self, name: str, record: ErrorRecord, calls: int) -> None:
+        """Keep the error of a step for `send_errors`. `calls` of the step have raised an error in the handler."""
+        record.calls, record.after, record.number = calls, self._newest, len(self.errors)
+        record.follow(self.error_of(name))
+        self.errors[name] = record
+        with self._lock:
+            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0)
+
+    def send_errors(self) -> list[Future[bool]]:
+        """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
+        with self._lock:
+            unsent, self._unsent = self._unsent, {}
+            self._sent = [*(sent for sent in self._sent if not _is_stored(sent)), *map(self.store, unsent.values())]
+            return self._sent
+
+    async def store_errors(self, caller: Caller) -> None:
+        """Store all errors so far: the handler has gone on, and what it does next may depend on them."""
+        for sent in self.send_errors():
+            await caller.wait(sent)
+        caller.check()
+
+
+def errors_name(name: str) -> str:
+    """The name under which a step that has a result keeps the errors of its earlier calls."""
+    return f"{name}#errors"[-NAME_CHARS_MAX:]
+
+
+def _is_stored(sent: Future[bool]) -> bool:
+    return sent.done() and not sent.cancelled() and sent.exception() is None
+
+
+def listed(names: Sequence[str]) -> str:
+    """Names of steps, for an error or a log line."""
+    return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")

@@ -1,0 +1,184 @@
+"""Suspends a job that sleeps or waits, and gives the n-th wait under a name the n-th outcome of that name.
+
+Waits are numbered in the order of their calls. But a handler may go on without a wait that it has called, because that
+wait was cancelled or has lost a race. The next wait under the name then takes over its number: otherwise the next
+answer would go to the abandoned wait. Nothing marks the loser of a race, so an open wait counts as given up if the
+handler has got another outcome since its call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+from cqueue.client.models import Job
+from cqueue.client.request import Seconds, seconds_of
+from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Wait
+from cqueue.worker.step_callers import POLL_S, BlockingCaller, Caller, suspended_class
+from cqueue.worker.step_flow import Flow
+from cqueue.worker.stored_steps import STEPS_MAX, StoredSteps
+
+LOST_RACE_S: Final = 1.0
+"""How long a wait that was already open lets other branches reach their next step before the job sleeps again.
+
+The wait may have lost a race against a step, and then must not suspend the handler.
+"""
+
+
+@dataclass(slots=True, eq=False)
+class WaitCall:
+    """One call of `wait_for` or `sleep` by a handler.
+
+    numbers: for each name that it waits for, the number of the outcome that it gets, counted from 1.
+    outcomes: how many outcomes of steps and waits the handler had got before this call.
+    given_up: how many earlier waits for the same outcome the handler has abandoned.
+    """
+
+    numbers: dict[str, int]
+    outcomes: int
+    given_up: int = 0
+
+
+class WaitNumbers:
+    """Numbers a handler's waits under each name. `ended` has, for each name, the number of the last finished wait."""
+
+    def __init__(self) -> None:
+        self.ended: Counter[str] = Counter()
+        self._open: list[WaitCall] = []
+        self._given_up: Counter[str] = Counter()
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def waiting(self, names: Iterable[str], outcomes: int, *, may_take_over: bool) -> Iterator[WaitCall]:
+        """Keep a wait open during the `with` block, and yield it with its number under each of its names.
+
+        outcomes: how many outcomes of steps and waits the handler has got so far.
+        may_take_over: whether this wait may get the number of an open wait that the handler has abandoned.
+        """
+        call = WaitCall({}, outcomes)
+        with self._lock:
+            for name in dict.fromkeys(names):
+                last = next((each for each in reversed(self._open) if name in each.numbers), None)
+                takes_over = last is not None and may_take_over and last.outcomes < outcomes
+                before = 0 if last is None else last.numbers[name] - takes_over
+                call.numbers[name] = max(before, self.ended[name]) + 1
+                self._given_up[name] += takes_over
+                call.given_up = max(call.given_up, self._given_up[name])
+            self._open.append(call)
+        try:
+            yield call
+        except asyncio.CancelledError:
+            self._given_up.update(call.numbers.keys())
+            raise
+        finally:
+            with self._lock:
+                self._open.remove(call)
+
+    def end(self, call: WaitCall, names: Iterable[str]) -> None:
+        """Record that a wait has used its outcome under each of these names, so the next wait gets the next one."""
+        with self._lock:
+            for name in names:
+                self.ended[name] = max(self.ended[name], call.numbers[name])
+                self._given_up[name] = 0
+
+
+class Waits:
+    """Runs the sleeps and waits of one call of a handler. `job` is None outside of a worker."""
+
+    def __init__(self, job: Job | None, stored: StoredSteps, flow: Flow) -> None:
+        self._has_job, self._stored, self._flow = job is not None, stored, flow
+        self.begun = {wait.names for wait in job.waits} if job else set()
+        """The names of each wait that an earlier call of the handler has begun."""
+        self.numbers = WaitNumbers()
+        self._open: list[Wait] = []
+        self.why_no_wait: Callable[[], str | None] = lambda: None
+        """Returns the reason why the job must not sleep or wait at this point, or None if it may."""
+
+    async def wait(
+        self, names: Sequence[str], duration: Seconds | None, caller: Caller, *, is_sleep: bool = False
+    ) -> tuple[str, Any] | None:
+        """Return the name and value of the first answer under these names, or None after the timeout.
+
+        If the job has neither an answer nor a timeout yet, it is suspended. A negative `duration` is over at once, and
+        None means 366 days. Outside of a worker, every wait is over at once.
+
+        Raises:
+            Cancelled, Dead, Suspended: the attempt ends.
+            ValueError: a name is invalid, or `duration` is too long.
+        """
+        seconds = RETRY_S_MAX if duration is None else max(float(seconds_of(duration)), 0.0)
+        if not seconds <= RETRY_S_MAX:
+            raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
+        with self._flow.guarded(*names):
+            if steps := [name for name in names if name in self._flow.asked or name in self._stored.errors]:
+                raise Dead(f"the handler has two steps with the name {steps[0]}")
+            # Only in an event loop can a handler go on without a wait that it has called.
+            may_take_over = not is_sleep and not isinstance(caller, BlockingCaller)
+            with self.numbers.waiting(names, self._flow.outcomes, may_take_over=may_take_over) as call:
+                outcomes = {_numbered(name, number): name for name, number in call.numbers.items()}
+                ended = sorted(outcomes.keys() & self._stored.results.keys(), key=self._stored.positions.__getitem__)
+                if not ended:
+                    await self._stored.check_new(list(outcomes), caller)
+                    await self.leave(self._new_wait(call, seconds), caller)
+                    return None
+                first = self._stored.results[ended[0]]
+                await self._flow.take_turn(self._stored.positions[first.name], caller)
+                # An answer uses up only its own name, so that the other names can be waited for later.
+                used = (
+                    [each for each in ended if self._stored.results[each].timed_out] if first.timed_out else ended[:1]
+                )
+                self.numbers.end(call, [outcomes[each] for each in used])
+            for each in used:
+                self._stored.unasked.pop(each, None)
+            return None if first.timed_out else (outcomes[first.name], first.value)
+
+    def _new_wait(self, call: WaitCall, seconds: float) -> Wait:
+        wait: Wait = {"names": list(call.numbers), "seconds": seconds}
+        earlier = {_numbered(name, at) for name, number in call.numbers.items() for at in range(1, number)}
+        if earlier:
+            wait["answers_seen"] = sum(
+                not self._stored.results[name].timed_out for name in earlier & self._stored.results.keys()
+            )
+        if call.given_up:
+            wait["number"] = min(call.given_up, STEPS_MAX)
+        return wait
+
+    async def leave(self, wait: Wait, caller: Caller) -> None:
+        """Raise `Suspended` as soon as no step runs, with this wait and the waits of all parallel branches."""
+        if not self._has_job:
+            return
+        if why_not := self.why_no_wait():
+            raise Dead(f"the job cannot wait for {wait['names'][0]}: {why_not}")
+        self._open.append(wait)
+        quiet_s = LOST_RACE_S if tuple(wait["names"]) in self.begun and "number" not in wait else 0.0
+        outcomes, until_s = -1, 0.0
+        try:
+            while self._flow.left is None:
+                if self._flow.running or self._flow.replaying or outcomes != self._flow.outcomes:
+                    outcomes, until_s = self._flow.outcomes, time.monotonic() + quiet_s
+                await caller.let_others_begin()
+                self._flow.check_not_over()
+                if self._flow.running or time.monotonic() < until_s:
+                    await caller.sleep(POLL_S)
+                    continue
+                await self._stored.store_errors(caller)
+                if not self._flow.running and not self._flow.replaying and outcomes == self._flow.outcomes:
+                    self._flow.left = self._flow.left or suspended_class()(
+                        wait["names"][0], wait["seconds"], self._open
+                    )
+        except asyncio.CancelledError:
+            if self._flow.left is None:  # the handler no longer wants this wait
+                self._open.remove(wait)
+            raise
+        raise self._flow.left
+
+
+def _numbered(name: str, number: int) -> str:
+    """The name under which the n-th wait for `name` stores its outcome. Source: docs/api/jobs.md#steps."""
+    return name if number == 1 else f"{name}#{number}"
