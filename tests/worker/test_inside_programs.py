@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import multiprocessing
+import os
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import pytest
 
 from cqueue import Context, Worker
 from cqueue.client.models import Job
+from cqueue.system.processes import status_of
 from cqueue.testing import LocalQueue
 from tests.cluster.fixtures import StartCommand
 from tests.cluster.harness import environment
@@ -48,6 +50,49 @@ def run():
 
 threading.Thread(target=run).start()
 """
+HANGING = """
+import ctypes, subprocess, sys
+from cqueue import Worker
+
+address, how = sys.argv[1:]
+worker = Worker(address, processes=1 if how == "one process" else 2, timeout_s=2, cleanup_s=0, grace_s=0)
+
+@worker.job
+def hang(job, context):
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    daemon = subprocess.Popen(["sleep", "600"], start_new_session=True, **quiet)
+    orphan = subprocess.check_output("sleep 600 >/dev/null 2>&1 & echo $!", shell=True)
+    stubborn = subprocess.Popen("trap '' TERM; sleep 600; true", shell=True, env={"PATH": "/usr/bin:/bin"}, **quiet)
+    print(daemon.pid, int(orphan), stubborn.pid, flush=True)
+    while how == "holding the GIL":
+        ctypes.PyDLL(None).sleep(600)
+    stubborn.wait()
+
+worker.run(until_empty=True)
+"""
+
+
+@pytest.mark.realtime
+@pytest.mark.parametrize("how", ["one process", "a forked process", "holding the GIL"])
+def test_the_programs_of_a_hung_handler_end_with_its_process(q: LocalQueue, how: str) -> None:
+    """Also an orphan, and a program that ignores SIGTERM and has an environment of its own; but not a daemon."""
+    q.enqueue(max_attempts=1)
+    program = [sys.executable, "-c", HANGING, q.address, how]
+    done = subprocess.run(program, env=environment(), capture_output=True, text=True, timeout=END_S, check=False)
+    daemon, *others = map(int, done.stdout.split())
+    daemon_status = status_of(daemon)
+    os.kill(daemon, signal.SIGKILL)
+    assert daemon_status is not None
+    assert not daemon_status.has_ended
+    eventually(lambda: all((status := status_of(pid)) is None or status.has_ended for pid in others))
+
+
+def test_a_worker_refuses_a_process_that_gevent_has_patched(q: LocalQueue) -> None:
+    """It would hang there, and ignore SIGTERM."""
+    program = [sys.executable, "-c", f"from gevent import monkey; monkey.patch_all()\n{WAITING}", q.address]
+    done = subprocess.run(program, env=environment(), capture_output=True, text=True, timeout=END_S, check=False)
+    assert done.returncode
+    assert "a worker needs real threads, but gevent has patched this process" in done.stderr
 
 
 def test_a_program_gets_its_signal_handlers_back(q: LocalQueue) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -105,6 +106,28 @@ def test_an_async_handler_that_lost_the_lease_is_cancelled(q: LocalQueue) -> Non
         assert lost.wait(PATIENCE_S)
         added = q.enqueue("next")
         eventually(lambda: q.get(added.id).result == "next")
+
+
+@pytest.mark.parametrize(
+    "look",
+    [
+        lambda context: context.reason,
+        lambda context: context.lease_lost,
+        lambda context: context.cancelled.is_set(),
+        lambda context: context.cancelled.wait(0),
+    ],
+)
+def test_a_doubt_about_a_lease_is_withdrawn_unless_the_handler_has_seen_it(look: Callable[[Context], Any]) -> None:
+    """In whichever way the handler looks. Looking before or after the doubt does not count."""
+    context = Context()
+    assert not look(context)
+    context.doubt_lease(is_in_doubt=True)
+    context.doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), context.has_seen_doubt) == (False, False)
+    context.doubt_lease(is_in_doubt=True)
+    assert look(context)
+    context.doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), context.has_seen_doubt) == (True, True)
 
 
 def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: threading.Event) -> None:
