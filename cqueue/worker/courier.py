@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import math
+from bisect import bisect
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from itertools import accumulate, islice
 from typing import Any, Final, TypeVar
+
+from msgspec import Struct
 
 from cqueue import logs
 from cqueue.client import jobs
@@ -53,8 +56,7 @@ class Undelivered(Exception):
         super().__init__(f"{how}: {error}")
 
 
-@dataclass(slots=True, eq=False)
-class Report:
+class Report(Struct, eq=False):
     """One job's item in a request.
 
     then: is called once, with the queue's response for the job, or with the reason why there is none.
@@ -180,14 +182,8 @@ class Lane:
         self._sender = None
 
     def _next_batch(self) -> list[Report]:
-        batch: list[Report] = []
-        weight_bytes = 0
-        while self._waiting and len(batch) < JOBS_MAX:
-            weight_bytes += self._waiting[0].weight_bytes
-            if batch and weight_bytes > REPORT_BYTES_MAX:
-                break
-            batch.append(self._waiting.popleft())
-        return batch
+        sizes = accumulate(report.weight_bytes for report in islice(self._waiting, JOBS_MAX))
+        return [self._waiting.popleft() for _ in range(max(bisect([*sizes], REPORT_BYTES_MAX), 1))]
 
     async def _try(self, reports: list[Report]) -> None:
         if self._is_older_until_s > self._courier.loop.time():

@@ -40,6 +40,7 @@ from cqueue.worker.lease_keeper import STOPPING, KeeperNotice
 from cqueue.worker.leases import Leases
 from cqueue.worker.lifespans import HeldLifespan
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
+from cqueue.worker.processes import exit_if_patched
 from cqueue.worker.reporter import Reporter
 from cqueue.worker.time_limits import TimeLimits
 from cqueue.worker.watched_client import WatchedClient
@@ -160,6 +161,7 @@ class Engine:
                 self._on_notice(attempt, notice)
             if self._executors.outcomes:  # an exception that a program raises in a handler's thread can strand one
                 self._take_outcomes()
+            exit_if_patched()
             self._limits.enforce(now_s)
             if self._intake.stall_if_stranded(now_s):
                 self._release(self._executors.take_back())

@@ -8,10 +8,11 @@ the worker asks the handler to stop, but goes on extending, and withdraws the re
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from cqueue import logs
 from cqueue.client import queries
@@ -22,7 +23,8 @@ from cqueue.worker.decisions import FAILURES
 from cqueue.worker.executors import Executors
 from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S, by_cluster
 
-log = logs.of("cqueue.worker.engine")
+_logger: Final = logging.getLogger("cqueue.worker.engine")
+log = logs.of(_logger.name)
 
 HISTORY_S: Final = 1.5
 """How long to wait for the history of a job."""
@@ -96,22 +98,14 @@ class Leases:
         """Stop holding a job, because the queue has responded to the report of its outcome, and log the response."""
         self._held.move(attempt, "settled")
         job, verb = attempt.job, attempt.ending and attempt.ending.verb
-
-        def write(log_with_level: Callable[..., None]) -> None:
-            log_with_level(
-                "job_settled",
-                id=job.id,
-                type=job.type,
-                attempt=job.attempt,
-                lease_token=job.lease_token,
-                verb=verb,
-                outcome=outcome.status or outcome.code,
-            )
-
-        if outcome.code is None or verb == "release":
-            write(log.debug)
-        else:
-            self._warn(attempt, partial(write, log.warning))
+        level = logging.DEBUG if outcome.code is None or verb == "release" else logging.WARNING
+        if _logger.isEnabledFor(level):  # The fields would cost a tenth of the time of a trivial job.
+            fields: Any = {"id": job.id, "type": job.type, "attempt": job.attempt, "lease_token": job.lease_token}
+            write = partial(log.log, level, "job_settled", **fields, verb=verb, outcome=outcome.status or outcome.code)
+            if level == logging.DEBUG:
+                write()
+            else:
+                self._warn(attempt, write)
 
     def _warn(self, attempt: Attempt, warn: Callable[[], None]) -> None:
         """Call `warn` about a lease that is over, unless the job's history shows that the handler ended the lease."""

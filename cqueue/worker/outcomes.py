@@ -13,7 +13,6 @@ import os
 import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict
 
 import msgspec
@@ -123,12 +122,12 @@ class AttemptOutcome(NamedTuple):
     """How an attempt has ended: the operation to send, its fields, and their approximate size in a request."""
 
     verb: Verb
-    fields: Mapping[str, Any] = MappingProxyType({})
+    fields: Mapping[str, Any] = {}  # a `dict`, because that is merged fastest
     weight_bytes: int = 0
 
 
 RELEASED: Final = AttemptOutcome("release")
-UNBEGUN: Final = AttemptOutcome("release", MappingProxyType({"begun": False}))
+UNBEGUN: Final = AttemptOutcome("release", {"begun": False})
 """The release of a job whose handler was never called."""
 CONCLUDED: Final = AttemptOutcome("conclude")
 

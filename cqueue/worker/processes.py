@@ -242,6 +242,15 @@ def require_real_threads() -> None:
             )
 
 
+def exit_if_patched() -> None:
+    """Exit if a handler has patched this process. Threads can no longer wait for each other, so no stop would end."""
+    try:
+        require_real_threads()
+    except Unusable as error:
+        sys.stderr.write(f"cqueue: {error.detail}\n")
+        exit_now(error.exit_code)
+
+
 def start(call: Callable[[], T], name: str | None = None) -> Future[T]:
     """Run `call` in a new daemon thread, with the caller's context variables, and return the future of its result."""
     future: Future[T] = Future()

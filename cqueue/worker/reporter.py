@@ -141,13 +141,14 @@ class Reporter:
         if attempt.context.has_reports or attempt in self._telling:
             self._tell(attempt)  # which sends the outcome afterwards
             return
-        fields = dict(ending.fields)
+        line = attempt.line(ending.fields)
         if attempt.begun_s and ending is not UNBEGUN:
-            fields["run_seconds"] = round(attempt.ended_s - attempt.begun_s, 3)
+            line["run_seconds"] = int((attempt.ended_s - attempt.begun_s) * 1000 + 0.5) / 1000
         if ending.verb == "conclude" and attempt.context.next_jobs:
-            self._courier.start(self._conclude_with_jobs(attempt, fields))
+            del line["id"]
+            self._courier.start(self._conclude_with_jobs(attempt, line))
             return
-        report = Report(attempt, attempt.line(fields), self._settled, ending.weight_bytes)
+        report = Report(attempt, line, self._settled, ending.weight_bytes)
         if ending.verb != "conclude":
             report.if_never = "give_up" if is_last or ending is RELEASED or ending is UNBEGUN else "fail_job"
             report.has_older_form = outcomes.plainer(ending) is not None
@@ -241,7 +242,7 @@ class Reporter:
 
     async def _conclude_with_jobs(self, attempt: Attempt, fields: dict[str, Any]) -> None:
         """Conclude one job, and add the jobs that its handler has given to `enqueue_next`."""
-        body = {**fields, "lease_token": attempt.job.lease_token, "enqueue": [*map(Raw, attempt.context.next_jobs)]}
+        body = {**fields, "enqueue": [*map(Raw, attempt.context.next_jobs)]}
         # The answer has the job, or its outcome if it is no longer kept. `Outcome` reads both.
         request = Request("POST", f"/jobs/{attempt.job.id}/conclude", reader(Outcome), encode(body))
         try:
