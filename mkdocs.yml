@@ -73,6 +73,7 @@ nav:
   - Operations:
       - Deployment: deployment.md
       - Security: security.md
+      - Several teams: teams.md
       - Operations: operations.md
       - Web page: ui.md
       - Versions and upgrades: versions.md
@@ -84,6 +85,7 @@ nav:
           - api/jobs.md
           - api/queues.md
           - api/limits.md
+          - api/quotas.md
           - api/schedules.md
           - api/events.md
           - api/statistics.md

@@ -73,6 +73,11 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_queue_oldest_job_age_seconds": _of_queues(
         "gauge", "Longest time for which a job has been ready to be handed out, or 0."
     ),
+    "cqueue_queue_bytes": _of_queues("gauge", "Memory that the jobs of the queue take."),
+    "cqueue_quota_used_bytes": Metric(
+        "gauge", "Memory under a quota, without finished jobs that can be deleted.", ("quota",), of="queue", known=()
+    ),
+    "cqueue_quota_allowed_bytes": Metric("gauge", "The size of a quota.", ("quota",), of="queue", known=()),
     "cqueue_queue_depth_allowed": _of_queues("gauge", "The `max_depth` of the queue, if it has one."),
     "cqueue_queue_paused": _of_queues("gauge", "Whether the queue is paused: 1 or 0."),
     "cqueue_queue_push_failing": _of_queues(

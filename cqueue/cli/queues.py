@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from cqueue.client.models import Limit, Queue
     from cqueue.client.sync_client import Client
 
-COLUMNS: Final = ("queue", "waiting", "in progress", "dead", "oldest", "in/s", "out/s", "")
+COLUMNS: Final = ("queue", "waiting", "in progress", "dead", "oldest", "in/s", "out/s", "", "bytes")
 
 
 @click.command(
@@ -83,6 +83,7 @@ def _row_of(queue: Queue) -> tuple[object, ...]:
         queue.rates.get("enqueued", 0.0),
         queue.rates.get("concluded", 0.0),
         "paused" if queue.paused else "",
+        output.size(queue.bytes),
     )
 
 
@@ -93,6 +94,7 @@ def _age(queue: Queue) -> timedelta | None:
 def _record_of(queue: Queue) -> Pairs:
     pairs: Pairs = [("name", queue.name), ("paused", queue.paused), ("depth", queue.depth)]
     pairs += [(status.lower(), count) for status, count in queue.jobs.items() if count]
+    pairs += [("bytes", output.size(queue.bytes))]
     pairs += [("oldest", _age(queue))] if queue.oldest_age_seconds is not None else []
     pairs += [
         (event, f"{total:,}  {queue.rates.get(event, 0.0):.1f}/s") for event, total in queue.totals.items() if total

@@ -45,7 +45,11 @@ def _lines(found: StatusReport) -> Iterator[str]:
         if cluster.problem:
             yield f"  cluster {cluster.name}: {output.shown(cluster.problem)}"
     for near in found.limits:
-        yield f"  limit {_named(near.limit, near.cluster)}: {near.used:,} of {near.allowed:,} used"
+        name = f"quota {near.pattern}" if near.pattern else f"limit {near.limit}"
+        yield f"  {_named(name, near.cluster)}: {near.used:,} of {near.allowed:,} used"
+        if near.largest:
+            largest = [f"{output.shown(queue)} ({output.size(taken)})" for queue, taken in near.largest.items()]
+            yield f"    most bytes in {', '.join(largest)}"
     for failing in found.failing:
         yield from _lines_of_failing(failing, is_partial=found.is_partial)
     names = {(failing.queue, failing.cluster) for failing in found.failing}

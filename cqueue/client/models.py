@@ -233,6 +233,7 @@ class Queue(Struct, frozen=True):
     oldest_created_at: when the oldest QUEUED job was created.
     oldest_age_seconds: how long the longest-waiting job has been QUEUED.
     push: the state of the URL that the queue pushes its jobs to.
+    bytes: the memory that the queue's jobs take.
     """
 
     name: str
@@ -245,6 +246,7 @@ class Queue(Struct, frozen=True):
     oldest_created_at: datetime | None = None
     oldest_age_seconds: float | None = None
     push: Push | None = None
+    bytes: int = 0
 
 
 class QueuePage(Struct, frozen=True):
@@ -276,6 +278,27 @@ class LimitPage(Struct, frozen=True):
 
     limits: tuple[Limit, ...]
     next: str | None
+
+
+class Quota(Struct, frozen=True):
+    """A limit for the memory of all queues that match `pattern`.
+
+    bytes: what these queues and their schedules take.
+    deletable_bytes: how much of that is in finished jobs, which are deleted when room is needed.
+    warnings: after a change, what the admin should know about its effect.
+    """
+
+    pattern: str
+    max_bytes: int
+    bytes: int
+    deletable_bytes: int
+    warnings: tuple[str, ...] = ()
+
+
+class Quotas(Struct, frozen=True):
+    """The quotas of a cluster, by pattern."""
+
+    quotas: tuple[Quota, ...]
 
 
 class LastJob(Struct, frozen=True):
@@ -455,12 +478,18 @@ class Attention(Struct, frozen=True, kw_only=True):
 
 
 class NearLimit(Struct, frozen=True):
-    """A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused."""
+    """A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused.
+
+    pattern: for the limit `quota`, which quota it is.
+    largest: for limits on memory, the bytes of the queues that take the most.
+    """
 
     limit: str
     used: int
     allowed: int
     cluster: str | None = None
+    pattern: str | None = None
+    largest: dict[str, int] | None = None
 
 
 class CoveredCluster(Struct, frozen=True):

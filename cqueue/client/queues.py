@@ -1,4 +1,4 @@
-"""Builds the requests about queues, shared limits, and schedules, whose run times are called slots.
+"""Builds the requests about queues, shared limits, quotas, and schedules, whose run times are called slots.
 
 The functions become methods of the clients.
 """
@@ -11,7 +11,18 @@ from typing import Literal, Required, TypedDict, Unpack
 from cqueue.client.job_fields import Status, Template
 from cqueue.client.job_reader import read_schedule, read_schedules
 from cqueue.client.jobs import sweep
-from cqueue.client.models import Enqueued, Limit, LimitPage, Queue, QueuePage, Schedule, SchedulePage, Swept
+from cqueue.client.models import (
+    Enqueued,
+    Limit,
+    LimitPage,
+    Queue,
+    QueuePage,
+    Quota,
+    Quotas,
+    Schedule,
+    SchedulePage,
+    Swept,
+)
 from cqueue.client.queries import Freshness
 from cqueue.client.queue_settings import Settings
 from cqueue.client.request import Request, RetryMode, Seconds, encode_fields, nothing, path, query, reader, without_none
@@ -100,6 +111,22 @@ def list_limits(**page: Unpack[Paging]) -> Request[LimitPage]:
 def delete_limit(name: str, *, key: str | None = None) -> Request[None]:
     """Delete a shared limit. Its jobs stay, and are no longer limited."""
     return Request("DELETE", path("limits", name), nothing, None, RetryMode.WITH_KEY, key)
+
+
+def set_quota(pattern: str, max_bytes: int, *, key: str | None = None) -> Request[Quota]:
+    """Limit the memory of all queues that match `pattern`, such as `shop-*`. Check the `warnings` of the result."""
+    body = encode_fields({"max_bytes": max_bytes})
+    return Request("PUT", path("quotas", pattern), reader(Quota), body, key=key)
+
+
+def list_quotas(**freshness: Unpack[Freshness]) -> Request[Quotas]:
+    """List the quotas with their use. A token for some queues gets the quotas that lie within these queues."""
+    return Request("GET", query("/quotas", freshness), reader(Quotas))
+
+
+def delete_quota(pattern: str, *, key: str | None = None) -> Request[None]:
+    """Delete a quota. The jobs stay."""
+    return Request("DELETE", path("quotas", pattern), nothing, None, RetryMode.WITH_KEY, key)
 
 
 class Timetable(TypedDict, total=False):

@@ -25,10 +25,10 @@ def set_deadline(state: State, job: Job, expires_in_ms: int, expires_ms: int) ->
     details, waits = job.with_details(), job.status in WAITING
     if waits and details.expires_ms:
         state.expiries.discard(details.expires_ms, job.id)
-    state.usage.add(job, -1)
+    state.book(job, -1)
     with left(state, job) if bool(details.expires_in_ms) != bool(expires_in_ms) else nullcontext():
         details.expires_in_ms, details.expires_ms = expires_in_ms, expires_ms
-    state.usage.add(job)
+    state.book(job)
     if waits and expires_ms:
         state.expiries.add(expires_ms, [job.id])
 
@@ -91,7 +91,7 @@ def enter(state: State, queue: Queue, ready_ms: int, jobs: list[Job]) -> None:
     ids = [job.id for job in jobs if queue.expiry_applies_to(job)]
     if queue.first_waits is not None and ids:
         queue.first_waits.add(ready_ms, ids)
-        _count(state, queue, len(ids))
+        _count(queue, len(ids))
         expires_at_ms = ends_ms(queue, ready_ms)
         if expires_at_ms and not 0 < queue.expiry_due_ms <= expires_at_ms:
             plan(state, queue)
@@ -103,14 +103,14 @@ def leave(state: State, queue: Queue, jobs: list[Job]) -> None:
     if queue.first_waits is not None and waited:
         for job in waited:
             queue.first_waits.discard(job.ready_ms, job.id)
-        _count(state, queue, -len(waited))
+        _count(queue, -len(waited))
         if queue.expiry_due_ms:
             plan(state, queue)
 
 
-def _count(state: State, queue: Queue, jobs: int) -> None:
+def _count(queue: Queue, jobs: int) -> None:
     queue.first_waiting += jobs
-    state.usage.bytes += jobs * TIME_BYTES
+    queue.account.grow(jobs * TIME_BYTES)
 
 
 @contextmanager
@@ -149,9 +149,9 @@ def follow_pauses(state: State, queue: Queue) -> None:
         pauses[:2] = [(pauses[0][0], pauses[1][1])]
 
 
-def start_over(state: State, queue: Queue) -> None:
+def start_over(queue: Queue) -> None:
     """Empty the queue's index of jobs that wait for their first consumer, or remove it if the queue has no expiry."""
-    _count(state, queue, -queue.first_waiting)
+    _count(queue, -queue.first_waiting)
     queue.first_waits = TimerWheel() if queue.settings.expires_in_ms else None
 
 
@@ -164,5 +164,5 @@ def enter_all(state: State, queue: Queue, jobs: list[Job]) -> None:
 def build(state: State, queue: Queue) -> None:
     """Rebuild the index of the jobs that wait for their first consumer, if the queue has an expiry."""
     if queue.settings.expires_in_ms:
-        start_over(state, queue)
+        start_over(queue)
         enter_all(state, queue, state.jobs.some(list(queue.ready.ids())))

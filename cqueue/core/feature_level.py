@@ -86,7 +86,7 @@ def level_of(operation: ops.Operation) -> int:
         operation = operation.operation
     if isinstance(operation, ops.Spawn):
         return V0_6
-    if isinstance(operation, ops.Outage):
+    if isinstance(operation, ops.Outage | ops.SetQuota | ops.DropQuota):
         return V0_7
     parts: list[object] = []
     if isinstance(operation, ops.Enqueue | ops.SetSchedule):

@@ -182,11 +182,9 @@ def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True
         take_out(state, queue, job)
         if isinstance(ready, FairQueue) and flow is not None:
             ready.keys.keep(flow)
-    state.usage.add(job, -1)
-    state.bytes -= size(job)
+    state.book(job, -1, size(job))
     yield job.with_details()
-    state.usage.add(job)
-    state.bytes += size(job)
+    state.book(job, 1, size(job))
     if is_ready:
         make_ready(state, queue, job)
 
@@ -291,8 +289,8 @@ def _convert_all(state: State) -> None:
     for job in state.jobs:
         if job.status != CONCLUDED:
             _convert(state, job, state.queues[job.queue])
-    state.deletable_bytes = 0
     for queue in state.queues.values():
+        queue.account.grow_finished(0, -queue.account.finished_bytes[0])
         finished, queue.finished = queue.finished[0], (Finished([]), Finished([]), Finished([]))
         load_finished(state, list(finished))
     for taken in state.uniques.dump():

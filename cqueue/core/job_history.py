@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
+from cqueue.core.accounts import CHANGE_BYTES, Account
 from cqueue.core.feature_level import V0_5
 from cqueue.core.jobs import (
     FAILURES,
@@ -64,8 +65,6 @@ ATTRIBUTE_BYTES: Final = 150
 """The bytes counted for each attribute of a job, plus its length."""
 TEXT_BYTES: Final = 60
 """The bytes counted for each text option that the queue only passes on to consumers, plus its length."""
-CHANGE_BYTES: Final = 150
-"""The bytes counted for each change in a job's history. From feature level 5 on, a job's first change counts twice."""
 STEP_BYTES: Final = 250
 """The bytes counted for each step of a job and each name that it waits for, plus the length of name and value."""
 CHILD_BYTES: Final = 400
@@ -87,36 +86,24 @@ TAG_ROW_BYTES: Final = 290
 """The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
 
 
-class Usage:
-    """Running totals of the memory that a job's `size` leaves out, such as options and indexes.
-
-    later_bytes: what counts from feature level 4 on: labels of queues, and non-ASCII text in the logs of jobs.
-    histories: number of jobs with stored changes.
-    """
-
-    __slots__ = ("bytes", "histories", "later_bytes")
-
-    def __init__(self) -> None:
-        self.bytes = self.later_bytes = self.histories = 0
-
-    def add(self, job: Job, sign: int = 1) -> None:
-        """Add the memory of a job's options, keys and history to the totals, or subtract it if `sign` is -1."""
-        if job.group_keys is not None:
-            self.bytes += sign * (
-                GROUP_KEYS_BYTES + len(job.group_keys.fairness + job.group_keys.limit + job.group_keys.shared)
-            )
-        if job.details is not None:
-            self.bytes += sign * (_options_bytes(job.details) + len(job.details.changes) * CHANGE_BYTES)
-            self.histories += sign * bool(job.details.changes)
-            if job.details.origin is not None:
-                self.bytes += sign * CHILD_BYTES
-            if job.details.log is not None:
-                self.bytes += sign * len(job.details.log.lines) * LOG_LINE_BYTES
-                self.later_bytes += sign * sum([wide_bytes(line.text) for line in job.details.log.lines])
-            if job.details.steps:
-                self.bytes += sign * sum([STEP_BYTES + wide_bytes(name) for name in job.details.steps])
-            for wait in job.details.waits:
-                self.bytes += sign * sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
+def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
+    """Book the memory of a job's options, keys and history, and `size` bytes of its size. With `sign` -1, remove it."""
+    beyond = later = histories = 0
+    if job.group_keys is not None:
+        beyond += GROUP_KEYS_BYTES + len(job.group_keys.fairness + job.group_keys.limit + job.group_keys.shared)
+    if (details := job.details) is not None:
+        beyond += _options_bytes(details) + len(details.changes) * CHANGE_BYTES
+        histories = bool(details.changes)
+        if details.origin is not None:
+            beyond += CHILD_BYTES
+        if details.log is not None:
+            beyond += len(details.log.lines) * LOG_LINE_BYTES
+            later = sum([wide_bytes(line.text) for line in details.log.lines])
+        if details.steps:
+            beyond += sum([STEP_BYTES + wide_bytes(name) for name in details.steps])
+        for wait in details.waits:
+            beyond += sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
+    account.grow(sign * beyond, size=sign * size, later=sign * later, histories=sign * histories)
 
 
 def _options_bytes(details: Details) -> int:
@@ -161,6 +148,11 @@ def options_needed(news: list[NewJob]) -> int:
     return taken
 
 
+def needed_by(news: list[NewJob]) -> int:
+    """An upper limit for the memory of new jobs with their options."""
+    return len(news) * BASE_BYTES + sum([len(new.payload) for new in news]) + options_needed(news)
+
+
 def texts_of(of: Details | Options) -> list[str]:
     """The values of the text options that the queue only passes on to consumers, without the empty ones."""
     return [text for name in TEXTS if (text := getattr(of, name))]
@@ -183,12 +175,14 @@ def size(job: Job) -> int:
 
 def memory_of(jobs: list[Job]) -> int:
     """The bytes of memory that these finished jobs take. Finished jobs are in no index, so no index is counted."""
-    usage = Usage()
-    for job in [job for job in jobs if job.details is not None or job.group_keys is not None]:
-        usage.add(job)
-        usage.bytes += carried(job) - len(job.payload) - len(job.result or b"")
     plain_bytes = len(jobs) * BASE_BYTES + sum([len(job.payload) + len(job.result or b"") for job in jobs])
-    return plain_bytes + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
+    others = [job for job in jobs if job.details is not None or job.group_keys is not None]
+    if not others:
+        return plain_bytes
+    account = Account()
+    for job in others:
+        book(account, job, size=carried(job) - len(job.payload) - len(job.result or b""))
+    return plain_bytes + account.bytes
 
 
 def carried(job: Job) -> int:
@@ -243,25 +237,20 @@ def change_of(
     return Change(event, status, at_ms, index, job.attempt, job.lease_token, job.consumer, error)
 
 
-def add_change(job: Job, change: Change, usage: Usage, rules: int) -> int:
-    """Add a change to a job's history, and drop one if it is full. Returns by how much `size` grows.
+def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
+    """Add a change to a job's history, and drop one if it is full.
 
     rules: see `State.rules`.
     """
     details = job.with_details()
-    if not details.changes:
-        usage.histories += 1
+    account.grow(CHANGE_BYTES, size=len(change.error or ""), histories=not details.changes)
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     details.changes += (change,)
-    grown = len(change.error or "")
-    usage.bytes += CHANGE_BYTES
     if len(details.changes) > limits.CHANGES_KEPT_MAX:
         at = _least_important(details.changes) if rules >= V0_5 else 0
-        grown -= len(details.changes[at].error or "")
+        account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
         details.changes = details.changes[:at] + details.changes[at + 1 :]
         details.changes_forgotten += 1
-        usage.bytes -= CHANGE_BYTES
-    return grown
 
 
 def _least_important(changes: tuple[Change, ...]) -> int:
@@ -272,14 +261,14 @@ def _least_important(changes: tuple[Change, ...]) -> int:
     return next(at for at, change in enumerate(changes) if not is_error(change))
 
 
-def add_lease(job: Job, usage: Usage, rules: int) -> int:
-    """Add the current lease to the history before the job's fields change. Returns by how much `size` grows."""
+def add_lease(job: Job, account: Account, rules: int) -> None:
+    """Add the current lease to the history before the job's fields change."""
     for change in reversed(job.with_details().changes):
         if change.event == "hand_out":
             if change.lease_token == job.lease_token:
-                return 0
+                return
             break
-    return add_change(job, change_of(job, "hand_out", IN_PROGRESS, job.started_ms, job.started_index), usage, rules)
+    add_change(job, change_of(job, "hand_out", IN_PROGRESS, job.started_ms, job.started_index), account, rules)
 
 
 def is_error(change: Change) -> bool:
@@ -338,21 +327,22 @@ def forget_log(job: Job, lines: int) -> None:
     details.log = JobLog(log.lines, log.forgotten + lines)
 
 
-def add_log(job: Job, texts: tuple[str, ...], now_ms: int, usage: Usage) -> int:
-    """Add lines to a job's log, and drop the oldest above the limit. Returns by how much `size` grows."""
+def add_log(job: Job, texts: tuple[str, ...], now_ms: int, account: Account) -> None:
+    """Add lines to a job's log, and drop the oldest above the limit."""
     details = job.with_details()
     log = details.log or JobLog()
     lines = log.lines + tuple([LogLine(now_ms, job.attempt, text) for text in texts])
     dropped, kept = lines[: -limits.LOG_LINES_MAX], lines[-limits.LOG_LINES_MAX :]
     details.log = JobLog(kept, log.forgotten + len(dropped))
-    usage.bytes += (len(kept) - len(log.lines)) * LOG_LINE_BYTES
-    usage.later_bytes += sum([wide_bytes(text) for text in texts]) - sum([wide_bytes(line.text) for line in dropped])
-    return sum([len(text) for text in texts]) - sum([len(line.text) for line in dropped])
+    account.grow(
+        (len(kept) - len(log.lines)) * LOG_LINE_BYTES,
+        size=sum([len(text) for text in texts]) - sum([len(line.text) for line in dropped]),
+        later=sum([wide_bytes(text) for text in texts]) - sum([wide_bytes(line.text) for line in dropped]),
+    )
 
 
-def add_step(job: Job, name: str, step: Step, usage: Usage) -> int:
-    """Store a result of a step that a job does not have yet. Returns by how much `size` grows."""
+def add_step(job: Job, name: str, step: Step, account: Account) -> None:
+    """Store a result of a step that a job does not have yet."""
     details = job.with_details()
     details.steps = {**(details.steps or {}), name: step}
-    usage.bytes += STEP_BYTES + wide_bytes(name)
-    return len(name) + len(step.value)
+    account.grow(STEP_BYTES + wide_bytes(name), size=len(name) + len(step.value))

@@ -170,6 +170,14 @@ PARENT_BYTES = 256
 
 ROOM_JOBS_MAX = 10_000
 """Finished jobs that one enqueue deletes to free memory."""
+QUOTAS_MAX = 1_000
+QUOTA_MARGIN_PERCENT = 125
+"""How much of a quota may be used by what consumers report on the jobs that they hold."""
+QUOTA_PARENTS_PERCENT = 112
+PARENT_WAIT_MS = 60_000
+"""The children of a job that is older than this may fill `QUOTA_PARENTS_PERCENT` of a quota."""
+SMALL_RESULT_BYTES_MAX = 256
+"""A result up to this size is stored even beyond a quota's margin, because an error would take more memory."""
 UNIQUE_KEYS_MAX = 5_000_000
 """Unique keys taken at a time."""
 

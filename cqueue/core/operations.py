@@ -113,6 +113,22 @@ class DropLimit(Struct, array_like=True, frozen=True, tag=22):
     limit: str
 
 
+class SetQuota(Struct, array_like=True, frozen=True, tag=28):
+    """Limit the memory of all queues that match `pattern`, as in `Reach`; see `cqueue.core.room`.
+
+    Answer: `Accepted`, or `Refusal` too_many_limits.
+    """
+
+    pattern: Annotated[str, Meta(min_length=1)]
+    max_bytes: Amount
+
+
+class DropQuota(Struct, array_like=True, frozen=True, tag=29):
+    """Delete the quota with this pattern. Answer: `Accepted`, or `Refusal` not_found."""
+
+    pattern: str
+
+
 class DropQueue(Struct, array_like=True, frozen=True, tag=13):
     """Delete a queue, its settings and its finished jobs.
 
@@ -578,7 +594,7 @@ class Scoped(Struct, array_like=True, frozen=True, tag=15):
     operation: PerJob | Enqueue
 
 
-SettingsOperation = SetQueue | DropQueue | SetLimit | DropLimit | SetSchedule | ChangeSchedule
+SettingsOperation = SetQueue | DropQueue | SetLimit | DropLimit | SetQuota | DropQuota | SetSchedule | ChangeSchedule
 ClientOperation = Enqueue | Dequeue | PerJob | Scoped | SettingsOperation
 
 

@@ -199,6 +199,12 @@ class ListLimits(Struct, array_like=True, frozen=True, tag=79):
     reach: Reach | None = None
 
 
+class ListQuotas(Struct, array_like=True, frozen=True, tag=90):
+    """List the quotas. reach: only those whose pattern lies within these patterns; None: all. Answer: `Quotas`."""
+
+    reach: Reach | None = None
+
+
 class GetFigures(Struct, array_like=True, frozen=True, tag=84):
     """Get the job counts and durations of the last hour or day. Answer: `FiguresFound`.
 
@@ -258,6 +264,7 @@ Query = (
     | ListSchedules
     | GetLimit
     | ListLimits
+    | ListQuotas
     | GetFigures
     | ListFailures
     | ListConsumers

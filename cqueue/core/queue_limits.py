@@ -100,7 +100,7 @@ def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     if limiter is not None:
         queue.as_fair().keys.limiters.put(limiter.key, limiter)
         update_limit(state, limit)
-        state.usage.bytes += SHARED_LIMIT_BYTES
+        queue.account.grow(SHARED_LIMIT_BYTES)
 
 
 def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
@@ -110,7 +110,7 @@ def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
         queue.as_fair().keys.limiters.remove(shared_key(group_keys.shared, group_keys.weight))
         state.shared_limits.plan(limit)
         state.shared_limits.forget_unused(limit)
-        state.usage.bytes -= SHARED_LIMIT_BYTES
+        queue.account.grow(-SHARED_LIMIT_BYTES)
 
 
 def room_for(state: State, job: Job) -> int:

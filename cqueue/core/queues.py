@@ -10,7 +10,8 @@ from typing import Final, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cqueue.core.job_history import Usage, labels_bytes
+from cqueue.core.accounts import Account
+from cqueue.core.job_history import labels_bytes
 from cqueue.core.jobs import BLOCKED, SCHEDULED, STATUSES, WITH_ERRORS, Event, Job, Status
 from cqueue.core.operations import SetQueue
 from cqueue.core.settings import PushNote, QueueSettings
@@ -59,6 +60,7 @@ class Queue:
     """The state of one queue.
 
     Attributes:
+        account: the memory that the queue takes.
         ready: the jobs that can be handed out; a `FairQueue` once one of them has a key.
         counts: {status: number of jobs}.
         totals: {event: how often it happened} since the queue was created.
@@ -82,12 +84,13 @@ class Queue:
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
-    def __init__(self, name: str, jobs: Jobs, usage: Usage) -> None:
+    def __init__(self, name: str, jobs: Jobs, account: Account) -> None:
+        self.account = account
         self.name = name
         self.settings = DEFAULTS
         self.counts: dict[Status, int] = dict.fromkeys(STATUSES, 0)
         self.totals: dict[str, int] = dict.fromkeys(COUNTED, 0)
-        self.ready: ReadyJobs | FairQueue = ReadyJobs(jobs, usage)
+        self.ready: ReadyJobs | FairQueue = ReadyJobs(jobs, account)
         self.ready_times = TimeCounts()
         self.with_step_errors = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
@@ -130,12 +133,12 @@ class Queue:
         return sum(map(len, self.finished))
 
     @property
-    def by_importance(self) -> tuple[Finished, ...]:
+    def lines(self) -> tuple[Finished, ...]:
         """The lists of finished jobs, in the order in which they are deleted to free memory.
 
-        Failed jobs on which a redrivable job depends are left out: they are deleted only after those dependents.
+        Failed jobs on which a redrivable job depends come last: they are deleted only after those dependents.
         """
-        return self.finished[0], self.spared[0], *self.finished[1:]
+        return self.finished[0], self.spared[0], *self.finished[1:], self.spared[1]
 
     def finished_ids(self) -> list[int]:
         """The ids of all finished jobs on which no unfinished job depends."""
@@ -230,11 +233,11 @@ class Queue:
         )
 
     @classmethod
-    def load(cls, record: QueueRecord, jobs: Jobs, usage: Usage) -> Queue:
+    def load(cls, record: QueueRecord, jobs: Jobs, account: Account) -> Queue:
         """Restore a queue from a snapshot; the caller adds the jobs."""
-        queue = cls(record.name, jobs, usage)
+        queue = cls(record.name, jobs, account)
         queue.settings = record.settings
-        usage.later_bytes += labels_bytes(record.settings.labels)
+        account.grow(later=labels_bytes(record.settings.labels))
         # Snapshots of older versions lack events that were added since.
         queue.totals, queue._totals_before, queue._totals_before_that = (
             {**queue.totals, **totals} for totals in (record.totals, record.totals_before, record.totals_before_that)

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cqueue.core.job_history import ORDER_KEY_BYTES, UNIQUE_KEY_BYTES, Usage
+from cqueue.core.accounts import Accounts
+from cqueue.core.job_history import ORDER_KEY_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.jobs import DEAD, FINISHED, QUEUED, REDRIVABLE, Job, Parents, Status, Unique
 from cqueue.core.structures.containers import (
     ById,
@@ -164,10 +165,10 @@ class OrderKeys:
     ended: names of the lines whose first job has ended, in order; empty between two operations.
     """
 
-    __slots__ = ("_lines", "_usage", "ended")
+    __slots__ = ("_accounts", "_lines", "ended")
 
-    def __init__(self, usage: Usage) -> None:
-        self._usage = usage
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
         self._lines: Sharded[str, _Line] = Sharded()
         self.ended: list[str] = []
 
@@ -177,7 +178,7 @@ class OrderKeys:
         line = self._lines.get(name)
         if line is None:
             self._lines.put(name, _Line(job.id))
-            self._usage.bytes += ORDER_KEY_BYTES
+            self._accounts.grow(job.queue, ORDER_KEY_BYTES)
             return True
         line.others = with_id(line.others, job.id)
         return False
@@ -204,7 +205,7 @@ class OrderKeys:
         job_id = next(iter(each_of(line.others)), None)
         if job_id is None:
             self._lines.remove(name)
-            self._usage.bytes -= ORDER_KEY_BYTES
+            self._accounts.grow(name.partition("\0")[0], -ORDER_KEY_BYTES)
         else:
             line.others = without_id(line.others, job_id)
             line.first = job_id
@@ -254,10 +255,10 @@ class UniqueKeys:
     _leased: {name: ids of the jobs in progress}, for keys that only waiting jobs hold.
     """
 
-    __slots__ = ("_leased", "_left", "_taken", "_usage", "windows")
+    __slots__ = ("_accounts", "_leased", "_left", "_taken", "windows")
 
-    def __init__(self, usage: Usage) -> None:
-        self._usage = usage
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
         self._taken: Sharded[str, Taken] = Sharded()
         self.windows: TimerWheel[str] = TimerWheel()
         self._left: ById[tuple[str, ...]] = ById()
@@ -280,7 +281,7 @@ class UniqueKeys:
         taken = Taken(queue, key, job_id, until_ms)
         before = self._taken.add(name, taken)
         if before is None:
-            self._usage.bytes += UNIQUE_KEY_BYTES
+            self._accounts.grow(queue, UNIQUE_KEY_BYTES)
         else:
             self.windows.discard(before.until_ms, name)
             self._unlist(before)
@@ -381,8 +382,8 @@ class UniqueKeys:
 
     def _remove(self, name: str) -> None:
         self._unlist(self._taken[name])
+        self._accounts.grow(self._taken[name].queue, -UNIQUE_KEY_BYTES)
         self._taken.remove(name)
-        self._usage.bytes -= UNIQUE_KEY_BYTES
 
     def dump(self) -> list[Taken]:
         """All entries for a snapshot, by queue and key."""

@@ -161,6 +161,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     push: the state of the push target; None without a target, or before the first report.
     ready_ms: the earliest time at which one of the QUEUED jobs became ready; 0 if no job is QUEUED.
     expired_ms: when a job last expired; 0 if none ever did.
+    bytes: the memory that the queue takes.
     """
 
     queue: str
@@ -174,6 +175,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     push: PushNote | None = None
     ready_ms: int = 0
     expired_ms: int = 0
+    bytes: int = 0
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):
@@ -214,6 +216,22 @@ class Limits(Struct, array_like=True, frozen=True, tag=21):
 
     limits: list[LimitState]
     next: str | None
+
+
+class QuotaState(Struct, array_like=True, frozen=True):
+    """A quota, what its queues take, and how much of that is in finished jobs that can be deleted for room."""
+
+    pattern: str
+    max_bytes: int
+    bytes: int
+    deletable_bytes: int
+
+
+class Quotas(Struct, array_like=True, frozen=True, tag=29):
+    """Quotas by pattern. max_bytes: the limit of the cluster."""
+
+    quotas: list[QuotaState]
+    max_bytes: int
 
 
 class Accepted(Struct, array_like=True, frozen=True, tag=12):
@@ -328,6 +346,7 @@ QueryResult = (
     | Graph
     | SchedulesFound
     | Limits
+    | Quotas
     | StatisticsResult
 )
 Result = Refusal | Enqueued | Dequeued | Settled | QueueState | LimitState | ScheduleFound | Accepted | QueryResult

@@ -1,4 +1,4 @@
-"""Checks the capacity for new jobs, and deletes finished jobs by age, by number or to free memory.
+"""Checks the capacity for new jobs, and deletes finished jobs by age or by number; `room` does so for memory.
 
 A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
 because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
@@ -7,27 +7,22 @@ children of a job are kept for the same reason, until the job is concluded or de
 
 from __future__ import annotations
 
-from bisect import insort
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import islice
 from typing import Final
 
 from cqueue.core import limits
 from cqueue.core.children import groups_of
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.job_history import (
-    BASE_BYTES,
     BEYOND_SIZE_BYTES,
-    CHILD_BYTES,
     carried,
     labels_bytes,
     memory_of,
-    options_needed,
 )
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, REDRIVABLE, WAITING, Job, Parents, Status
 from cqueue.core.operations import NewJob, Reach, reaches
-from cqueue.core.queues import Finished, Queue
+from cqueue.core.queues import Queue
 from cqueue.core.results import Refusal
 from cqueue.core.state import State
 from cqueue.core.structures.containers import grouped
@@ -35,20 +30,22 @@ from cqueue.core.structures.fair_queue import FairQueue
 
 _LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD: 2}
 """The retention list of each final status. Lower lists are deleted first: successes first, DEAD jobs last."""
+_RANKS: Final = (0, 2, 3)
+"""The position in `Queue.lines` of each list of `Queue.finished`."""
 
 
-def _line_of(state: State, job: Job) -> Finished:
-    """The retention list of its queue to which a finished job belongs, unless an unfinished job depends on the job."""
-    queue = state.queues[job.queue]
+def _rank_of(state: State, job: Job) -> int:
+    """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
     if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
-        return queue.spared[job.status != CONCLUDED]
-    return queue.finished[_LINES[job.status] if state.rules >= V0_5 else 0]
+        return 1 if job.status == CONCLUDED else 4
+    return _RANKS[_LINES[job.status]] if state.rules >= V0_5 else 0
 
 
 def make_deletable(state: State, job: Job) -> None:
     """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
-    _line_of(state, job).add([job.id])
-    state.deletable_bytes += memory_of([job])
+    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue.lines[rank].add([job.id])
+    queue.account.grow_finished(rank, memory_of([job]))
 
 
 def apply_to(state: State, job: Job) -> None:
@@ -60,16 +57,18 @@ def apply_to(state: State, job: Job) -> None:
 
 def exempt(state: State, job: Job) -> None:
     """Remove a finished job from its retention list, so that retention does not delete it."""
-    _line_of(state, job).discard(job.id)
-    state.deletable_bytes -= memory_of([job])
+    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue.lines[rank].discard(job.id)
+    queue.account.grow_finished(rank, -memory_of([job]))
 
 
 @contextmanager
 def resized(state: State, job: Job) -> Iterator[None]:
-    """Wrap a change of a job's size, to keep `State.deletable_bytes` correct if the job is deletable."""
+    """Wrap a change of a job's size, to keep the memory of its retention list correct if the job is deletable."""
     before_bytes = memory_of([job])
     yield
-    state.deletable_bytes += memory_of([job]) - before_bytes if is_listed(state, job) else 0
+    if is_listed(state, job):
+        state.account_of(job).grow_finished(_rank_of(state, job), memory_of([job]) - before_bytes)
 
 
 def load_finished(state: State, job_ids: list[int]) -> None:
@@ -109,49 +108,13 @@ def keep_newest(state: State, queue: Queue, added: int) -> None:
     over = 0
     if sum(queue.counts.values()) > queue.settings.retention_jobs:
         over = min(queue.kept - queue.settings.retention_jobs, added)
-    for line in queue.finished if over > 0 else ():
+    for rank, line in zip(_RANKS, queue.finished, strict=True) if over > 0 else ():
         if ids := line.take(min(over, len(line))):
-            state.deletable_bytes -= memory_of(state.jobs.some(ids))
+            queue.account.grow_finished(rank, -memory_of(state.jobs.some(ids)))
             _delete(state, ids, queue)
             over -= len(ids)
     if not queue.retention_due_ms:
         plan_check(state, queue)
-
-
-def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
-    """Delete finished jobs until `added_bytes` fit in memory: successes first, from the queue that has the most.
-
-    Returns whether they fit. Gives up after about `limits.ROOM_JOBS_MAX` jobs.
-
-    only_concluded: delete only CONCLUDED jobs. Room for a result or an error is not worth a job that can be redriven.
-    """
-    if state.taken_bytes + added_bytes <= state.max_bytes:
-        return True
-    if len(state.jobs) == state.live:
-        return False
-    deleted, lines = 0, 1 if only_concluded else None
-    fullest = sorted([place for queue in state.queues.values() for place in _places(queue, lines)])
-    while state.taken_bytes + added_bytes > state.max_bytes and deleted < limits.ROOM_JOBS_MAX and fullest:
-        at, length, name = fullest.pop()
-        if name not in state.queues or len(line := state.queues[name].by_importance[-at]) != length:
-            continue  # The list has changed, and is in `fullest` again under its new length.
-        jobs = state.jobs.some(list(islice(line, limits.SWEEP_JOBS_MAX)))
-        parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
-        for job in jobs:
-            if state.taken_bytes + added_bytes <= state.max_bytes:
-                break
-            delete_job(state, job)
-            deleted += 1
-        # Parents that are no longer spared have joined the lists of their queues.
-        for changed in {name, *(parent.queue for parent in parents if parent)} & state.queues.keys():
-            for place in _places(state.queues[changed], lines):
-                insort(fullest, place)
-    return state.taken_bytes + added_bytes <= state.max_bytes
-
-
-def _places(queue: Queue, lines: int | None) -> list[tuple[int, int, str]]:
-    """Sort keys for a queue's first `lines` retention lists (all if None). The highest key is emptied first."""
-    return [(-at, len(line), queue.name) for at, line in enumerate(queue.by_importance[:lines]) if line]
 
 
 def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False) -> None:
@@ -193,10 +156,11 @@ def spare_parents(state: State) -> None:
     """On the upgrade to feature level 6, exempt the parents of redrivable jobs from deletion by age and number."""
     parents = state.dependencies.with_redrivable()
     for queue in state.queues.values() if parents else ():
-        for line in queue.finished:
+        for rank, line in zip(_RANKS, queue.finished, strict=True):
             for job in state.jobs.some([job_id for job_id in line if job_id in parents]):
                 line.discard(job.id)
-                _line_of(state, job).add([job.id])
+                queue.account.grow_finished(rank, -memory_of([job]))
+                make_deletable(state, job)
 
 
 def is_listed(state: State, job: Job) -> bool:
@@ -226,8 +190,9 @@ def delete_queue(state: State, queue: Queue) -> None:
     if isinstance(queue.ready, FairQueue):
         for limiter in queue.ready.keys.limiters.values():
             state.key_refills.discard(limiter.planned_ms, (queue.name, limiter.key))
-    state.usage.later_bytes -= labels_bytes(queue.settings.labels)
+    queue.account.grow(later=-labels_bytes(queue.settings.labels))
     del state.queues[queue.name]
+    state.accounts.grow(queue.name)
     state.settings_changed(queue)
 
 
@@ -236,18 +201,16 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
     deleted = state.jobs.take(job_ids)
     for status, alike in grouped([job.status for job in deleted], deleted):
         queue.count(status, alike[0].type, -len(alike))  # unfinished jobs are deleted one at a time
-    state.bytes -= len(deleted) * limits.JOB_BYTES + sum([len(job.payload) for job in deleted])
-    state.bytes -= sum([len(job.result) for job in deleted if job.result is not None])
-    state.usage.bytes -= len(deleted) * BEYOND_SIZE_BYTES
+    size = len(deleted) * limits.JOB_BYTES + sum([len(job.payload) + len(job.result or b"") for job in deleted])
+    queue.account.grow(-len(deleted) * BEYOND_SIZE_BYTES, size=-size)
     for job in deleted:
         if job.details is not None or job.group_keys is not None:
-            state.usage.add(job, -1)
+            state.book(job, -1, carried(job) - len(job.payload) - len(job.result or b""))
         if job.finished_index == state.index:
             state.gone_now[job.id] = job
         if job.details is not None:
             if job.details.unique is not None and state.rules >= V0_5:
                 state.uniques.leave(job.queue, job.details.unique.key, job.id)
-            state.bytes -= carried(job) - len(job.payload) - len(job.result or b"")
             state.dead_debounced.discard(job)
             state.children.note(job, is_deleted=True)
             if job.details.steps and job.status != CONCLUDED:
@@ -304,19 +267,3 @@ def check_queues(state: State, names: list[str], reach: Reach | None) -> Refusal
         detail = f"nearly {most} queues exist: the last ones are for callers with at most {few}"
         return Refusal("too_many_queues", detail)
     return None
-
-
-def check_memory(state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False) -> Refusal | None:
-    """The refusal if the jobs would take too much memory, or None. Deletes finished jobs to make room."""
-    added_bytes = needed(state, news) + are_children * len(news) * CHILD_BYTES
-    if has_options and state.rules >= V0_3:
-        added_bytes += options_needed(news)
-    if state.taken_bytes + added_bytes > state.max_bytes and not make_room(state, added_bytes):
-        return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
-    return None
-
-
-def needed(state: State, news: list[NewJob]) -> int:
-    """Memory that new jobs will take without their options, in bytes."""
-    job_bytes = BASE_BYTES if state.rules >= V0_3 else limits.JOB_BYTES
-    return len(news) * job_bytes + sum([len(new.payload) for new in news])

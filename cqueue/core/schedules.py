@@ -12,6 +12,7 @@ from typing import Literal
 from msgspec import Struct
 
 from cqueue.core import limits
+from cqueue.core.job_history import needed_by
 from cqueue.core.operations import ScheduleSettings
 from cqueue.core.structures.containers import TimerWheel
 
@@ -82,6 +83,10 @@ class Schedules:
     def get(self, name: str) -> Schedule | None:
         """The schedule `name`, or None."""
         return self._by_name.get(name)
+
+    def memory(self) -> list[tuple[str, int]]:
+        """The queue of each schedule, and the bytes that the schedule counts for that queue's quotas."""
+        return [(each.settings.job.queue, needed_by([each.settings.job])) for each in self]
 
     def put(self, schedule: Schedule) -> None:
         """Add a schedule, or replace the one with the same name."""

@@ -85,6 +85,7 @@ class Snapshot(Struct, array_like=True):
     memory_bytes: int = 0
     sweeps: list[Sweep] = []
     grace: Grace = msgspec.field(default_factory=Grace)
+    quotas: dict[str, int] = {}
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -120,6 +121,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.memory_bytes,
         list(state.children.sweeps),
         state.grace,
+        {pattern: quota.max_bytes for pattern, quota in state.accounts.quotas.items()},
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -186,7 +188,8 @@ def _load_state(snapshot: Snapshot) -> State:
     state.deliveries = Deliveries.load(snapshot.deliveries)
     for schedule in snapshot.schedules:
         state.schedules.put(schedule)
-    state.queues = {record.name: Queue.load(record, state.jobs, state.usage) for record in snapshot.queues}
+    for stored in snapshot.queues:
+        state.queues[stored.name] = Queue.load(stored, state.jobs, state.accounts.of(stored.name))
     state.dependencies.ended.extend(snapshot.ended)
     for sweep in snapshot.sweeps:
         state.children.add(sweep)
@@ -199,6 +202,8 @@ def _load_state(snapshot: Snapshot) -> State:
         queue_limits.update_limit(state, state.shared_limits.load(record))
     for queue in state.queues.values():
         _load_plans(state, queue)
+    for pattern, max_bytes in snapshot.quotas.items():
+        state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())
     return state
 
 
@@ -250,7 +255,6 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
     for jobs in _decode_jobs(encoded):
         for _, consecutive in grouped([job.id - at for at, job in enumerate(jobs)], jobs):
             state.jobs.append([job.id for job in consecutive], consecutive)
-        state.usage.bytes += len(jobs) * BEYOND_SIZE_BYTES
         for job in jobs:
             _load_job(state, job, ready)
     for (name, kind, priority), ids in ready.items():
@@ -266,8 +270,9 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     if job.status == QUEUED:
         queue.ready_times.add(job.ready_ms, 1)
         queue.count_step_errors(job, 1)
-    state.bytes += size(job)
-    state.usage.add(job)
+    queue.account.grow(BEYOND_SIZE_BYTES, size=size(job))
+    if job.details is not None or job.group_keys is not None:
+        state.book(job)
     state.live += job.status not in FINISHED
     if job.group_keys is not None:
         _load_group_keys(state, queue, job, job.group_keys)

@@ -12,13 +12,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
+from cqueue.core.accounts import CHANGE_BYTES, Account, Accounts, Usage
 from cqueue.core.change_feed import Feed, FeedEvent
 from cqueue.core.children import Children
 from cqueue.core.deduplication import Deliveries
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
 from cqueue.core.figures import MINUTE_MS
 from cqueue.core.id_ranges import token_at
-from cqueue.core.job_history import CHANGE_BYTES, Usage, add_change, change_of
+from cqueue.core.job_history import add_change, book, change_of
 from cqueue.core.jobs import ChangeEvent, Job
 from cqueue.core.outages import Grace
 from cqueue.core.queues import Queue
@@ -50,9 +51,7 @@ class State:
         rules: the feature level whose rules apply to the entry, see `log_entry.RULES`. From `V0_5` on, it only rises.
         next_id, next_token: the next job id and lease token.
         live: number of unfinished jobs.
-        bytes: sum of `size` over all jobs.
-        usage: memory taken beyond `bytes`.
-        deletable_bytes: memory of the jobs in `Queue.finished` and `Queue.spared`; it decides nothing.
+        usage, accounts: the memory of the cluster, and that of each queue and quota.
         max_jobs, max_bytes: limits of the cluster. memory_bytes: see `operations.SetBounds`.
         due: when leases end and SCHEDULED jobs become ready.
         grace: the time that holders get to renew their leases after an outage.
@@ -83,9 +82,8 @@ class State:
     next_id: int = 1
     next_token: int = 1
     live: int = 0
-    bytes: int = 0
     usage: Usage = field(default_factory=Usage)
-    deletable_bytes: int = 0
+    accounts: Accounts = field(init=False)
     max_jobs: int = limits.JOBS_MAX_DEFAULT
     max_bytes: int = limits.BYTES_MAX_DEFAULT
     memory_bytes: int = 0
@@ -122,7 +120,8 @@ class State:
     notified_now: int = 0
 
     def __post_init__(self) -> None:
-        self.uniques, self.order_keys = UniqueKeys(self.usage), OrderKeys(self.usage)
+        self.accounts = Accounts(self.usage, self.queues)
+        self.uniques, self.order_keys = UniqueKeys(self.accounts), OrderKeys(self.accounts)
 
     def begin(self, index: int, stamp_ms: int) -> None:
         """Begin a new entry, stamped with the leader's time."""
@@ -173,12 +172,12 @@ class State:
         """The queue `name`, created if necessary."""
         queue = self.queues.get(name)
         if queue is None:
-            queue = self.queues[name] = self.new_queue(name)
+            queue = self.queues[name] = Queue(name, self.jobs, self.accounts.of(name))
         return queue
 
     def new_queue(self, name: str) -> Queue:
         """Create a queue without storing it."""
-        return Queue(name, self.jobs, self.usage)
+        return Queue(name, self.jobs, Account())
 
     def type_name(self, kind: str) -> str:
         """Intern a job type, so that all jobs of a type normally share one string."""
@@ -186,12 +185,30 @@ class State:
             self.type_names = {}
         return self.type_names.setdefault(kind, kind)
 
+    def account_of(self, job: Job) -> Account:
+        """The account to which the memory of a stored job is booked."""
+        return self.queues[job.queue].account
+
+    def book(self, job: Job, sign: int = 1, size: int = 0) -> None:
+        """Book a job's options, keys and history, and `size` bytes of its size, to its queue; with -1, remove them."""
+        book(self.queues[job.queue].account, job, sign, size)
+
+    @property
+    def bytes(self) -> int:
+        """The sum of `size` over all jobs."""
+        return self.usage.size
+
+    @property
+    def deletable_bytes(self) -> int:
+        """The memory of the jobs in the retention lists."""
+        return sum(self.usage.finished_bytes)
+
     @property
     def taken_bytes(self) -> int:
         """Memory taken by the jobs, as compared with `max_bytes`."""
         rules, usage = self.rules, self.usage
         if rules >= V0_5:
-            return self.bytes + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
+            return usage.size + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
         return self.bytes + (rules >= V0_3) * usage.bytes + (rules >= V0_4) * usage.later_bytes
 
     @property
@@ -218,7 +235,7 @@ class State:
     def record(self, job: Job, event: ChangeEvent, error: str | None = None) -> None:
         """Add a change to the history of the job, and to the change feed."""
         change = change_of(job, event, job.status, self.now_ms, self.index, error=error)
-        self.bytes += add_change(job, change, self.usage, self.rules)
+        add_change(job, change, self.account_of(job), self.rules)
         self.emit(event, [job], error)
 
     def mark_ready(self, job: Job) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final, get_args
 
 from msgspec import Struct
 
-from cqueue.core import expiry, limits, log_entry, retention, snapshots, switches
+from cqueue.core import expiry, limits, log_entry, retention, room, snapshots, switches
 from cqueue.core import operations as ops
 from cqueue.core.change_feed import Feed
 from cqueue.core.deduplication import Sessions
@@ -25,7 +25,16 @@ from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.children import sweep_children, wake_parents
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
-from cqueue.core.handlers.queue_settings import drop_limit, drop_queue, note_push, set_bounds, set_limit, set_queue
+from cqueue.core.handlers.queue_settings import (
+    drop_limit,
+    drop_queue,
+    drop_quota,
+    note_push,
+    set_bounds,
+    set_limit,
+    set_queue,
+    set_quota,
+)
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, run_out, settle
 from cqueue.core.idempotency import IdempotencyStore
@@ -59,7 +68,12 @@ def _scoped(state: State, scoped: ops.Scoped) -> Result:
 
 
 def _scoped_each(state: State, operations: list[ops.Scoped]) -> Sequence[Result] | None:
-    """Conclude as one batch if the callers may access all the jobs; None: apply the operations one by one."""
+    """Enqueue or conclude as one batch if the callers' queues make no difference; None: apply them one by one."""
+    enqueues = [each.operation for each in operations if isinstance(each.operation, ops.Enqueue)]
+    if len(enqueues) == len(operations):
+        # The reach matters only for new queues, and for dependencies, which `enqueue_each` does not take.
+        are_known = all(new.queue in state.queues for each in enqueues for new in each.jobs)
+        return enqueue_each(state, enqueues) if are_known else None
     conclusions = [(each.reach, each.operation) for each in operations if isinstance(each.operation, ops.Conclude)]
     if len(conclusions) < len(operations) or not all(reaches_all(state, *each) for each in conclusions):
         return None
@@ -79,6 +93,8 @@ _HANDLERS: Final[dict[type, Callable[[State, Any], Result]]] = {
     DropQueue: drop_queue,
     SetLimit: set_limit,
     DropLimit: drop_limit,
+    ops.SetQuota: set_quota,
+    ops.DropQuota: drop_quota,
     NotePush: note_push,
     SetBounds: set_bounds,
     ops.Outage: lambda _state, _outage: Accepted(),  # `apply` has begun the grace period
@@ -197,7 +213,7 @@ class StateMachine:
             state.grace.begin(operations[0], state.now_ms)
         state.begin(index, stamp_ms)
         if state.rules >= V0_6:
-            retention.make_room(state, 0, only_concluded=True)  # Results may have exceeded the limit.
+            room.trim_results(state)
         if self.due_from_ms() <= state.now_ms:
             run_due(state)
             _follow_up(state)

@@ -79,11 +79,9 @@ def set_steps(details: Details, steps: StoredSteps, waits: tuple[Wait, ...]) -> 
 
 def replace_steps(state: State, job: Job, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job that is not among the ready jobs, and count the memory."""
-    state.usage.add(job, -1)
-    state.bytes -= size(job)
+    state.book(job, -1, size(job))
     set_steps(job.with_details(), steps, waits)
-    state.usage.add(job)
-    state.bytes += size(job)
+    state.book(job, 1, size(job))
 
 
 def end_waits(state: State, job: Job) -> None:

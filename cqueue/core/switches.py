@@ -19,7 +19,7 @@ from cqueue.core.state import State
 def begin(state: State, queue: Queue, before: QueueSettings) -> None:
     """Start to update the ready jobs if ageing or expiry was turned on or off since the settings `before`."""
     if bool(queue.settings.expires_in_ms) != bool(before.expires_in_ms):
-        expiry.start_over(state, queue)
+        expiry.start_over(queue)
         queue.unreached.pop("expiry", None)
         if queue.settings.expires_in_ms:
             _reach(state, queue, "expiry", range(state.next_id))

@@ -50,15 +50,16 @@ def add_jobs(state: State, ids: list[int], jobs: list[Job]) -> None:
     ready: _ReadyIds = {}
     tagged: dict[tuple[str, str, int, tuple[tuple[str, str], ...]], list[int]] = {}
     state.jobs.append(ids, jobs)
-    state.bytes += sum([len(job.payload) for job in jobs]) + len(jobs) * limits.JOB_BYTES
-    state.usage.bytes += len(jobs) * BEYOND_SIZE_BYTES
+    for name, of_queue in grouped([job.queue for job in jobs], jobs):
+        size = sum([len(job.payload) for job in of_queue]) + len(of_queue) * limits.JOB_BYTES
+        state.queues[name].account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size)
     # Consecutive jobs usually share type, queue and priority: add each such run at once.
     start, run = 0, jobs[0]
     for at, job in enumerate(jobs):
         if job.details is not None or job.group_keys is not None:
             _collect(ready, run, ids[start:at])
             start, run = at + 1, job
-            state.usage.add(job)
+            state.book(job, 1, carried(job) - len(job.payload))
             is_ready = job.details is None or _index_details(state, job, job.details)
             if is_ready and job.group_keys is None:
                 _collect(ready, job, [job.id])
@@ -114,7 +115,6 @@ def _count_new(state: State, job: Job) -> Queue:
 
 def _index_details(state: State, job: Job, details: Details) -> bool:
     """Index the details of a new job. Returns whether it is QUEUED and still has to join the ready jobs."""
-    state.bytes += carried(job) - len(job.payload)
     if details.origin is not None:
         state.children.note(job)
     if details.unique is not None:
@@ -151,10 +151,10 @@ def _set_late(state: State, queue: Queue, job: Job) -> None:
     group_keys = job.group_keys or _NO_KEYS
     late_ms = job.ready_ms - job.created_ms if queue.settings.ageing_ms else 0
     if late_ms != group_keys.late_ms and not (late_ms and job.with_details().is_taken):
-        state.usage.add(job, -1)
+        state.book(job, -1)
         group_keys = replace(group_keys, late_ms=late_ms)
         job.group_keys = None if group_keys == _NO_KEYS else group_keys
-        state.usage.add(job)
+        state.book(job)
 
 
 def take_out(state: State, queue: Queue, job: Job) -> None:
@@ -215,7 +215,7 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
             details.superseded_by = 0
             state.uniques.lease(job, details.unique)
     if details.progress_ms:
-        state.bytes -= len(details.note or "")
+        state.account_of(job).grow(size=-len(details.note or ""))
         details.percent = details.note = None
         details.progress_ms = 0
 
@@ -280,7 +280,7 @@ def reopen(state: State, job: Job) -> None:
         job.with_details().cancel_requested_ms = 0
     job.with_details().waits_for = ""
     if job.result is not None:  # stored by a consumer that concluded the job despite a request to cancel
-        state.bytes -= len(job.result)
+        state.account_of(job).grow(size=-len(job.result))
         job.result = None
     state.live += 1
     if job.parents is not None:
@@ -308,7 +308,7 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
         state.statistics.concluded_one(job, was_leased=was_leased)
     if result is not None:
         job.result = result
-        state.bytes += len(result)
+        queue.account.grow(size=len(result))
     if job.details is not None and job.details.steps and job.status != DEAD:
         state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups_of(job).values())
     _count_finished(state, job)
@@ -329,13 +329,13 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
     note_runs(state, items)
     are_alike = _set_concluded(state, jobs, items)
     state.live -= len(jobs)
-    state.deletable_bytes += memory_of(jobs)
     state.finished_now += ids
     state.emit("conclude", jobs)
     if state.statistics is not None:
         state.statistics.concluded(jobs, are_alike=are_alike)
-    for name, concluded in ((jobs[0].queue, ids),) if are_alike else grouped([job.queue for job in jobs], ids):
-        queue = state.queues[name]
+    for name, of_queue in ((jobs[0].queue, jobs),) if are_alike else grouped([job.queue for job in jobs], jobs):
+        queue, concluded = state.queues[name], ids if are_alike else [job.id for job in of_queue]
+        queue.account.grow_finished(0, memory_of(of_queue))
         queue.counts[IN_PROGRESS] -= len(concluded)
         queue.counts[CONCLUDED] += len(concluded)
         queue.totals["conclude"] += len(concluded)
@@ -374,7 +374,7 @@ def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bo
         job.finished_index = index
         if item.result is not None:
             job.result = item.result
-            state.bytes += len(item.result)
+            state.queues[job.queue].account.grow(size=len(item.result))
         if (
             job.started_ms is not started_ms
             or job.consumer is not consumer
@@ -421,7 +421,7 @@ def _count_finished(state: State, job: Job) -> None:
 def change_status(state: State, job: Job, event: Event, error: str | None = None) -> Queue:
     """Change a job's status and record the change in its history. The caller adds it to the new status's indexes."""
     if job.status == IN_PROGRESS:
-        state.bytes += add_lease(job, state.usage, state.rules)
+        add_lease(job, state.account_of(job), state.rules)
     queue = _move(state, job, event)
     state.record(job, event, error)
     if event in FAILURES and state.statistics is not None:

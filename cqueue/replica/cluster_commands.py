@@ -87,6 +87,7 @@ def node_status(
         last_term=consensus.last_term,
         capacity=checks.capacity(machine) | {"waiting_requests": waiting},
         refused=checks.refused_lately,
+        refused_by_queue=checks.refused_lately_by_queue,
     )
 
 

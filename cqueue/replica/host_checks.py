@@ -81,6 +81,8 @@ WHY_DISK_FULL: Final = (
 
 LATELY_MS: Final = 10_000
 """How long a node's status reports a refusal at a limit. Usage may not show it: a large request is refused early."""
+REFUSED_QUEUES_MAX: Final = 100
+"""For how many queues the status has the last refusal. Beyond this number, the oldest refusal is forgotten."""
 _AT_A_LIMIT: Final = frozenset(("queue_full", "keys_full"))
 
 CHECK_S: Final = 0.05
@@ -114,6 +116,7 @@ class HostChecks:
         self._next_s = 0.0
         self._leads = False
         self._refused: tuple[str | None, int] = None, 0
+        self._refused_by_queue: dict[str, tuple[str, int]] = {}
         self._consensus: Consensus
 
     def attach(self, consensus: Consensus) -> None:
@@ -158,11 +161,27 @@ class HostChecks:
         is_too_much = adds_jobs(operation) or self.memory.refuses_report(operation, machine.state)
         return self.memory.failure if is_too_much else None
 
-    def note_refusals(self, results: list[Result], now_ms: int) -> None:
-        """Remember for the node's status if one of `results` is a refusal with `queue_full` or `keys_full`."""
-        for result in results:
+    def note_refusals(self, entry: bytes, results: list[Result], now_ms: int) -> None:
+        """Remember for the node's status if a result of the entry is a refusal with `queue_full` or `keys_full`."""
+        operations: list[Operation] = []
+        for position, result in enumerate(results):
             if isinstance(result, Refusal) and result.code in _AT_A_LIMIT:
-                self._refused = result.code, now_ms
+                self._refused = refused = result.code, now_ms
+                operations = operations or log_entry.decode(entry)[-1]
+                operation = log_entry.inner_of(operations[position])
+                for queue in (
+                    {new.queue for new in operation.new_jobs} if isinstance(operation, Enqueue | Spawn) else ()
+                ):
+                    self._refused_by_queue.pop(queue, None)
+                    self._refused_by_queue[queue] = refused
+        for queue in list(self._refused_by_queue)[:-REFUSED_QUEUES_MAX]:
+            del self._refused_by_queue[queue]
+
+    @property
+    def refused_lately_by_queue(self) -> dict[str, str]:
+        """Like `refused_lately`, for each queue that would have got jobs. The newest refusal comes last."""
+        since_ms = self._consensus.now_ms() - LATELY_MS
+        return {queue: code for queue, (code, at_ms) in self._refused_by_queue.items() if at_ms > since_ms}
 
     @property
     def refused_lately(self) -> str | None:

@@ -294,7 +294,7 @@ class Replica:
             # Only one node leads in the entry's term, so each slot is counted once in the cluster.
             self.metrics.slots_came_up(self.machine.slot_outcomes)
         if applied.results and Refusal in map(type, applied.results):
-            self._host_checks.note_refusals(applied.results, self.machine.now_ms)
+            self._host_checks.note_refusals(data, applied.results, self.machine.now_ms)
         if self._index_waiters.open:
             self._index_waiters.reached(index)
         if applied.number and not applied.session:

@@ -164,6 +164,8 @@ class Replay:
                 if isinstance(outcome, Done):
                     # The job was released, or its lease has a new end.
                     self._leases[job_id] = 0 if outcome.status != IN_PROGRESS or kept is None else kept.due_ms
+                elif outcome.detail.startswith(f"job {job_id} has failed"):  # its report exceeded a quota
+                    self._leases[job_id] = 0
 
     def _check_read(self, request: Request) -> None:
         query = request.what

@@ -12,10 +12,11 @@ from itertools import chain, pairwise
 from typing import Any, Final
 
 from cqueue.core import job_history, limits
+from cqueue.core.accounts import LINES, Account, Usage
 from cqueue.core.children import groups_of, ids_in
 from cqueue.core.feature_level import V0_6
 from cqueue.core.idempotency import SESSION_BYTES, weight_max
-from cqueue.core.job_history import Usage, carried, carried_by_ready, size
+from cqueue.core.job_history import carried, carried_by_ready, size
 from cqueue.core.jobs import (
     BLOCKED,
     CANCELLED,
@@ -32,6 +33,7 @@ from cqueue.core.jobs import (
     Status,
     has_failed,
 )
+from cqueue.core.operations import reaches
 from cqueue.core.queues import DEFAULTS, Queue
 from cqueue.core.receipts import listed_bytes
 from cqueue.core.relations import name_of
@@ -95,7 +97,7 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
     ready = [job for job in machine.state.jobs if job.status == QUEUED]
     for job in machine.state.jobs:
         counted.bytes += job_history.BEYOND_SIZE_BYTES
-        counted.add(job)
+        job_history.book(Account(counted), job)
     counted.bytes += len(machine.state.uniques) * job_history.UNIQUE_KEY_BYTES
     counted.bytes -= sum(job.group_keys is not None for job in ready) * job_history.GROUP_KEYS_BYTES
     expiring = [q for q in machine.state.queues.values() if q.first_waits is not None]
@@ -115,7 +117,7 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
     )
     counted.bytes += len(list(order_lines(machine.state))) * job_history.ORDER_KEY_BYTES
     counted.later_bytes += sum([job_history.labels_bytes(q.settings.labels) for q in machine.state.queues.values()])
-    for name in Usage.__slots__:
+    for name in ("bytes", "histories", "later_bytes"):
         taken, said = getattr(counted, name), getattr(machine.state.usage, name)
         if taken != said:
             yield f"beyond their size, the jobs take {taken} {name}, their number says {said}"
@@ -345,6 +347,27 @@ def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
     taken = job_history.memory_of([job for job in listed if job is not None])
     if taken != state.deletable_bytes:
         yield f"deletable jobs take {taken} bytes, their number says {state.deletable_bytes}"
+
+
+def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
+    """The bytes of all queues add up to those of the cluster, and those of a quota's queues to the quota's."""
+    state = machine.state
+    accounts = state.accounts.by_queue
+    taken = sum(account.bytes for account in accounts.values())
+    if state.rules >= V0_6 and taken != state.taken_bytes:
+        yield f"the queues take {taken} bytes, the cluster says {state.taken_bytes}"
+    for name, account in accounts.items():
+        lines = state.queues[name].lines if name in state.queues else [()] * LINES
+        listed = [job_history.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
+        if listed != account.finished_bytes or not (account.bytes or name in state.queues):
+            yield f"the account of queue {name} has {account.finished_bytes} bytes of finished jobs, not {listed}"
+    for pattern, quota in state.accounts.quotas.items():
+        own = [account for name, account in accounts.items() if reaches((pattern,), name)]
+        taken = sum(account.bytes for account in own)
+        taken += sum(size for name, size in state.schedules.memory() if reaches((pattern,), name))
+        finished = [sum(account.finished_bytes[line] for account in own) for line in range(LINES)]
+        if (taken, finished, len(own)) != (quota.bytes, quota.finished_bytes, len(quota.queues)):
+            yield f"the queues of the quota {pattern} take {taken} bytes, its number says {quota.bytes}"
 
 
 def _searches_are_current(machine: StateMachine) -> Iterator[str]:
@@ -667,6 +690,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _queues_are_needed,
     _finished_jobs_are_ordered,
     _deletable_bytes_add_up,
+    _accounts_add_up,
     _searches_are_current,
     _rate_limits_hold,
     _shared_limits_hold,

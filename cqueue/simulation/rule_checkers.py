@@ -15,6 +15,7 @@ from cqueue.core.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
 from cqueue.core.operations import (
     Dequeue,
     DropLimit,
+    DropQuota,
     Idempotent,
     Operation,
     Plan,
@@ -155,15 +156,27 @@ class Unfinished:
             yield f"job {job_id} was lost before it finished"
         self._ids = unfinished
         plain = [each.operation if isinstance(each, Idempotent) else each for each in operations]
-        if not any(isinstance(each, SetQueue) for each in plain):  # it may have set the dead-letter queue just now
+        # The entry may have set the dead-letter queue just now, or deleted the quota that kept the job out.
+        if not any(isinstance(each, SetQueue | DropQuota) for each in plain):
             for job in jobs:
-                if job.status == DEAD and job.finished_index == machine.applied_index and _could_move(machine, job):
+                if (
+                    job.status == DEAD
+                    and job.finished_index == machine.applied_index
+                    and _could_move(machine, job)
+                    and not _meets_other_quota(machine, job)
+                ):
                     yield f"job {job.id} is dead in the queue {job.queue}, which has a dead-letter queue"
         for operation, result in zip(plain, results, strict=True):
             if isinstance(operation, Dequeue) and isinstance(result, Dequeued):
                 queues = operation.queues
                 others = [job for job in result.jobs if job.queue not in queues]
                 yield from (f"job {job.id} of {job.queue} was handed out to a consumer of {queues}" for job in others)
+
+
+def _meets_other_quota(machine: StateMachine, job: Job) -> bool:
+    """Whether the job's dead-letter queue has a quota that may keep the job out. The model checks whether it did."""
+    accounts, target = machine.state.accounts, machine.state.queues[job.queue].settings.dead_letter_queue
+    return not set(accounts.quotas_of(target)) <= set(accounts.quotas_of(job.queue))
 
 
 def _could_move(machine: StateMachine, job: Job) -> bool:

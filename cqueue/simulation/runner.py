@@ -47,6 +47,7 @@ TRAILING_ENTRIES: Final = (0, 20, 1_000)
 LIMITS: Final = {
     "CHANGES_KEPT_MAX": 6,
     "CHILDREN_MAX": 5,
+    "PARENT_WAIT_MS": 1_500,
     "PAUSES_MAX": 2,
     "INDEX_JOBS_MAX": 2,
     "LOOK_JOBS_MAX": 15,
@@ -55,6 +56,7 @@ LIMITS: Final = {
     "SLOTS_PLANNED_MIN": 2,
     "SLOT_AGAIN_MS": 700,
     "SLOT_LATE_MS": 1_500,
+    "SMALL_RESULT_BYTES_MAX": 2,
     "SWEEP_JOBS_MAX": 3,
     "SWEEP_SLOTS_MAX": 2,
 }
@@ -103,7 +105,7 @@ def run(
         seconds: simulated duration.
         faults: names from `cqueue.simulation.faults.KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
-        with_children: whether consumers also add child jobs and follow-up jobs.
+        with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
     """
     world = World(seed)
     rng = world.random
@@ -123,7 +125,13 @@ def run(
         cluster = Cluster(world, setup)
         injector = Faults(world, cluster, faults)
         leases_ms = LEASES_MS[-1:] if is_short else LEASES_MS
-        generator = OperationGenerator(rng, leases_ms, only_original=is_short, with_children=with_children)
+        generator = OperationGenerator(
+            rng,
+            leases_ms,
+            only_original=is_short,
+            with_children=with_children,
+            with_quotas=with_children and seed % 2 == 1,
+        )
         workload = Workload(world, cluster, generator)
         world.run_until(START_S + seconds)
         injector.stop()

@@ -213,7 +213,7 @@ REMEMBERED: Final = 40
 RULES: Final = (ops.Rule(every_ms=700), ops.Rule(every_ms=2_500), ops.Rule("* * * * *", "Europe/Berlin"))
 OVERLAPS: Final[tuple[ops.Overlap, ...]] = ("start", "start", "skip", "replace")
 SCHEDULES: Final = ("s", "t")
-IN_KEY: Final = (DropQueue, ops.ChangeSchedule, SetLimit, DropLimit)
+IN_KEY: Final = (DropQueue, ops.ChangeSchedule, SetLimit, DropLimit, ops.SetQuota, ops.DropQuota)
 """The operations that have no field for their request number, and carry it in their idempotency key."""
 VERBS: Final[tuple[Literal["pause", "resume", "run", "drop"], ...]] = ("pause", "resume", "resume", "run", "drop")
 
@@ -233,6 +233,7 @@ class OperationGenerator:
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
     with_children: also let consumers add new jobs. Seeds recorded before that feature reproduce their bug without it.
+    with_quotas: also set quotas, which are small enough to be reached.
     """
 
     def __init__(
@@ -242,7 +243,9 @@ class OperationGenerator:
         *,
         only_original: bool = False,
         with_children: bool = True,
+        with_quotas: bool = False,
     ) -> None:
+        self._with_quotas = with_quotas and not only_original
         self._with_children = with_children and not only_original
         self._rng = rng
         self._leases_ms = leases_ms
@@ -329,6 +332,10 @@ class OperationGenerator:
 
     def _plain(self) -> Operation:
         draw = self._rng.random()
+        if self._with_quotas and self._chance(0.03):
+            pattern = self._rng.choice(("a", "b", "*a*", "d*", "*"))
+            quota = ops.SetQuota(pattern, self._rng.choice((4_000, 10_000, 20_000, 30_000)))
+            return quota if self._chance(0.7) else ops.DropQuota(pattern)
         if self._with_children and self._held and self._chance(0.12):
             return self._spawn() if self._chance(0.7) else self._change_parent()
         if draw < 0.33:  # noqa: PLR2004

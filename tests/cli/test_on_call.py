@@ -108,7 +108,7 @@ def test_pausing_a_queue_without_jobs_names_the_one_that_is_meant(q: LocalQueue)
     """Every name is valid, so it is paused nevertheless."""
     q.enqueue_many([{"queue": "payments-capture"}, {"queue": "mail"}])
     said = run("pause", "payment-capture", node=q.address)
-    assert (said.exit_code, said.rows[0][-1]) == (Exit.DONE, "paused")
+    assert (said.exit_code, said.rows[0][7]) == (Exit.DONE, "paused")
     assert "payment-capture has never had a job; did you mean payments-capture?" in said.stderr
     assert run("pause", "payments-capture", node=q.address).stderr == ""
 

@@ -24,7 +24,7 @@ def test_queues_are_paused_and_resumed(q: LocalQueue) -> None:
     """The commands take several queues, and print their new states."""
     q.enqueue(queue="mail")
     q.enqueue(queue="sms")
-    assert [row[-1] for row in good(at(q, "pause", "mail", "sms")).rows] == ["paused", "paused"]
+    assert [row[7:] for row in good(at(q, "pause", "mail", "sms")).rows] == [["paused", "309"]] * 2
     assert ["paused", "yes"] in good(at(q, "queues", "mail")).rows
     assert good(at(q, "resume", "mail", "--json")).values[0]["paused"] is False
     assert good(at(q, "queues")).rows[0][:4] == ["mail", "1", "0", "0"]

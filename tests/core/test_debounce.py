@@ -93,9 +93,8 @@ def test_a_job_that_was_handed_out_is_not_replaced(queue: Driver, status: Status
     elif status != "IN_PROGRESS":
         queue.fail(1, retryable=False)
     if status == "gone":
-        queue.perform(SetBounds(9, 1))
-        assert queue.perform(Enqueue([NewJob("mail", b"1")]))[0].code == "queue_full"
-        queue.perform(SetBounds(9, 1_000_000))
+        queue.set_queue(retention_ms=0)
+        queue.pass_time(1)
     assert queue.status(1) == status
     is_taken = status == "IN_PROGRESS" or scope == "window"
     assert enqueue(queue, new(b"2", 0, unique)) == (Enqueued([1], [0]) if is_taken else Enqueued([2]))

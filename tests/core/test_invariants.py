@@ -182,7 +182,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     ),
     (forget_a_found_job, ["a search for "]),
     (lambda m: setattr(m.state, "live", 6), ["there are 5 jobs that are not finished, their number says 6"]),
-    (lambda m: setattr(m.state, "bytes", 1), ["there are 4129 bytes, their number says 1"]),
+    (lambda m: setattr(m.state.usage, "size", 1), ["there are 4129 bytes, their number says 1", "the queues take "]),
     (lambda m: setattr(m.state.jobs, "_size", 9), ["there are 8 jobs, their number says 9"]),
     (
         lambda m: setattr(job(m, 6).with_details(), "note", "late"),
@@ -225,21 +225,29 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     (lambda m: m.state.expiries.add(EXPIRES_MS, [3]), [f"unexpected entry: job 3 expires at {EXPIRES_MS}"]),
     (
         lambda m: default(m).finished[0].discard(1),
-        ["missing entry: job 1 finished in default", "deletable jobs take 1364 bytes, their number says 1673"],
+        [
+            "missing entry: job 1 finished in default",
+            "deletable jobs take 1364 bytes, their number says 1673",
+            "the account of queue default",
+        ],
     ),
     (
         lambda m: default(m).finished[0].add([8]),
-        ["unexpected entry: job 8 finished in default", "deletable jobs take 2278 bytes, their number says 1673"],
+        [
+            "unexpected entry: job 8 finished in default",
+            "deletable jobs take 2278 bytes, their number says 1673",
+            "the account of queue default",
+        ],
     ),
     (lambda m: default(m).finished[0].add([9]), ["unexpected entry: job 9 finished in default"]),
-    (swap_finished, ["job 2 stands before job 1, but finished later"]),
+    (swap_finished, ["job 2 stands before job 1, but finished later", "the account of queue default"]),
     (mix_up_the_order, ["(priority, id) (500, 6) is to be handed out before (500, 5)"]),
     (lambda m: setattr(default(m).ready, "_size", 3), ["2 jobs of queue default are ready, their number says 3"]),
     (
         lambda m: setattr(default(m).ready.types["mail"], "_size", 3),
         ["a line of queue default has 2 jobs, its number says 3"],
     ),
-    (lambda m: setattr(m.state.usage, "bytes", 1), ["beyond their size, the jobs take "]),
+    (lambda m: setattr(m.state.usage, "bytes", 1), ["beyond their size, the jobs take ", "the queues take "]),
     (add_a_line_of_none, ["a line of queue default has 0 jobs, its number says 1"]),
     (spoil(3, lease_token=4), ["2 jobs have the lease token 4"]),
     (lambda m: setattr(m.state, "next_token", 4), ["lease token 4 was never given, the next one is 4"]),
@@ -270,7 +278,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     ),
     (
         lambda m: m.state.queues.update(b=m.state.queues.pop("a")),
-        ["queue a is stored under the name b", "queue a has jobs, but it is not stored"],
+        ["queue a is stored under the name b", "queue a has jobs, but it is not stored", "the account of queue a"],
     ),
     (keep_a_queue_for_nothing, ["queue b is stored without need"]),
     (

@@ -7,7 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from cqueue.core.job_history import TAG_KEY_BYTES, Usage
+from cqueue.core.accounts import Account
+from cqueue.core.job_history import TAG_KEY_BYTES
 from cqueue.core.jobs import Details, Job
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Jobs
@@ -37,8 +38,8 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.jobs, self.usage = Jobs(), Usage()
-        self.ready = ReadyJobs(self.jobs, self.usage)
+        self.jobs, self.account = Jobs(), Account()
+        self.ready = ReadyJobs(self.jobs, self.account)
         self.waiting: list[Job] = []
         self.out: list[Job] = []
         self.next_id = 1
@@ -119,7 +120,7 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
         meant = [(job.type, None, (job.priority, job.id)) for job in self.waiting]
         meant += [(tag, None, (job.priority, job.id)) for job in self.waiting for tag in tags_of(job)]
         assert sorted(places_in(self.ready), key=str) == sorted(meant, key=str)
-        assert self.usage.bytes == len(self.ready.tags) * TAG_KEY_BYTES
+        assert self.account.bytes == len(self.ready.tags) * TAG_KEY_BYTES
         assert len(self.ready.tags) == len({tag for job in self.waiting for tag in tags_of(job)})
         for kinds in (None, ("mail", "unknown")):
             best = best_first([job for job in self.waiting if kinds is None or job.type in kinds])[:1]
@@ -134,7 +135,7 @@ TestReadyAgainstASortedList.settings = settings(max_examples=50, stateful_step_c
 def test_jobs_are_found_by_type_even_if_there_are_few() -> None:
     """Types with few jobs have no separate list."""
     jobs = Jobs()
-    ready = ReadyJobs(jobs, Usage())
+    ready = ReadyJobs(jobs, Account())
     new = [job_of(number, kind, 500, {}) for number, kind in enumerate(["mail", "scan", "mail"], 1)]
     jobs.append([job.id for job in new], new)
     with pytest.MonkeyPatch.context() as patch:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cqueue.core.feature_level import V0_6
 from cqueue.core.jobs import DependsOn, Unique
 from cqueue.core.operations import DropQueue, SetBounds
 from cqueue.core.queries import GetParents
@@ -86,8 +87,9 @@ def test_memory_is_taken_from_other_successes_then_from_parents_then_from_dead_j
     assert (page.jobs, page.gone) == ([], [parent])
 
 
-def test_a_dead_parent_makes_room_after_its_child_in_the_same_request(queue: Driver) -> None:
-    """The request needs the memory of both."""
+def test_a_dead_parent_makes_room_after_its_child_in_the_same_request() -> None:
+    """The request needs the memory of both. From feature level 7 on, it cannot count on that of the parent."""
+    queue = Driver(V0_6)
     parent = given_a_dead_job(queue, queue="parts")
     [child] = queue.enqueue("sum", depends_on=DependsOn((parent,)))
     queue.perform(SetBounds(9, taken := queue.machine.state.taken_bytes))

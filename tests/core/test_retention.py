@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core import job_history, limits
+from cqueue.core.feature_level import V0_6
 from cqueue.core.jobs import Unique
 from cqueue.core.operations import Conclude, Conclusion, Enqueue, NewJob, Options, SetBounds
 from cqueue.core.queries import GetHistory, GetJob, ScopedQuery
@@ -280,8 +281,9 @@ def test_finished_jobs_are_deleted_to_free_memory_for_new_ones(queue: Driver) ->
     assert queue.statuses(1, 2, 3, 4, 5) == ["CANCELLED", "gone", "CANCELLED", "CANCELLED", "CANCELLED"]
 
 
-def test_one_enqueue_deletes_a_limited_number_of_finished_jobs(queue: Driver, limit: Callable[..., None]) -> None:
-    """So that it does not delay others. If that frees too little, it is refused, and the next enqueue deletes more."""
+def test_one_enqueue_deletes_a_limited_number_of_finished_jobs(limit: Callable[..., None]) -> None:
+    """Up to feature level 6 it is refused if that frees too little, and the next enqueue deletes more."""
+    queue = Driver(V0_6)
     limit(ROOM_JOBS_MAX=2, SWEEP_JOBS_MAX=1)
     for _ in range(5):
         queue.cancel(queue.enqueue("mail", payload=b"")[0])

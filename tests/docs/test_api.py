@@ -35,6 +35,7 @@ from cqueue.web.schemas import (
 from cqueue.web.schemas import fields as attributes
 from cqueue.web.schemas import queues as queue_settings
 from cqueue.web.schemas.queues import LimitBody
+from cqueue.web.schemas.quotas import QuotaBody
 from cqueue.web.server import admission, gunicorn, request_reader
 from cqueue.web.stream import session, subscription, websocket
 from tests.docs.pages import DOCS, Fact, rows_of, section_at, sections_of, unstated
@@ -140,6 +141,7 @@ SHAPES: Final[dict[tuple[str, str, str], Any]] = {
     ("api/queues.md", "settings", "setting"): queue_settings.QueueBody,
     ("api/queues.md", "delete-pause-purge", "field of `purge`"): filters.PurgeQueueBody,
     ("api/limits.md", "put-limitsname", "field"): LimitBody,
+    ("api/quotas.md", "put-quotasname", "field"): QuotaBody,
     ("api/schedules.md", "put-schedulesname", "field"): schedules.ScheduleBody,
     ("api/events.md", "get-events", "parameter"): parameters.EventsParameters,
     ("api/events.md", "get-stream", "field of a message"): stream.Message,
@@ -344,6 +346,11 @@ LIMITS: Final[dict[str, Fact]] = {
     "SLOT_AGAIN_MS": (SCHEDULE, "503", limits.SLOT_AGAIN_MS / 1000),
     "SLOTS_PLANNED_MIN": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MIN),
     "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
+    "QUOTAS_MAX": ("api/quotas.md#put-quotasname", limits.QUOTAS_MAX),
+    "QUOTA_MARGIN_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_MARGIN_PERCENT),
+    "QUOTA_PARENTS_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_PARENTS_PERCENT),
+    "PARENT_WAIT_MS": ("api/quotas.md#at-the-quota", limits.PARENT_WAIT_MS // 1000),
+    "SMALL_RESULT_BYTES_MAX": ("api/quotas.md#at-the-quota", limits.SMALL_RESULT_BYTES_MAX),
     "GRACE_MS_MAX": ("consistency.md#leases-after-an-outage", limits.GRACE_MS_MAX // 1000),
     "HISTORY_SERIES_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
     "HISTORY_SERIES_NEW_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),

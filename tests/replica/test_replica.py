@@ -178,6 +178,8 @@ OPERATIONS = [
     SetLimit("api", LimitSettings(1, 2_000)),
     DropLimit("api"),
     ops.Outage(1, 1),
+    ops.SetQuota("a*", 1_000_000),
+    ops.DropQuota("a*"),
 ]
 
 

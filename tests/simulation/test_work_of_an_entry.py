@@ -70,6 +70,8 @@ OPERATIONS: Final[list[ops.Operation]] = [
     ops.Release([ops.Held(HELD)]),
     ops.Scoped(("default",), ops.Cancel([WAITING])),
     ops.Outage(START_MS + HOUR_MS, HOUR_MS),
+    ops.DropQuota("*"),
+    ops.SetQuota("*", 1 << 30),
     ops.SetBounds(1, 1),
     ops.SetLimit("smtp", LimitSettings(max_in_progress=9)),
     ops.SetSchedule("hourly", SCHEDULE),

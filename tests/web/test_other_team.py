@@ -28,6 +28,7 @@ WITHOUT_BODY: Final = """
     GET /jobs/{id}/history  GET /jobs/{id}/log  GET /jobs/{id}/explain  GET /jobs/{id}/parents  GET /jobs/{id}/children
     GET /jobs/{id}/graph  GET /queues  GET /queues/{name}  DELETE /queues/{name}  POST /queues/{name}/pause
     POST /queues/{name}/resume  POST /queues/{name}/purge  POST /queues/{name}/redrive  GET /limits  GET /limits/{name}
+    GET /quotas  DELETE /quotas/{name}
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
     GET /cluster  GET /cluster/backup  POST /cluster/bootstrap  POST /cluster/members  DELETE /cluster/members/{id}
@@ -42,6 +43,7 @@ BODIES: Final[dict[str, Any]] = {
     "POST /jobs/dequeue": {"queue": QUEUE},
     "POST /jobs/left": {"queue": QUEUE},
     "PATCH /queues/{name}": {"paused": True},
+    "PUT /quotas/{name}": {"max_bytes": 1},
     "PUT /limits/{name}": {"max_in_progress": 1},
     "PUT /schedules/{name}": {"every_seconds": 60, "job": {"queue": "mail"}},
     "POST /": {"QueueUrl": QUEUE},

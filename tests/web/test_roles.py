@@ -88,6 +88,9 @@ TABLE: Final = """
     POST /queues/{name}/resume     -      -        -        -      -         yes      -      yes
     POST /queues/{name}/purge      -      -        -        -      -         yes      -      yes
     POST /queues/{name}/redrive    -      -        -        -      -         yes      -      yes
+    GET /quotas                    -      -        -        yes    -         yes      -      yes
+    PUT /quotas/{name}             -      -        -        -      -         -        -      yes
+    DELETE /quotas/{name}          -      -        -        -      -         -        -      yes
     PUT /limits/{name}             -      -        -        -      -         yes      -      yes
     DELETE /limits/{name}          -      -        -        -      -         yes      -      yes
     PUT /schedules/{name}          -      -        -        -      yes       yes      -      yes

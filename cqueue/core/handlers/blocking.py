@@ -66,9 +66,9 @@ def join_line(state: State, job: Job) -> None:
         job = state.writable(first)
     if job.status != BLOCKED:
         # Its delay goes on while it is held back.
-        state.usage.add(job, -1)
+        state.book(job, -1)
         job.with_details().run_at_ms = job.due_ms or job.with_details().run_at_ms
-        state.usage.add(job)
+        state.book(job)
         requeue(state, job, "hold_back")
 
 

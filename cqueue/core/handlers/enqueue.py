@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
+from cqueue.core import limits, room
 from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
@@ -16,7 +16,7 @@ from cqueue.core.job_history import TIME_BYTES
 from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Options, OrderKey, Origin
 from cqueue.core.operations import Enqueue, NewJob, Reach
 from cqueue.core.results import Enqueued, Refusal
-from cqueue.core.retention import check_capacity, check_memory, needed
+from cqueue.core.retention import check_capacity
 from cqueue.core.state import State
 from cqueue.core.transitions import add_jobs
 
@@ -31,6 +31,7 @@ def enqueue(
     *,
     origin: Origin | None = None,
     ignores_depth: bool = False,
+    percent: int = room.FULL,
 ) -> Enqueued | Refusal:
     """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds the key.
 
@@ -41,6 +42,7 @@ def enqueue(
     queue's depth if it waits, are available to the new jobs.
     origin: makes the new jobs children of this parent.
     ignores_depth: the queue's `max_depth` does not apply; see `check_capacity`.
+    percent: how much of their quotas the jobs may fill.
     """
     requested = _with_default_times(state, operation.jobs) if state.default_times else operation.jobs
     options = [new.options for new in requested if new.options is not None]
@@ -49,17 +51,16 @@ def enqueue(
     news = [new for position, new in enumerate(requested) if position not in known] if known else requested
     new_ids = list(range(state.next_id, state.next_id + len(news)))
     ids = _ids(len(requested), known, new_ids) if known else new_ids
-    debounced: dict[int, Options] = {}
-    for position in known:
-        given = requested[position].options
-        if given is not None and given.debounce_ms is not None:
-            debounced[position] = given
+    debounced = _debounced(requested, known) if known else {}
     refusal = _check_debounce(state, requested, known, debounced) if debounced and state.rules >= V0_4 else None
     if refusal is None and news:
         refusal = check_capacity(state, news, keys - len(known), replaced, reach, ignores_depth=ignores_depth)
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
-        refusal = check_memory(state, stored, has_options=bool(options), are_children=origin is not None)
+        are_children = origin is not None
+        refusal = room.check_memory(
+            state, stored, has_options=bool(options), are_children=are_children, percent=percent
+        )
     if refusal is not None:
         return refusal
     depend = bool(options) and any(each.depends_on is not None for each in options)
@@ -74,15 +75,20 @@ def enqueue(
         add_jobs(state, new_ids, added)
     if parents:
         register_parents(state, parents)
-    return Enqueued(ids, list(known), _debounce(state, requested, ids, debounced)) if known else Enqueued(ids)
+    enqueued = Enqueued(ids, list(known), _debounce(state, requested, ids, debounced)) if known else Enqueued(ids)
+    if stored and (state.accounts.quotas or state.taken_bytes > state.max_bytes):
+        room.trim(state, {new.queue for new in stored}, percent)
+    return enqueued
 
 
 def enqueue_each(state: State, operations: list[Enqueue]) -> list[Enqueued] | None:
     """Apply several enqueues as one batch. Returns None, without a change, if they must be applied one by one."""
     news = [new for operation in operations for new in operation.jobs]
     # Each also takes memory while it waits for its first consumer, if its queue has an expiry.
-    taken_bytes = state.taken_bytes + needed(state, news) + len(news) * TIME_BYTES
-    if taken_bytes > state.max_bytes or [new for new in news if new.options is not None]:
+    added_bytes = room.needed(state, news) + len(news) * TIME_BYTES
+    if state.taken_bytes + added_bytes > state.max_bytes or [new for new in news if new.options is not None]:
+        return None
+    if state.accounts.quotas and not room.has_space(state, {new.queue for new in news}, added_bytes):
         return None
     if state.default_times and any(new.queue in state.default_times for new in news):
         return None
@@ -105,6 +111,12 @@ def _with_default_times(state: State, news: list[NewJob]) -> list[NewJob]:
         options = replace(own, delay_ms=delay_ms, expires_in_ms=own.expires_in_ms or expires_in_ms)
         filled.append(new if options == own else replace(new, options=options))
     return filled
+
+
+def _debounced(news: list[NewJob], known: dict[int, int]) -> dict[int, Options]:
+    """The options of the duplicates that replace the job which holds their unique key, by position."""
+    options = {position: news[position].options or _NO_OPTIONS for position in known}
+    return {position: given for position, given in options.items() if given.debounce_ms is not None}
 
 
 def _check_debounce(

@@ -112,6 +112,7 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
         queue.push,
         queue.ready_times.first,
         queue.expired_ms,
+        queue.account.bytes,
     )
 
 
@@ -141,6 +142,15 @@ def _limits(state: State, query: asked.ListLimits) -> results.Limits:
     names = sorted([name for name in (*known.defined, *unset) if name > query.after])
     page, has_more = first_page((limit_state(state, known[name]) for name in names), query.count)
     return results.Limits(page, page[-1].limit if has_more else None)
+
+
+def _quotas(state: State, query: asked.ListQuotas) -> results.Quotas:
+    shown = [
+        results.QuotaState(pattern, quota.max_bytes, quota.bytes, sum(quota.finished_bytes[:-1]))
+        for pattern, quota in state.accounts.quotas.items()
+        if reaches(query.reach, pattern)
+    ]
+    return results.Quotas(shown, state.max_bytes)
 
 
 def _is_unset(state: State, limit: SharedLimit, reach: Reach | None) -> bool:
@@ -281,6 +291,7 @@ _HANDLERS: Final[dict[type, Callable[..., Result]]] = {
     asked.ListSchedules: _schedules,
     asked.GetLimit: lambda state, query: find_limit(state, query.limit),
     asked.ListLimits: _limits,
+    asked.ListQuotas: _quotas,
     asked.GetFigures: _figures,
     asked.ListFailures: _failures,
     asked.ListConsumers: _consumers,

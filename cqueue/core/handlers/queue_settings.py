@@ -1,19 +1,19 @@
-"""Handles operations on queues and shared limits: settings, deletion, push state. Also sets the cluster's limits."""
+"""Handles operations on queues, shared limits and quotas, and sets the limits of the cluster."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import expiry, limits, switches
+from cqueue.core import expiry, limits, room, switches
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.id_ranges import TIMED_TOKENS
 from cqueue.core.job_history import labels_bytes, tags_chars
-from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+from cqueue.core.operations import DropLimit, DropQueue, DropQuota, NotePush, SetBounds, SetLimit, SetQueue, SetQuota
 from cqueue.core.queue_limits import change_limit, plan_refill, refresh_key
 from cqueue.core.queues import Queue
 from cqueue.core.results import Accepted, LimitState, QueueState, Refusal
-from cqueue.core.retention import check_queues, delete_job, delete_queue, make_room, plan_check
+from cqueue.core.retention import check_queues, delete_job, delete_queue, plan_check
 from cqueue.core.settings import PushNote, QueueSettings
 from cqueue.core.state import State
 from cqueue.core.structures.fair_queue import FairQueue
@@ -88,9 +88,11 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
         most = f"{limits.LABELS_MAX} labels, of {limits.LABELS_CHARS_MAX} characters together"
         return Refusal("invalid_field", f"a queue has at most {most}")
     grown_bytes = labels_bytes(labels) - labels_bytes(known)
-    if grown_bytes > 0 and state.rules >= V0_4 and not make_room(state, grown_bytes):
+    if grown_bytes > 0 and (refusal := room.check_quotas(state, {name: grown_bytes})):
+        return refusal
+    if grown_bytes > 0 and state.rules >= V0_4 and not room.make_room(state, grown_bytes):
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")
-    state.usage.later_bytes += grown_bytes
+    state.accounts.of(name).grow(later=grown_bytes)
     return labels
 
 
@@ -158,4 +160,23 @@ def drop_limit(state: State, operation: DropLimit) -> Accepted | Refusal:
     if isinstance(known, Refusal):
         return known
     change_limit(state, operation.limit, None)
+    return Accepted()
+
+
+def set_quota(state: State, operation: SetQuota) -> Accepted | Refusal:
+    """Define a quota, or change its size. Existing jobs stay even if they exceed it."""
+    accounts = state.accounts
+    if operation.pattern in accounts.quotas:
+        accounts.drop_quota(operation.pattern)
+    elif len(accounts.quotas) >= limits.QUOTAS_MAX:
+        return Refusal("too_many_limits", f"there are {limits.QUOTAS_MAX} quotas, no more can be made")
+    accounts.add_quota(operation.pattern, operation.max_bytes, state.schedules.memory())
+    return Accepted()
+
+
+def drop_quota(state: State, operation: DropQuota) -> Accepted | Refusal:
+    """Delete a quota."""
+    if operation.pattern not in state.accounts.quotas:
+        return Refusal("not_found", f"there is no quota {operation.pattern!r}")
+    state.accounts.drop_quota(operation.pattern)
     return Accepted()

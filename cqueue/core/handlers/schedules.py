@@ -10,13 +10,14 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core import limits, room
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.queries import find_schedule, is_accessible
 from cqueue.core.handlers.settle import settle
+from cqueue.core.job_history import needed_by
 from cqueue.core.jobs import FINISHED
-from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, SetSchedule
+from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
 from cqueue.core.results import Accepted, Enqueued, Refusal, ScheduleFound
 from cqueue.core.schedules import Outcome, Schedule
 from cqueue.core.state import State
@@ -28,6 +29,9 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     known = schedules.get(name)
     if known is None and len(schedules) >= limits.SCHEDULES_MAX:
         return Refusal("too_many_schedules", f"there are {limits.SCHEDULES_MAX} schedules, no more can be made")
+    if known is None and state.rules >= V0_7 and _exceeds_share(state, operation.reach):
+        detail = f"nearly {limits.SCHEDULES_MAX} schedules exist: the last ones are for callers that have few"
+        return Refusal("too_many_schedules", detail)
     if known is None:
         schedule = Schedule(name, settings, state.index, state.now_ms)
     elif not is_accessible(known, operation.reach):
@@ -36,8 +40,29 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
         schedule = replace(known, settings=settings, changed_index=state.index)
     else:
         schedule = _without_slots(state, replace(known, settings=settings))
+    queue, added_bytes = settings.job.queue, needed_by([settings.job])
+    if known is not None and known.settings.job.queue == queue:
+        added_bytes -= needed_by([known.settings.job])
+    if added_bytes > 0 and (refusal := room.check_quotas(state, {queue: added_bytes})):
+        return refusal
+    if known is not None:
+        _book(state, known, -1)
+    _book(state, schedule, 1)
     schedules.put(schedule)
     return ScheduleFound(schedule)
+
+
+def _exceeds_share(state: State, reach: Reach | None) -> bool:
+    """Whether a new schedule would use the reserve, although the caller has its share of all schedules."""
+    most = limits.SCHEDULES_MAX
+    if reach is None or len(state.schedules) < most - most // limits.RESERVE:
+        return False
+    return sum([is_accessible(each, reach) for each in state.schedules]) >= most // limits.SHARE
+
+
+def _book(state: State, schedule: Schedule, sign: int) -> None:
+    job = schedule.settings.job
+    state.accounts.grow_schedule(job.queue, sign * needed_by([job]))
 
 
 def change_schedule(state: State, operation: ChangeSchedule) -> ScheduleFound | Enqueued | Accepted | Refusal:
@@ -48,6 +73,7 @@ def change_schedule(state: State, operation: ChangeSchedule) -> ScheduleFound | 
     if operation.verb == "run":
         return _run(state, schedule)
     if operation.verb == "drop":
+        _book(state, schedule, -1)
         state.schedules.drop(schedule)
         return Accepted()
     paused = operation.verb == "pause"

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, transitions
+from cqueue.core import limits, room, transitions
 from cqueue.core import operations as ops
 from cqueue.core.expiry import as_answer, left
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
@@ -28,14 +28,15 @@ from cqueue.core.handlers.steps import (
     store_report,
     wanted_waits,
 )
-from cqueue.core.handlers.update import change_queue, check_newest, update, wake
+from cqueue.core.handlers.update import change_queue, check_moved_memory, check_newest, update, wake
 from cqueue.core.job_changes import expire_when_due
-from cqueue.core.job_history import add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
+from cqueue.core.job_history import STEP_BYTES, add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import Done, Outcome, Refusal, Settled
-from cqueue.core.retention import make_room, resized
+from cqueue.core.retention import resized
 from cqueue.core.state import State
+from cqueue.core.steps import steps_of
 from cqueue.core.structures.containers import follow_each_other
 
 _ById = ops.AnswerStep | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
@@ -113,10 +114,45 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         return out_of_reach(job_id)
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
+    needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None
+    if needs and (refusal := room.check_quotas(state, needs, limits.QUOTA_MARGIN_PERCENT)):
+        return _end_at_quota(state, job, refusal)
     if isinstance(item, ops.Spawning):
-        return refusal or _spawn(state, job, item, reach)
-    refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
-    return refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
+        outcome = refusal or _spawn(state, job, item, reach)
+    else:
+        refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
+        outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
+    if needs and isinstance(outcome, Done):
+        room.trim_quotas(state, needs, limits.QUOTA_MARGIN_PERCENT)
+    return outcome
+
+
+def _needs_of(job: Job, item: Any) -> room.Needs:
+    """The memory for the result, steps, waits and next jobs in a report, which may use the margin of a quota."""
+    needs: dict[str, int] = {}
+    if job.status == CONCLUDED:
+        return needs
+    if isinstance(item, ops.Spawning) and not item.step:
+        needs, item = room.needs_of(item.jobs), item.conclusion or item.held
+    added_bytes = 0
+    if isinstance(item, ops.Conclusion) and len(item.result or b"") > limits.SMALL_RESULT_BYTES_MAX:
+        added_bytes = len(item.result or b"")
+    elif isinstance(item, ops.Report):
+        stored = {(name, step.value) for name, step in steps_of(job).items()}
+        steps = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
+        added_bytes = sum([STEP_BYTES + len(value) for name, value in steps if value and (name, value) not in stored])
+    elif isinstance(item, ops.Held):
+        running = {wait.names for wait in (job.details.waits if job.details else ())}
+        added_bytes = STEP_BYTES * sum([len(wait.names) for wait in wanted_waits(item) if wait.names not in running])
+    return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes else needs
+
+
+def _end_at_quota(state: State, job: Job, refusal: Refusal) -> Refusal:
+    """End a held job whose report does not fit into the margin of a quota. The answer makes its consumer stop."""
+    why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
+    if job.status == IN_PROGRESS:
+        _fail(state, job, ops.FailedAttempt(job.id, error=why, retryable=False))
+    return Refusal("lease_lost", f"job {job.id} has failed, because {why}")
 
 
 def _is_accessible(state: State, operation: ops.PerJob, job: Job, item: Any, reach: Reach) -> bool:
@@ -223,6 +259,8 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
     jobs = state.jobs.find_run(ids) if are_distinct else state.jobs.find(ids)
     if state.shown or not (are_distinct or len(set(ids)) == len(ids)):
         return jobs, [False] * len(ids)  # type: ignore[return-value]
+    if state.accounts.quotas and _has_large_result_under_quota(state, items, jobs):
+        return jobs, [False] * len(ids)  # type: ignore[return-value]
     now_ms, entry_token = state.now_ms, state.entry_token
     # Only leased and SCHEDULED jobs are due, and SCHEDULED ones have details. Results of this entry refer to the jobs
     # that it handed out.
@@ -233,6 +271,14 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
         and job.details is None
         for item, job in zip(items, jobs, strict=True)
     ]
+
+
+def _has_large_result_under_quota(state: State, items: list[ops.Conclusion], jobs: list[Job | None]) -> bool:
+    """Whether one of the results may reach a quota, and so has to be checked by itself."""
+    sizes = [len(item.result) for item in items if item.result is not None]
+    if not sizes or max(sizes) <= limits.SMALL_RESULT_BYTES_MAX:
+        return False
+    return not room.has_space(state, {job.queue for job in jobs if job is not None}, sum(sizes))
 
 
 def run_out(state: State, job: Job) -> None:
@@ -256,11 +302,13 @@ def _expire_lease(state: State, job: Job) -> None:
 def end_attempts(state: State, job: Job, event: Event, error: str | None = None) -> None:
     """Make a leased job DEAD, or move it to the dead-letter queue of its queue, if that can be created.
 
-    The limits of the dead-letter queue never refuse the job. For its dependents, the job has failed either way.
+    Of the limits of the dead-letter queue, only the margin of another quota keeps the job out. For its dependents, the
+    job has failed either way.
     """
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
     can_move = name in state.queues or len(state.queues) < limits.QUEUES_MAX
+    can_move = can_move and not check_moved_memory(state, job, name, limits.QUOTA_MARGIN_PERCENT)
     if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
         transitions.finish(state, job, event, error)
         return
@@ -303,8 +351,10 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     if item.run_ms is not None and state.rules >= V0_7 and state.statistics is not None and not job.cancel_requested:
         state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and state.rules >= V0_3:
-        state.bytes += shorten_errors(job)
-    if item.error and state.rules >= V0_6 and not make_room(state, len(item.error), only_concluded=True):
+        state.account_of(job).grow(size=shorten_errors(job))
+    if state.accounts.quotas:
+        item = _within_margin(state, job, item)
+    if item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True):
         item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
@@ -317,6 +367,21 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
             wait_ms = delay_ms(backoff, job.id, job.counted_attempts)
         transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
         expire_when_due(state, job, job.due_ms)
+
+
+def _within_margin(state: State, job: Job, item: ops.FailedAttempt) -> ops.FailedAttempt:
+    """Make room for a failure in the job's quotas: shorten its error, and beyond the margin give up the job.
+
+    Each retry adds to the job's history, so a backlog whose jobs all fail would grow to many times its quota.
+    """
+    percent = limits.QUOTA_MARGIN_PERCENT
+    room.trim_quotas(state, [job.queue], percent, is_forced=True)
+    if item.error and room.check_quotas(state, {job.queue: len(item.error)}, percent):
+        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
+    if item.retryable and (refusal := room.check_quotas(state, {job.queue: 0}, percent)):
+        why = f"it is not retried: {refusal.detail}, and so is its margin"
+        item = replace(item, retryable=False, error=f"{item.error}\n{why}" if item.error else why)
+    return item
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
@@ -377,17 +442,26 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     details.progress_ms = state.now_ms
     if item.percent is not None:
         details.percent = item.percent
-    if item.note is not None:
-        state.bytes += len(item.note) - len(details.note or "")
+    if item.note is not None and not room.check_quotas(state, {job.queue: len(item.note)}):
+        state.account_of(job).grow(size=len(item.note) - len(details.note or ""))
         details.note = item.note
-    if item.log and state.rules >= V0_4 and not make_room(state, log_bytes(item.log)):
-        forget_log(job, len(item.log))
-    elif item.log:
-        state.bytes += add_log(job, item.log, state.now_ms, state.usage)
+    if item.log:
+        _log(state, job, item.log)
     state.emit("progress", [job])
     if state.statistics is not None:
         state.statistics.is_alive(job, state.now_ms)
     return None
+
+
+def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
+    """Add lines to the log of a job, or drop them if its quota or the cluster has no room."""
+    added_bytes = log_bytes(lines)
+    is_at_quota = room.check_quotas(state, {job.queue: added_bytes}) is not None
+    if is_at_quota or (state.rules >= V0_4 and not room.make_room(state, added_bytes)):
+        forget_log(job, len(lines))
+    else:
+        add_log(job, lines, state.now_ms, state.account_of(job))
+        room.trim_quotas(state, [job.queue])
 
 
 def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
@@ -405,6 +479,8 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
         state.emit("answer", [job])
     if is_woken:
         wake(state, job)
+    if job.status not in FINISHED:
+        room.trim_quotas(state, [job.queue], limits.QUOTA_MARGIN_PERCENT)
     return None
 
 
@@ -413,7 +489,7 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
         if not job.cancel_requested:
             # The consumer sees the request in the answer to its next extend or progress.
             job.with_details().cancel_requested_ms = state.now_ms
-            state.bytes += add_lease(job, state.usage, state.rules)
+            add_lease(job, state.account_of(job), state.rules)
             state.record(job, "request_cancel")
     elif job.status not in FINISHED:
         transitions.finish(state, job, "cancel")

@@ -18,15 +18,15 @@ from itertools import dropwhile
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core import limits
+from cqueue.core import limits, room
 from cqueue.core.children import groups_of, ranges_of
 from cqueue.core.feature_level import V0_6
 from cqueue.core.job_changes import unindexed
-from cqueue.core.job_history import add_step
+from cqueue.core.job_history import STEP_BYTES, add_step
 from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
 from cqueue.core.operations import AnswerStep, Held, NewWait, Report
 from cqueue.core.results import Refusal
-from cqueue.core.retention import make_room, resized
+from cqueue.core.retention import resized
 from cqueue.core.state import State
 from cqueue.core.steps import (
     NULL,
@@ -61,13 +61,13 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     ):
         return refusal
     if new:
-        make_room(state, sum([len(step.value) for step in new.values()]))
+        room.make_room(state, sum([len(step.value) for step in new.values()]))
     details = job.with_details()
     if has_errors:
         replace_steps(state, job, {**kept, **new}, details.waits)
     else:
         for name, step in new.items():
-            state.bytes += add_step(job, name, step, state.usage)
+            add_step(job, name, step, state.account_of(job))
     if state.rules >= V0_6 and not all(step.is_error for step in new.values()):
         details.uncounted_attempts = job.attempt - 1
     return None
@@ -167,9 +167,12 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
         return step_exists(job, answer.name)
     if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
         return refusal
+    percent = limits.QUOTA_MARGIN_PERCENT if ended else room.FULL
+    if refusal := room.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, percent):
+        return refusal
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
-    if not make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
-        return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
+    if not room.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
+        return room.cluster_full(state)
     step = Step(answer.value, state.now_ms, kind="answer" if state.rules >= V0_6 else "")
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
     change_steps(state, job, with_step(steps, name, step), waits)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import expiry, limits
+from cqueue.core import expiry, limits, room
 from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import join_line, unblock
 from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait
@@ -21,7 +21,7 @@ from cqueue.core.job_changes import (
     unindexed,
     wait_max_ms,
 )
-from cqueue.core.job_history import is_backing_off
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, is_backing_off, memory_of, size
 from cqueue.core.jobs import (
     BLOCKED,
     DEAD,
@@ -37,7 +37,7 @@ from cqueue.core.jobs import (
 )
 from cqueue.core.operations import Changes, NewJob, Update
 from cqueue.core.results import Refusal
-from cqueue.core.retention import check_capacity, check_memory, delete_queue
+from cqueue.core.retention import check_capacity, delete_queue
 from cqueue.core.state import State
 from cqueue.core.transitions import make_ready, requeue, take_out
 
@@ -62,13 +62,19 @@ def update(state: State, job: Job, operation: Update) -> Refusal | None:
         refusal = _check_move(state, job, name)
     elif attempts_max <= job.counted_attempts:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
-    refusal = refusal or check_step(job, changes.from_step) or _check_memory(state, job, changes)
+    may_grow = len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
+    refusal = (
+        refusal or check_step(job, changes.from_step) or (_check_memory(state, job, changes) if may_grow else None)
+    )
     if refusal is not None:
         return refusal
     if name == job.queue:
         _change(state, job, changes, operation.which_wait)
     else:
         _move(state, job, changes, operation.which_wait, name)
+        room.trim_quotas(state, [name])
+    if may_grow:
+        room.trim(state, [name])
     return None
 
 
@@ -101,9 +107,15 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     unique = job.details and job.details.unique
     holder = state.uniques.holder(name, unique.key, state.now_ms) if unique else None
     refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job, ignores_depth=job.origin is not None)
+    refusal = refusal or check_moved_memory(state, job, name, room.FULL)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
     return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)
+
+
+def check_moved_memory(state: State, job: Job, name: str, percent: int) -> Refusal | None:
+    """Refuse to move a job into the queue `name` if that would fill more than `percent` of another quota."""
+    return room.check_quotas(state, {name: memory_of([job])}, percent, job.queue) if state.accounts.quotas else None
 
 
 def check_newest(state: State, job: Job) -> Refusal | None:
@@ -115,10 +127,9 @@ def check_newest(state: State, job: Job) -> Refusal | None:
 
 
 def _check_memory(state: State, job: Job, changes: Changes) -> Refusal | None:
-    if len(changes.payload or b"") <= len(job.payload) and not changes.tags and not changes.expires_in_ms:
-        return None
     options = Options(tags=changes.tags, expires_in_ms=changes.expires_in_ms or 0)
-    return check_memory(state, [NewJob(job.type, changes.payload or b"", job.queue, options)], has_options=True)
+    new = NewJob(job.type, changes.payload or b"", changes.queue or job.queue, options)
+    return room.check_memory(state, [new], has_options=True)
 
 
 def _change(state: State, job: Job, changes: Changes, which_wait: str | None) -> None:
@@ -242,7 +253,9 @@ def change_queue(state: State, job: Job, name: str) -> None:
     new.totals["enqueue"] += arrived
     if state.statistics is not None:
         state.statistics.enqueued(new.name, job.type, arrived)  # also for its depth
+    _book_whole(state, job, -1)
     job.queue, details.dead_letter_source = new.name, ""
+    _book_whole(state, job, 1)
     renew(state, job, change)
     if state.rules >= V0_5:
         details.ready_ms = state.now_ms
@@ -250,3 +263,8 @@ def change_queue(state: State, job: Job, name: str) -> None:
         make_ready(state, new, job)
     if old.is_forgettable:
         delete_queue(state, old)
+
+
+def _book_whole(state: State, job: Job, sign: int) -> None:
+    state.account_of(job).grow(sign * BEYOND_SIZE_BYTES)
+    state.book(job, sign, size(job))

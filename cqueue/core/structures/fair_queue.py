@@ -15,7 +15,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.job_history import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, Usage, carried
+from cqueue.core.accounts import Account
+from cqueue.core.job_history import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, carried
 from cqueue.core.jobs import GroupKeys, Job
 from cqueue.core.settings import QueueSettings
 from cqueue.core.structures import containers
@@ -46,14 +47,14 @@ class FairQueue:
 
     def __init__(self, plain: ReadyJobs, settings: QueueSettings) -> None:
         self.plain = plain
-        self._jobs, self._usage = plain.jobs, plain.usage
-        self.keys = QueueKeys(settings, plain.usage)
+        self._jobs, self._account = plain.jobs, plain.account
+        self.keys = QueueKeys(settings, plain.account)
         self.order = Ageing(plain.jobs, settings.ageing_ms)
         self.types: dict[str, TypeQueue] = {}
         self._few: Sharded[str, Few] = Sharded()
         self._others = TypeQueue(None, self.order)
         self._ranking: Ranking[TypeQueue] = Ranking()
-        self.tags = TagIndex(plain.jobs, self.keys, self.order, plain.usage)
+        self.tags = TagIndex(plain.jobs, self.keys, self.order, plain.account)
         self._unlimited = 0
         self._ids: SortedList[int] = SortedList()
         self._size = 0
@@ -85,7 +86,7 @@ class FairQueue:
         if job.group_keys is None:
             self.plain.put_back(job)
             return
-        self._usage.bytes -= GROUP_KEYS_BYTES
+        self._account.grow(-GROUP_KEYS_BYTES)
         limiter_key = job.limiter_key
         limiter = self.keys.limiter(limiter_key) if limiter_key else None
         alike = self._queue_for(job)
@@ -108,7 +109,7 @@ class FairQueue:
         if job.group_keys is None:
             self.plain.discard(job)
             return
-        self._usage.bytes += GROUP_KEYS_BYTES
+        self._account.grow(GROUP_KEYS_BYTES)
         alike = self.types.get(job.ready_type)
         if alike is None:
             self._others.discard(job)
@@ -170,7 +171,7 @@ class FairQueue:
             self._ids.remove(job.id)
         self._size -= len(taken)
         self._unlimited -= len(taken)
-        self._usage.bytes += len(taken) * GROUP_KEYS_BYTES
+        self._account.grow(len(taken) * GROUP_KEYS_BYTES)
         return taken, room
 
     def _serve(
@@ -351,10 +352,10 @@ class TagIndex:
     searches: the cached jobs of each recent search.
     """
 
-    __slots__ = ("_by_tag", "_jobs", "_keys", "_order", "_usage", "searches")
+    __slots__ = ("_account", "_by_tag", "_jobs", "_keys", "_order", "searches")
 
-    def __init__(self, jobs: Jobs, keys: QueueKeys, order: Ageing, usage: Usage) -> None:
-        self._jobs, self._keys, self._order, self._usage = jobs, keys, order, usage
+    def __init__(self, jobs: Jobs, keys: QueueKeys, order: Ageing, account: Account) -> None:
+        self._jobs, self._keys, self._order, self._account = jobs, keys, order, account
         self._by_tag: Sharded[Tag, Few | TypeQueue] = Sharded()
         self.searches: dict[Search, TypeQueue] = {}
 
@@ -369,16 +370,16 @@ class TagIndex:
         for tag in tags_of(job):
             held = self._by_tag.add(tag, job.id)
             if held is None:
-                self._usage.bytes += TAG_KEY_BYTES
+                self._account.grow(TAG_KEY_BYTES)
             elif isinstance(held, TypeQueue):
-                self._usage.bytes -= _row_bytes(held)
+                self._account.grow(-_row_bytes(held))
                 held.add(job, *self._keys.of(job))
-                self._usage.bytes += _row_bytes(held)
+                self._account.grow(_row_bytes(held))
             else:
                 ids = (*ids_of(held), job.id)
                 self._by_tag.put(tag, few_of(ids))
                 if len(ids) > containers.FEW_MAX:
-                    self._usage.bytes += _row_bytes(self.jobs_with(tag))
+                    self._account.grow(_row_bytes(self.jobs_with(tag)))
 
     def discard(self, job: Job) -> None:
         """Remove a job, which must be present."""
@@ -388,14 +389,14 @@ class TagIndex:
         for tag in tags_of(job):
             held = self._by_tag[tag]
             if isinstance(held, TypeQueue):
-                self._usage.bytes -= _row_bytes(held)
+                self._account.grow(-_row_bytes(held))
                 left: Few | TypeQueue | None = held if held.discard(job) else None
-                self._usage.bytes += _row_bytes(held)
+                self._account.grow(_row_bytes(held))
             else:
                 left = without(held, job.id)
             if left is None:
                 self._by_tag.remove(tag)
-                self._usage.bytes -= TAG_KEY_BYTES
+                self._account.grow(-TAG_KEY_BYTES)
             elif left is not held:
                 self._by_tag.put(tag, left)
 

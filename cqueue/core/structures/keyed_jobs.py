@@ -18,7 +18,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from cqueue.core.job_history import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES, Usage
+from cqueue.core.accounts import Account
+from cqueue.core.job_history import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.jobs import GroupKeys, Job
 from cqueue.core.settings import QueueSettings
 from cqueue.core.structures.containers import Counts, Jobs, Sharded
@@ -73,7 +74,7 @@ class QueueKeys:
 
     __slots__ = (
         "_busy",
-        "_usage",
+        "_memory",
         "flows",
         "joined",
         "limiters",
@@ -84,9 +85,9 @@ class QueueKeys:
         "settings",
     )
 
-    def __init__(self, settings: QueueSettings, usage: Usage) -> None:
+    def __init__(self, settings: QueueSettings, account: Account) -> None:
         self.settings = self.limits = settings
-        self._usage = usage
+        self._memory = account
         self.now = self.joined = self.passing = 0
         self.flows: Sharded[str, Flow] = Sharded()
         self.limiters: Sharded[str, KeyLimiter] = Sharded()
@@ -116,7 +117,7 @@ class QueueKeys:
 
     def _add(self, flow: Flow) -> None:
         self.flows.put(flow.key, flow)
-        self._usage.bytes += bool(flow.key) * FAIRNESS_KEY_BYTES
+        self._memory.grow(bool(flow.key) * FAIRNESS_KEY_BYTES)
 
     def keep(self, flow: Flow) -> None:
         """Restore a fairness key at its old position, as its only ready job was taken out and will return."""
@@ -126,7 +127,7 @@ class QueueKeys:
     def remove(self, flow: Flow) -> None:
         """Remove a key that has no ready jobs left."""
         self.flows.remove(flow.key)
-        self._usage.bytes -= bool(flow.key) * FAIRNESS_KEY_BYTES
+        self._memory.grow(-bool(flow.key) * FAIRNESS_KEY_BYTES)
 
     def limiter(self, key: str) -> KeyLimiter:
         """The limiter of a limit key, created if necessary."""
@@ -164,7 +165,7 @@ class QueueKeys:
 
     def _account(self, limiter: KeyLimiter, sign: int) -> None:
         """Add the memory of a limiter and the jobs that it lets through to the totals, or subtract them (sign -1)."""
-        self._usage.bytes += sign * limiter.has_jobs * LIMIT_KEY_BYTES
+        self._memory.grow(sign * limiter.has_jobs * LIMIT_KEY_BYTES)
         for kind, jobs in limiter.ready.items():
             if passing := sign * min(jobs, limiter.room):
                 self.passing += passing

@@ -16,7 +16,8 @@ from typing import Final, Generic, Protocol, TypeVar
 from msgspec import Struct
 
 from cqueue.core import limits
-from cqueue.core.job_history import TAG_KEY_BYTES, Usage
+from cqueue.core.accounts import Account
+from cqueue.core.job_history import TAG_KEY_BYTES
 from cqueue.core.jobs import Job
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
@@ -37,11 +38,11 @@ class ReadyJobs:
         searches: the cached jobs of each recent search.
     """
 
-    __slots__ = ("_few", "_others", "_ranking", "_size", "jobs", "searches", "tags", "types", "usage")
+    __slots__ = ("_few", "_others", "_ranking", "_size", "account", "jobs", "searches", "tags", "types")
 
-    def __init__(self, jobs: Jobs, usage: Usage) -> None:
+    def __init__(self, jobs: Jobs, account: Account) -> None:
         self.jobs = jobs
-        self.usage = usage
+        self.account = account
         self.types: dict[str, Lines] = {}
         self._few: Sharded[str, Few] = Sharded()
         self._others = Lines()
@@ -100,7 +101,7 @@ class ReadyJobs:
         for tag in tags_of(job):
             held = self.tags.add(tag, job.id)
             if held is None:
-                self.usage.bytes += TAG_KEY_BYTES
+                self.account.grow(TAG_KEY_BYTES)
                 continue
             if isinstance(held, Lines):
                 held.put_back(job.priority, job.id)
@@ -119,7 +120,7 @@ class ReadyJobs:
         for tag in tags_of(like):
             held = self.tags.get(tag)
             if held is None:
-                self.usage.bytes += TAG_KEY_BYTES
+                self.account.grow(TAG_KEY_BYTES)
             if not isinstance(held, Lines):
                 ids = (*ids_of(held), *job_ids)
                 if len(ids) <= containers.FEW_MAX:
@@ -146,7 +147,7 @@ class ReadyJobs:
                 left = without(held, job.id)
             if left is None:
                 self.tags.remove(tag)
-                self.usage.bytes -= TAG_KEY_BYTES
+                self.account.grow(-TAG_KEY_BYTES)
             elif left is not held:
                 self.tags.put(tag, left)
 

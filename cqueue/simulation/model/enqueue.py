@@ -7,11 +7,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.jobs import NEVER, TEXTS, Options, Origin, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
-from cqueue.simulation.model import children, own_values, steps
+from cqueue.simulation.model import children, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -24,7 +24,7 @@ from cqueue.simulation.model.jobs import (
     has_steps,
     is_backing_off,
     is_within,
-    needed_bytes,
+    own_bytes,
     parents_of,
 )
 from cqueue.simulation.model.state import State
@@ -46,6 +46,7 @@ def enqueue(
     origin: Origin | None = None,
     *,
     ignores_depth: bool = False,
+    percent: int = 100,
 ) -> Record:
     """Add the jobs whose unique key is free. The key of `replaced`, a job about to be replaced, counts as free."""
     ids: list[int] = []
@@ -71,7 +72,7 @@ def enqueue(
     if code:
         return {"code": code}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
-    if stored and not make_room(state, stored, CHILD_BYTES * len(stored) if origin else 0):
+    if stored and not room.admits(state, stored, CHILD_BYTES if origin else 0, percent):
         return {"code": "queue_full"}
     parents = [find_parents(state, new, ids[:position], reach) for position, new in added.items()]
     if None in parents:
@@ -85,6 +86,7 @@ def enqueue(
             statuses = {parent_id: state.outcome(parent_id) for parent_id in parents_of(job)}
             update_child(state, job, {parent_id: each for parent_id, each in statuses.items() if each in FINISHED})
     replaced_now = [position for position in duplicates if debounce(state, news[position], state.find(ids[position]))]
+    room.trim(state, [new.queue for new in stored], percent)
     return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now}
 
 
@@ -290,19 +292,27 @@ def update(state: State, job: Record, changes: Changes, which_wait: str | None =
         return "attempts_used"
     if code := why_unchangeable(state, job, changes):
         return code
+    grows = may_grow(job, changes)
     change(state, job, changes, which_wait)
+    if grows:
+        room.trim(state, [job["queue"]])
     return None
+
+
+def may_grow(job: Record, changes: Changes) -> bool:
+    """Whether a change may need more memory."""
+    return len(changes.payload or b"") > len(job["payload"]) or bool(changes.tags or changes.expires_in_ms)
 
 
 def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
     """The error code if `from_step` is unknown, or if the job grows and no memory can be freed; otherwise None."""
     if not steps.has_step(job, changes.from_step):
         return "step_not_found"
-    if len(changes.payload or b"") <= len(job["payload"]) and not changes.tags and not changes.expires_in_ms:
+    if not may_grow(job, changes):
         return None
     options = Options(tags=changes.tags, expires_in_ms=changes.expires_in_ms or 0)
-    new = NewJob(job["type"], changes.payload or b"", job["queue"], options)
-    return None if make_room(state, [new]) else "queue_full"
+    new = NewJob(job["type"], changes.payload or b"", changes.queue or job["queue"], options)
+    return None if room.admits(state, [new]) else "queue_full"
 
 
 def is_outdated(state: State, job: Record) -> bool:
@@ -318,6 +328,9 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
         return code
+    if state.full_quota([(queue, own_bytes(job))], source=job["queue"]):
+        return "queue_full"
+    grows = may_grow(job, changes)
     if job["unique"] and state.key_holder(queue, job["unique"].key) not in {None, job["id"]}:
         return "unique_key_taken"
     if queue == job["dead_letter_source"] and is_outdated(state, job):
@@ -337,6 +350,8 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
     state.join_order(job)
     if job["status"] == "BLOCKED":
         go_on(state, job)
+    room.trim_quotas(state, [queue])
+    room.trim(state, [queue] if grows else [])
     return None
 
 
@@ -418,25 +433,3 @@ def are_too_many(state: State, names: set[str], reach: Reach | None) -> bool:
     is_greedy = reach is not None and sum(is_within(name, reach) for name in after) > limits.QUEUES_MAX // limits.SHARE
     reserve = limits.QUEUES_MAX // limits.RESERVE if is_greedy and after > before and state.rules >= V0_4 else 0
     return len(after) > limits.QUEUES_MAX - reserve
-
-
-def make_room(state: State, news: list[NewJob], added_bytes: int = 0, *, only_concluded: bool = False) -> bool:
-    """Delete finished jobs until the new jobs and `added_bytes` fit in memory; return whether they fit.
-
-    Jobs are deleted in batches: the least important status first, from the queue that has the most such jobs.
-    """
-    if state.bytes_max >= limits.BYTES_MAX_DEFAULT:
-        return True  # No run comes near that limit, and adding up the memory of all jobs takes long.
-    added_bytes += sum(limits.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news)
-    batch: list[Record] = []
-    deleted = 0
-    while state.taken_bytes() + added_bytes > state.bytes_max:
-        if not batch:
-            lists = state.lists_for_room()
-            allowed = [name for name in lists if name[0] == 0 or not only_concluded]
-            if not allowed or deleted >= limits.ROOM_JOBS_MAX:
-                return False
-            batch = lists[max(allowed, key=lambda name: (-name[0], len(lists[name]), name[1]))][: limits.SWEEP_JOBS_MAX]
-        state.delete(batch.pop(0))
-        deleted += 1
-    return True

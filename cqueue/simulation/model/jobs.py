@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import job_history, limits
+from cqueue.core.accounts import CHANGE_BYTES
 from cqueue.core.jobs import FAILURES, TEXTS, Attribute, GroupKeys, LogLine, Options, Unique
 from cqueue.core.operations import NewJob, Reach
 from cqueue.core.structures import containers
@@ -201,7 +202,7 @@ def job_bytes(job: Record) -> int:
     """The memory counted for a job, without the index entries that it shares with other jobs."""
     changes = job["kept"]
     texts = [job["result"], job["note"], *(change["error"] for change in changes)]
-    size: int = fixed_bytes(job) + len(changes) * job_history.CHANGE_BYTES + sum(len(text) for text in texts if text)
+    size: int = fixed_bytes(job) + len(changes) * CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_history.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_history.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
     size += job_history.CHILD_BYTES if job["origin"] else 0
@@ -209,6 +210,12 @@ def job_bytes(job: Record) -> int:
         size += len(stored.fairness + stored.limit + stored.shared)
         size += 0 if job["status"] == "QUEUED" else job_history.GROUP_KEYS_BYTES
     return size
+
+
+def own_bytes(job: Record) -> int:
+    """The memory of a job that is in no index, which deleting it frees."""
+    wide = sum(wide_bytes(line.text) for line in log_lines(job))
+    return job_bytes({**job, "status": "DEAD"}) + wide + CHANGE_BYTES * bool(job["kept"])
 
 
 def stored_keys(job: Record) -> GroupKeys | None:

@@ -28,10 +28,10 @@ from cqueue.core.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.simulation.model import queue_settings, rate_limits, settle, timers
+from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.dequeue import dequeue
-from cqueue.simulation.model.enqueue import enqueue, make_room
+from cqueue.simulation.model.enqueue import enqueue
 from cqueue.simulation.model.jobs import CHANGEABLE, Record, is_within, show_job
 from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
@@ -89,7 +89,7 @@ class Model(State):
         self.examined = self.notified = 0
         self.deleted = []
         if self.rules >= V0_6:
-            make_room(self, [], only_concluded=True)
+            room.trim_results(self)
         process_due(self)
         is_new = session == 0 or self.is_new(session, number, done_below)
         responses = [self.perform(operation) for operation in operations] if is_new else None
@@ -280,6 +280,8 @@ OPERATIONS: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     DropLimit: rate_limits.drop_limit,
     NotePush: queue_settings.note_push,
     SetBounds: queue_settings.set_bounds,
+    ops.SetQuota: room.set_quota,
+    ops.DropQuota: room.drop_quota,
     ops.Outage: lambda _state, _outage, _reach: {},
     ops.SetSchedule: timers.set_schedule,
     ops.ChangeSchedule: timers.change_schedule,

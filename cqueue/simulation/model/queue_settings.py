@@ -6,8 +6,8 @@ from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
 from cqueue.core.settings import PushNote
-from cqueue.simulation.model import jobs, own_values, rate_limits
-from cqueue.simulation.model.enqueue import are_too_many, make_room
+from cqueue.simulation.model import jobs, own_values, rate_limits, room
+from cqueue.simulation.model.enqueue import are_too_many
 from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record
 from cqueue.simulation.model.responses import label_chars, show_queue
 from cqueue.simulation.model.settle import purge
@@ -25,7 +25,10 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     if len(labels) > limits.LABELS_MAX or label_chars(labels) > limits.LABELS_CHARS_MAX:
         return {"code": "invalid_field"}
     grown_bytes = jobs.label_bytes(labels) - jobs.label_bytes(state.settings(operation.queue)["labels"])
-    if grown_bytes > 0 and state.rules >= V0_4 and not make_room(state, [], grown_bytes):
+    if grown_bytes > 0 and (
+        state.full_quota([(operation.queue, grown_bytes)])
+        or (state.rules >= V0_4 and not room.make_room(state, grown_bytes))
+    ):
         return {"code": "queue_full"}
     queue = state.queue(operation.queue)
     before = dict(queue)

@@ -322,6 +322,7 @@ def show_queue(state: State, name: str) -> Record:
         "oldest_ms": min((job["created_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
         "ready_ms": min((job["ready_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
         "expired_ms": queue["expired_ms"],
+        "bytes": state.part(name.__eq__).taken_bytes(is_complete=True) if state.has_queue(name) else 0,
         "now_ms": state.now_ms,
     }
 

@@ -9,17 +9,19 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import tail
+from cqueue.core.job_history import STEP_BYTES, tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
     AnswerStep,
     Cancel,
     Changes,
     Conclude,
+    Conclusion,
     EndLease,
     Enqueue,
     Extend,
     Fail,
+    FailedAttempt,
     Held,
     NewWait,
     PerJob,
@@ -34,9 +36,9 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
-from cqueue.simulation.model import children, jobs, own_values, rate_limits, steps
+from cqueue.simulation.model import children, jobs, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, make_room, update
+from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 
@@ -105,12 +107,43 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         code = check_lease(state, job, item.lease_token, is_done=is_done, may_conclude=may_conclude)
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
         code = "asleep"
-    if code is None and isinstance(operation, Spawn):
-        return spawn(state, job, item, reach)
-    if code is None and not is_done:
+    return {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)
+
+
+def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
+    """Apply an operation that the caller may apply to the job, unless its data exceeds the margin of a quota."""
+    needs, code = [] if is_done else needs_of(job, item), None
+    if full := state.full_quota(needs, limits.QUOTA_MARGIN_PERCENT):
+        why = f"its result, steps or next jobs do not fit: {full}, and so is its margin"
+        if job["status"] == "IN_PROGRESS":
+            fail(state, job, FailedAttempt(job["id"], error=why, retryable=False))
+        return {"code": "lease_lost"}
+    if isinstance(operation, Spawn):
+        outcome = spawn(state, job, item, reach)
+        room.trim_quotas(state, [] if "code" in outcome else dict(needs), limits.QUOTA_MARGIN_PERCENT)
+        return outcome
+    if not is_done:
         code = OPERATIONS[type(operation)](state, job, item)
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
+    room.trim_quotas(state, [] if code else dict(needs), limits.QUOTA_MARGIN_PERCENT)
     return {"code": code} if code else done(job["status"], is_cancelling=is_cancelling)
+
+
+def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
+    """The memory for the result, steps, waits and next jobs in a report, as (queue, bytes)."""
+    needs, sizes = [], []
+    if isinstance(item, Spawning) and not item.step:
+        needs, item = [(new.queue, jobs.needed_bytes(new)) for new in item.jobs], item.conclusion or item.held
+    if isinstance(item, Conclusion) and item.result and len(item.result) > limits.SMALL_RESULT_BYTES_MAX:
+        sizes = [len(item.result)]
+    if isinstance(item, Report):
+        stored = [(name, step.value) for name, step in job["steps"]]
+        sent = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
+        sizes = [STEP_BYTES + len(value) for name, value in sent if value and (name, value) not in stored]
+    if isinstance(item, Held):
+        running = [wait.names for wait in job["waits"]]
+        sizes = [STEP_BYTES * len(wait.names) for wait in waits_of(item) if wait.names not in running]
+    return needs + [(job["queue"], size) for size in sizes]
 
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:
@@ -184,7 +217,13 @@ def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
     if item.error and state.rules >= V0_3:
         shorten_errors(job)
-    if item.error and state.rules >= V0_6 and not make_room(state, [], len(item.error), only_concluded=True):
+    room.trim_quotas(state, [job["queue"]], limits.QUOTA_MARGIN_PERCENT, is_forced=True)
+    if item.error and state.full_quota([(job["queue"], len(item.error))], limits.QUOTA_MARGIN_PERCENT):
+        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
+    if item.retryable and (full := state.full_quota([(job["queue"], 0)], limits.QUOTA_MARGIN_PERCENT)):
+        lines = [item.error, f"it is not retried: {full}, and so is its margin"]
+        item = replace(item, retryable=False, error="\n".join(filter(None, lines)))
+    if item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True):
         item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     wait_ms = item.retry_in_ms
     if wait_ms is None:
@@ -279,7 +318,14 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
     if has_no_room(job, item, []):
         return {"code": "steps_full"}
     passes_key_on = item.conclusion and not (job["unique"] and job["unique"].scope == "window")
-    return enqueue(state, Enqueue(item.jobs), reach, job if passes_key_on else None, ignores_depth=bool(job["origin"]))
+    return enqueue(
+        state,
+        Enqueue(item.jobs),
+        reach,
+        job if passes_key_on else None,
+        ignores_depth=bool(job["origin"]),
+        percent=limits.QUOTA_MARGIN_PERCENT,
+    )
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
@@ -296,7 +342,8 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
         return {"code": "invalid_field"}
     if end > limits.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
         return {"code": "steps_full"}
-    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]))
+    percent = limits.QUOTA_PARENTS_PERCENT if state.now_ms - job["created_ms"] >= limits.PARENT_WAIT_MS else 100
+    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), percent=percent)
     if "ids" in added:
         step = Step(children.value_of(ids), state.now_ms, job["attempt"], "children")
         steps.put_in_place(job, item.step, item.step, step)
@@ -371,17 +418,20 @@ def progress(state: State, job: Record, item: Any) -> str | None:
     if code := store_steps(state, job, item):
         return code
     job["percent"] = job["percent"] if item.percent is None else item.percent
-    job["note"] = job["note"] if item.note is None else item.note
+    if item.note is not None and not state.full_quota([(job["queue"], len(item.note))]):
+        job["note"] = item.note
     job["progress_ms"] = state.now_ms
     if item.log:
         log = job["log"] or JobLog()
-        if state.rules >= V0_4 and not make_room(state, [], jobs.log_bytes(item.log)):
+        size = jobs.log_bytes(item.log)
+        if state.full_quota([(job["queue"], size)]) or (state.rules >= V0_4 and not room.make_room(state, size)):
             job["log"] = JobLog(log.lines, log.forgotten + len(item.log))
             item = replace(item, log=())
     if item.log:
         lines = [*log.lines, *(LogLine(state.now_ms, job["attempt"], text) for text in item.log)]
         dropped = max(len(lines) - limits.LOG_LINES_MAX, 0)
         job["log"] = JobLog(tuple(lines[dropped:]), log.forgotten + dropped)
+        room.trim_quotas(state, [job["queue"]])
     return None
 
 
@@ -405,7 +455,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
     if added and steps.are_too_many([step.value for _, step in trial["steps"]]):
         return "steps_full"
     if added:
-        make_room(state, [], sum(len(step.value) for step in added))
+        room.make_room(state, sum(len(step.value) for step in added))
     job["steps"] = trial["steps"]
     if state.rules >= V0_6 and any(not step.is_error for step in added):
         job["uncounted_attempts"] = job["attempt"] - 1
@@ -451,7 +501,10 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
         return "step_exists"
     if steps.are_too_many([*(step.value for known, step in job["steps"] if known != name), operation.value]):
         return "steps_full"
-    if not make_room(state, [], len(operation.value), only_concluded=job["status"] in FINISHED) and not awaited:
+    percent = limits.QUOTA_MARGIN_PERCENT if awaited else 100
+    if state.full_quota([(job["queue"], STEP_BYTES + len(operation.value))], percent) or not (
+        room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED) or awaited
+    ):
         return "queue_full"
     may_go_on = bool(awaited) or steps.step_of(job, name) is not None
     enter_again(state, job)
@@ -461,6 +514,8 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
         job["waits_for"] = ""
         if job["status"] in WAITING:
             change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")
+    if job["status"] not in FINISHED:
+        room.trim_quotas(state, [job["queue"]], limits.QUOTA_MARGIN_PERCENT)
     return None
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import asdict
 
 from cqueue.core import limits
+from cqueue.core.accounts import CHANGE_BYTES
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
-from cqueue.core.job_history import CHANGE_BYTES, ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
+from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.settings import QueueSettings
 from cqueue.simulation.model import children, jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
@@ -22,6 +24,7 @@ from cqueue.simulation.model.jobs import (
     fairness_key,
     has_steps,
     is_error,
+    is_within,
     limit_key,
     parents_of,
 )
@@ -45,6 +48,7 @@ class State:
     examined, notified: how many dependent jobs the last entry examined and notified.
     planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
     outages: (end, length) of each time in which the cluster served no requests, in ms.
+    quotas: {pattern: the most bytes of the queues that match it}.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
     """
@@ -67,6 +71,7 @@ class State:
         self.jobs_max = limits.JOBS_MAX_DEFAULT
         self.bytes_max = limits.BYTES_MAX_DEFAULT
         self.memory_bytes = 0
+        self.quotas: dict[str, int] = {}
         self.outages: list[tuple[int, int]] = []
 
     # -- jobs ----------------------------------------------------------------------------------
@@ -143,21 +148,56 @@ class State:
         """The most timed changes of one kind, such as expired leases, that one log entry processes."""
         return min(limits.SWEEP_JOBS_MAX, limits.DUE_JOBS_MAX) if self.rules >= V0_4 else limits.SWEEP_JOBS_MAX
 
-    def taken_bytes(self) -> int:
-        """The memory that all jobs use."""
-        if self.rules < V0_3:
+    def taken_bytes(self, *, is_complete: bool = False) -> int:
+        """The memory that all jobs use; unless `is_complete`, only the parts that the feature level counts."""
+        if self.rules < V0_3 and not is_complete:
             return sum(limits.JOB_BYTES + jobs.content_bytes(job) for job in self.jobs)
         shared_bytes = jobs.shared_bytes(self.jobs_of(None, "QUEUED"), self.jobs_of(None, "IN_PROGRESS"))
         order_keys = {(job["queue"], job["order"]) for job in self.ordered_jobs()}
         shared_bytes += len(order_keys.union(self.ended_orders)) * ORDER_KEY_BYTES
-        if self.rules >= V0_4:
+        if self.rules >= V0_4 or is_complete:
             shared_bytes += sum(jobs.label_bytes(queue["labels"]) for queue in self.queues)
             shared_bytes += sum(jobs.wide_bytes(line.text) for job in self.jobs for line in jobs.log_lines(job))
-        if self.rules >= V0_5:
+        if self.rules >= V0_5 or is_complete:
             shared_bytes += CHANGE_BYTES * len([job for job in self.jobs if job["kept"]])
+        if self.rules >= V0_5:
             waiting = [job for job in self.jobs_of(None, "QUEUED") if self.expiry_applies_to(job)]
             shared_bytes += TIME_BYTES * len([job for job in waiting if self.settings(job["queue"])["expires_in_ms"]])
         return sum(map(jobs.job_bytes, self.jobs)) + len(self.unique_keys) * UNIQUE_KEY_BYTES + shared_bytes
+
+    def part(self, is_wanted: Callable[[str], bool]) -> State:
+        """A view of the state with only some queues, to add up their memory."""
+        part = State()
+        part.rules = self.rules
+        part.jobs = [job for job in self.jobs if is_wanted(job["queue"])]
+        part.queues = [queue for queue in self.queues if is_wanted(queue["name"])]
+        part.unique_keys = [key for key in self.unique_keys if is_wanted(key["queue"])]
+        part.ended_orders = [order for order in self.ended_orders if is_wanted(order[0])]
+        return part
+
+    def quota_bytes(self, pattern: str) -> int:
+        """The memory of the queues that match a pattern, and of their schedules."""
+        news = [each["settings"].job for each in self.schedules if is_within(each["settings"].job.queue, (pattern,))]
+        return self.part(lambda name: is_within(name, (pattern,))).taken_bytes() + sum(map(jobs.needed_bytes, news))
+
+    def deletable_bytes(self, pattern: str = "*", *, only_concluded: bool = False) -> int:
+        """The memory that deleting finished jobs can free in the queues that match a pattern."""
+        lists = [(rank, each) for (rank, name), each in self.lists_for_room().items() if is_within(name, (pattern,))]
+        return sum(jobs.own_bytes(job) for rank, each in lists for job in each if not rank or not only_concluded)
+
+    def quotas_of(self, queue: str) -> list[str]:
+        """The patterns of the quotas that cover a queue."""
+        return [pattern for pattern in sorted(self.quotas) if is_within(queue, (pattern,))]
+
+    def full_quota(self, needs: list[tuple[str, int]], percent: int = 100, source: str | None = None) -> str | None:
+        """Names the first quota that lacks room for `needs`, (queue, bytes), unless it covers the queue `source`."""
+        for pattern in [pattern for queue, _ in needs for pattern in self.quotas_of(queue)]:
+            kept_bytes = self.quota_bytes(pattern) - self.deletable_bytes(pattern)
+            added_bytes = sum(size for queue, size in needs if is_within(queue, (pattern,)))
+            is_counted = source is not None and is_within(source, (pattern,))
+            if not is_counted and kept_bytes + added_bytes > self.quotas[pattern] * percent // 100:
+                return f"the quota {pattern!r} of {self.quotas[pattern]} bytes is used up"
+        return None
 
     # -- transitions of a job ------------------------------------------------------------------
 
@@ -271,6 +311,9 @@ class State:
         source = job["queue"]
         target = self.settings(source)["dead_letter_queue"]
         has_room = self.has_queue(target) or len(self.queues) < limits.QUEUES_MAX
+        has_room = has_room and not self.full_quota(
+            [(target, jobs.own_bytes(job))], limits.QUOTA_MARGIN_PERCENT, source
+        )
         if target in {"", source} or not has_room or (self.rules >= V0_5 and source in self.way_of_dead(target)):
             self.finish(job, event, "DEAD", error)
             return

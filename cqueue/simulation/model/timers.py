@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
 from cqueue.simulation.model import own_values, rate_limits
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
-from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within
+from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within, needed_bytes
 from cqueue.simulation.model.settle import settle
 from cqueue.simulation.model.state import State
 
@@ -124,14 +124,20 @@ def show_schedule(state: State, name: str, reach: Reach | None = None) -> Record
 def set_schedule(state: State, operation: SetSchedule, _reach: Reach | None) -> Record:
     """Create or replace a schedule. A changed timing rule discards the run times that were already planned."""
     name, known = operation.name, find_schedule(state, operation.name)
+    most, new = limits.SCHEDULES_MAX, operation.settings.job
+    own = [each for each in state.schedules if find_schedule(state, each["name"], operation.reach)]
+    is_greedy = operation.reach is not None and len(own) >= most // limits.SHARE and state.rules >= V0_7
+    if known is None and len(state.schedules) >= most - is_greedy * (most // limits.RESERVE):
+        return {"code": "too_many_schedules"}
+    if known is not None and known not in own:
+        return {"code": "insufficient_scope"}
+    freed_bytes = needed_bytes(known["settings"].job) if known and known["settings"].job.queue == new.queue else 0
+    if needed_bytes(new) > freed_bytes and state.full_quota([(new.queue, needed_bytes(new) - freed_bytes)]):
+        return {"code": "queue_full"}
     if known is None:
-        if len(state.schedules) == limits.SCHEDULES_MAX:
-            return {"code": "too_many_schedules"}
         known = {"name": name, "settings": None, "paused": False, "came_up_ms": 0, "missed": 0}
         known.update(last_id=0, last_ms=0, skipped_ms=0, skipped="")
         state.schedules.append(known)
-    elif find_schedule(state, name, operation.reach) is None:
-        return {"code": "insufficient_scope"}
     if known["settings"] is None or known["settings"].rule != operation.settings.rule:
         known.update(NO_SLOTS, planned_ms=state.now_ms)
     known.update(settings=operation.settings, changed_index=state.index)

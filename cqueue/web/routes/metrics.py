@@ -23,7 +23,8 @@ import cqueue
 from cqueue import metrics
 from cqueue.config import Settings
 from cqueue.core.operations import Reach, reaches
-from cqueue.core.results import QueueState
+from cqueue.core.queries import ListQuotas
+from cqueue.core.results import QueueState, QuotaState
 from cqueue.ipc import STATUS, TALLY, NodeStatus, decode_status
 from cqueue.metrics import METRICS, OTHER, Histogram, Metric, Series, Tally
 from cqueue.web.auth.authenticator import Access
@@ -33,6 +34,7 @@ from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.routes.route_spec import REPLICA, Application, ResponseSpec, node_spec, route
 from cqueue.web.schemas import queues
+from cqueue.web.schemas.quotas import decode_quotas
 
 Values = tuple[str, ...]
 """The label values of a sample, in the order of its metric's labels."""
@@ -76,8 +78,10 @@ def add_routes(app: Application, replica: ReplicaClient, settings: Settings, acc
         replica.counts.report()
         tally, status = metrics.decode(replica.ask(TALLY)[0]), decode_status(replica.ask(STATUS)[0])
         states = [] if status.leader is None else _queues(replica, environ, settings.metrics_labels_max)
+        quotas = [] if status.leader is None else replica.query(environ, decode_quotas, ListQuotas(), STALE)[0].quotas
         simple = chain(
             _of_queues(states),
+            _of_quotas(quotas),
             _of_node(status),
             _of_disk(settings.data_dir),
             _of_credentials(settings, access, tls),
@@ -128,6 +132,7 @@ def _together(one: QueueState, other: QueueState) -> QueueState:
         push=other.push if _is_failing(other) else one.push,
         ready_ms=min(one.ready_ms or other.ready_ms, other.ready_ms or one.ready_ms),
         now_ms=max(one.now_ms, other.now_ms),
+        bytes=one.bytes + other.bytes,
     )
 
 
@@ -137,10 +142,16 @@ def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
         yield name, [((each.queue,), sum([each.totals.get(event, 0) for event in events])) for each in states]
     ages_s = (((each.queue,), (each.now_ms - each.ready_ms) / 1000 if each.ready_ms else 0) for each in states)
     yield "cqueue_queue_oldest_job_age_seconds", ages_s
+    yield "cqueue_queue_bytes", (((each.queue,), each.bytes) for each in states)
     limited = [each for each in states if each.settings.max_depth and each.queue != OTHER]
     yield "cqueue_queue_depth_allowed", [((each.queue,), each.settings.max_depth) for each in limited]
     yield "cqueue_queue_paused", (((each.queue,), int(each.settings.paused)) for each in states)
     yield "cqueue_queue_push_failing", (((each.queue,), int(_is_failing(each))) for each in states)
+
+
+def _of_quotas(quotas: list[QuotaState]) -> Iterator[Simple]:
+    yield "cqueue_quota_used_bytes", [((each.pattern,), each.bytes - each.deletable_bytes) for each in quotas]
+    yield "cqueue_quota_allowed_bytes", [((each.pattern,), each.max_bytes) for each in quotas]
 
 
 def _is_failing(state: QueueState) -> bool:

@@ -38,7 +38,7 @@ _READERS: Final = VIEWERS | SCHEDULERS
 
 SET: Final = change_spec(
     replace(_SCHEDULE, links=_TO_SCHEDULE),
-    *("too_many_schedules", "not_found", "disk_full"),
+    *("too_many_schedules", "not_found", "queue_full", "disk_full"),
     bodies=(schedules.Body,),
     body_required=True,
     roles=SCHEDULERS,

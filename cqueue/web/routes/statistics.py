@@ -18,8 +18,8 @@ from cqueue.core import limits
 from cqueue.core.figures import Report
 from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, EXPIRED, FINISHED, QUEUED, STATUSES, WAITING, Job
 from cqueue.core.operations import Reach, reaches
-from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs
-from cqueue.core.results import QueueState
+from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs, ListQuotas
+from cqueue.core.results import QueueState, Quotas
 from cqueue.error_lines import failure_id, last_line
 from cqueue.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits
 from cqueue.web.auth.principal import Principal, principal_of
@@ -34,6 +34,7 @@ from cqueue.web.routes.route_spec import Application, ResponseSpec, read_spec, r
 from cqueue.web.schemas import parameters, statistics
 from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if
 from cqueue.web.schemas.parameters import FailuresParameters, HistoryParameters, QueryParameters
+from cqueue.web.schemas.quotas import decode_quotas
 
 READ_S_MAX: Final = 0.5
 """The time limit for reading failed jobs in one request, in seconds. The newest jobs are read first."""
@@ -47,6 +48,10 @@ CALLERS_MAX: Final = 100
 QUEUES_COMPARED_MAX: Final = 10
 """For at most this many queues, concluded jobs are read too, to find what sets the failed jobs apart."""
 COMPARED_JOBS: Final = 100
+
+
+LARGEST_SHOWN: Final = 3
+"""How many queues the status names for a limit on memory."""
 
 
 def add_routes(app: Application, replica: ReplicaClient) -> None:
@@ -69,7 +74,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
             tuple([_failing_answer(each, found) for each in failing]),
             tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
             len(states),
-            _near_limits(node.capacity),
+            _near_limits(node.capacity, replica.query(environ, decode_quotas, ListQuotas(), STALE)[0], states),
             _refused(node, principal_of(environ)),
             dead_letters=sum([job.is_dead_letter for job in found.jobs]),
             is_partial=not found.is_all,
@@ -147,11 +152,24 @@ def _refused(node: NodeStatus, caller: Principal) -> str | None:
     return next((code for queue, code in reversed(node.refused_by_queue.items()) if caller.has_queue(queue)), None)
 
 
-def _near_limits(capacity: dict[str, tuple[int, int]]) -> tuple[NearLimit, ...]:
+def _near_limits(
+    capacity: dict[str, tuple[int, int]], quotas: Quotas, states: list[QueueState]
+) -> tuple[NearLimit, ...]:
     """Return the limits that are reached or near, the fullest first. `capacity` is {limit: (used, allowed)}."""
     every = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items()]
-    near = [each for each in every if each.used >= statistics.NEAR * each.allowed]
+    every += [
+        NearLimit("quota", each.bytes - each.deletable_bytes, each.max_bytes, pattern=each.pattern)
+        for each in quotas.quotas
+    ]
+    near = [_with_largest(each, states) for each in every if each.used >= statistics.NEAR * each.allowed]
     return tuple(sorted(near, key=lambda each: each.allowed / (each.used or 1)))
+
+
+def _with_largest(near: NearLimit, states: list[QueueState]) -> NearLimit:
+    """Add to a limit on memory which of the caller's queues, `states`, take the most of it."""
+    taken = Counter({each.queue: each.bytes for each in states if reaches((near.pattern or "*",), each.queue)})
+    largest = dict((+taken).most_common(LARGEST_SHOWN)) if near.limit in {"bytes", "memory", "quota"} else None
+    return statistics.NearLimitAnswer(near.limit, near.used, near.allowed, None, near.pattern, largest or None)
 
 
 def _type(name: str | UnsetType) -> str | None:

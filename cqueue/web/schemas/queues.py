@@ -309,6 +309,7 @@ def _queue_answer(state: QueueState) -> models.Queue:
         time_if(state.oldest_ms),
         shown_seconds(state.now_ms - state.ready_ms) if state.ready_ms else None,
         None if note is None else PushAnswer(note.state, time_if(note.until_ms), note.error, time_if(note.error_ms)),
+        state.bytes,
     )
 
 

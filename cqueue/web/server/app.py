@@ -11,7 +11,18 @@ from cqueue.web.clusters.router import Router
 from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.replica.link import ReplicaLink
-from cqueue.web.routes import callers, cluster, events, job_queries, jobs, metrics, queues, schedules, statistics
+from cqueue.web.routes import (
+    callers,
+    cluster,
+    events,
+    job_queries,
+    jobs,
+    metrics,
+    queues,
+    quotas,
+    schedules,
+    statistics,
+)
 from cqueue.web.routes.route_spec import Application
 from cqueue.web.server import openapi
 from cqueue.web.server.front import Front
@@ -36,6 +47,7 @@ def create_app(
     queues.add_routes(app, replica, PushHosts(settings.push_hosts))
     schedules.add_routes(app, replica)
     queues.add_limit_routes(app, replica)
+    quotas.add_routes(app, replica)
     statistics.add_routes(app, replica)
     cluster.add_routes(app, replica, spool_dir=settings.data_dir or None)
     events.add_routes(app, replica, access)

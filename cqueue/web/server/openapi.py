@@ -48,7 +48,7 @@ _VARIABLES: Final[dict[str, Any]] = {
     "file": UiFile,
 }
 """The types of path variables, keyed by the variable's name, or by the whole path where the name is ambiguous."""
-_TAGS: Final = ("jobs", "queues", "limits", "schedules", "events", "stream", "cluster", "sqs")
+_TAGS: Final = ("jobs", "queues", "limits", "quotas", "schedules", "events", "stream", "cluster", "sqs")
 _HEADERS: Final[dict[str, Any]] = {
     route_spec.INDEX: Index,
     route_spec.LOCATION: fields.JobPath,

@@ -909,7 +909,12 @@ export interface MemberDigest {
   digest: string;
 }
 
-/** A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused. */
+/**
+ * A capacity limit of the cluster or node that is at least 80 % used. At 100 %, requests are refused.
+ *
+ * pattern: for the limit `quota`, which quota it is.
+ * largest: for limits on memory, the bytes of the queues that take the most.
+ */
 export interface NearLimitAnswer {
   /** which limit; docs/operations.md lists them */
   limit: string;
@@ -919,6 +924,10 @@ export interface NearLimitAnswer {
   allowed: number;
   /** the name of a cluster, if there are several */
   cluster?: string;
+  /** matches names of queues; `*` stands for any characters */
+  pattern?: string;
+  /** bytes by queue */
+  largest?: Record<string, number>;
 }
 
 /**
@@ -1116,6 +1125,7 @@ export interface PushAnswer {
  * oldest_created_at: when the oldest QUEUED job was created.
  * oldest_age_seconds: how long the longest-waiting job has been QUEUED.
  * push: the state of the URL that the queue pushes its jobs to.
+ * bytes: the memory that the queue's jobs take.
  */
 export interface QueueAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
@@ -1133,6 +1143,8 @@ export interface QueueAnswer {
   /** seconds */
   oldest_age_seconds?: number;
   push?: PushAnswer;
+  /** how many */
+  bytes?: number;
 }
 
 /** Settings to change; omitted ones keep their value. */
@@ -1196,6 +1208,36 @@ export interface QueueBody {
 export interface QueuesAnswer {
   queues: QueueAnswer[];
   next: string | null;
+}
+
+/**
+ * A limit for the memory of all queues that match `pattern`.
+ *
+ * bytes: what these queues and their schedules take.
+ * deletable_bytes: how much of that is in finished jobs, which are deleted when room is needed.
+ * warnings: after a change, what the admin should know about its effect.
+ */
+export interface QuotaAnswer {
+  /** matches names of queues; `*` stands for any characters */
+  pattern: string;
+  /** how many */
+  max_bytes: number;
+  /** how many */
+  bytes: number;
+  /** how many */
+  deletable_bytes: number;
+  warnings?: string[];
+}
+
+/** The size of a quota. */
+export interface QuotaBody {
+  /** the memory that the matching queues may take */
+  max_bytes: number;
+}
+
+/** The quotas of a cluster, by pattern. */
+export interface QuotasAnswer {
+  quotas: QuotaAnswer[];
 }
 
 /** With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job. */
@@ -2104,6 +2146,24 @@ export interface Routes {
     parameters: { name: string; };
     body: NothingBody;
     answer: QueueAnswer;
+  };
+  /** Lists the quotas, and how much of each is used. */
+  "GET /quotas": {
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; };
+    body: undefined;
+    answer: QuotasAnswer;
+  };
+  /** Limits the memory of all queues that match a pattern. */
+  "PUT /quotas/{name}": {
+    parameters: { name: string; };
+    body: QuotaBody;
+    answer: QuotaAnswer;
+  };
+  /** Deletes a quota. */
+  "DELETE /quotas/{name}": {
+    parameters: { name: string; };
+    body: NothingBody;
+    answer: null;
   };
   /** Whether this node is ready to serve requests. */
   "GET /readyz": {

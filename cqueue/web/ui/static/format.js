@@ -111,3 +111,9 @@ export function tallied({ total, concluded, failed, unfinished }) {
   const gone = total - concluded - failed - unfinished;
   return [`${count(concluded)} of ${count(total)} done`, failed > 0 && `${count(failed)} failed`, gone > 0 && `${count(gone)} no longer kept`].filter(Boolean).join(", ");
 }
+
+/** 1536 → "1.5 KiB". */
+export function size(bytes = 0) {
+  const power = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
+  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}

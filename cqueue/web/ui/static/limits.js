@@ -1,8 +1,8 @@
-/** Limits that jobs of several queues share: how much of each is in use, and a form to change it. */
+/** Limits and quotas that several queues share: how much of each is in use, and a form to change a limit. */
 
-import { change } from "./api.js";
+import { change, look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { count } from "./format.js";
+import { count, size } from "./format.js";
 import { keepFresh } from "./live.js";
 import { allOf } from "./listing.js";
 import { may } from "./session.js";
@@ -22,6 +22,29 @@ export function sharedLimits(signal) {
       fill(element, h("div", { class: "card-head" }, h("h2", {}, "Shared limits")), table("Shared limits", COLUMNS, limits.map((limit) => row(limit, refresh))));
     } catch (error) {
       if (!signal.aborted) complain(error);
+    }
+  }
+
+  keepFresh(refresh, { signal });
+  return element;
+}
+
+const QUOTA_COLUMNS = [{ title: "Queues" }, { title: "Quota", number: true }, { title: "Used", number: true }, { title: "In finished jobs", number: true }];
+
+/** An element that keeps itself up to date; it is empty without quotas. */
+export function quotas(signal) {
+  const element = h("section", { class: "card", "aria-label": "Quotas", "data-own": true, hidden: true });
+  const rowOf = (one) => ({ key: one.pattern, cells: [h("span", { class: "name" }, one.pattern), size(one.max_bytes), size(one.bytes), size(one.deletable_bytes)] });
+
+  async function refresh() {
+    try {
+      const found = (await look("/quotas")).quotas;
+      if (signal.aborted) return;
+      element.hidden = !found.length;
+      fill(element, found.length > 0 && [h("div", { class: "card-head" }, h("h2", {}, "Quotas")), table("Quotas", QUOTA_COLUMNS, found.map(rowOf))]);
+    } catch (error) {
+      // A node of an older version lacks the route.
+      if (!signal.aborted && error.status !== 404) complain(error);
     }
   }
 

@@ -2,7 +2,7 @@
 
 import { isElsewhere, look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { clock, count, happened, short, span, words } from "./format.js";
+import { clock, count, happened, short, span, words, size } from "./format.js";
 import { EVER } from "./filter.js";
 import { health, healthNow, knowsLeader, views } from "./health.js";
 import { keepFresh } from "./live.js";
@@ -114,6 +114,8 @@ function titleOf({ failing, attention, total, refused, clusters = [], limits: [f
   return total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
 }
 
+const largest = (one) => (one.largest ? `, most in ${Object.entries(one.largest).map(([queue, bytes]) => `${queue} (${size(bytes)})`).join(", ")}` : "");
+
 function troubles(seen, refresh) {
   if (!seen) return null;
   const { failing, attention, limits = [], clusters = [] } = seen;
@@ -123,7 +125,7 @@ function troubles(seen, refresh) {
   const row = (key, text, action) => h("li", { class: "trouble", "data-key": key }, h("p", {}, text), action && h("div", { class: "actions" }, action));
   const rows = [
     ...clusters.filter((one) => one.problem).map((one) => row(`/${one.name}`, `cluster ${one.name}: ${one.problem}`)),
-    ...limits.map((one) => row(`$${one.limit}${where(one)}`, `limit ${one.limit}${where(one)}: ${count(one.used)} of ${count(one.allowed)} used`)),
+    ...limits.map((one) => row(`$${one.limit}${one.pattern ?? ""}${where(one)}`, `${one.pattern ? `quota ${one.pattern}` : `limit ${one.limit}`}${where(one)}: ${count(one.used)} of ${count(one.allowed)} used${largest(one)}`)),
     ...failing.map((one) => failingQueue(one, link(one), pause(one, isPaused(seen, one.queue)))),
     ...attention
       .filter((one) => !failing.some((other) => keyOf(other) === keyOf(one)))

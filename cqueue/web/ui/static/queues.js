@@ -1,14 +1,14 @@
 /** All queues, those in trouble first. */
 
 import { fill, h } from "./dom.js";
-import { count, rate, span } from "./format.js";
+import { count, rate, size, span } from "./format.js";
 import { keepFresh } from "./live.js";
 import { allOf, listing, most } from "./listing.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
 import { badge, complain, empty, head, pauseInRow, table } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
-import { sharedLimits } from "./limits.js";
+import { quotas, sharedLimits } from "./limits.js";
 
 const COLUMNS = [
   { title: "Queue", by: "name" },
@@ -16,6 +16,7 @@ const COLUMNS = [
   { title: "In progress", by: "running", number: true },
   { title: "Dead", by: "dead", number: true },
   { title: "Oldest", by: "oldest", number: true, minor: true },
+  { title: "Memory", by: "bytes", number: true, minor: true },
   { title: "Failed/s", by: "failed", number: true, minor: true },
   { title: "Enqueued/s", by: "enqueued", number: true, minor: true },
   { title: "Concluded/s", by: "concluded", number: true, minor: true },
@@ -35,6 +36,7 @@ const ORDERS = {
   running: { title: "Most in progress", compare: most((queue) => queue.jobs.IN_PROGRESS) },
   dead: { title: "Most dead", compare: most((queue) => queue.jobs.DEAD) },
   oldest: { title: "Oldest job", compare: most(age) },
+  bytes: { title: "Most memory", compare: most((queue) => queue.bytes ?? 0) },
   failed: { title: "Most failures", compare: most(failures) },
   enqueued: { title: "Most enqueued", compare: most((queue) => queue.rates.enqueued) },
   concluded: { title: "Most concluded", compare: most((queue) => queue.rates.concluded) },
@@ -53,7 +55,7 @@ export function show(main, { query, signal, kept }) {
     rows: (queues, sorting) => table("Queues", acts ? COLUMNS : COLUMNS.slice(0, -1), queues.map((queue) => ({ key: queue.name, faded: queue.isGone, cells: cells(queue, refresh).slice(0, acts ? undefined : -1) })), sorting),
     none: () => empty("No queues yet", "A queue exists as soon as a job names it."),
   });
-  fill(main, head("Queues", { actions: [enqueueButton()] }), list.element, may("GET /limits") && sharedLimits(signal));
+  fill(main, head("Queues", { actions: [enqueueButton()] }), list.element, may("GET /quotas") && quotas(signal), may("GET /limits") && sharedLimits(signal));
 
   async function refresh() {
     try {
@@ -73,6 +75,7 @@ const cells = (queue, refresh) => [
   count(queue.jobs.IN_PROGRESS),
   queue.jobs.DEAD ? h("a", { class: "bad-text", href: to(["jobs"], { queue: queue.name, status: "DEAD" }) }, count(queue.jobs.DEAD)) : "0",
   queue.oldest_age_seconds === undefined ? "–" : span(Math.floor(queue.oldest_age_seconds)),
+  size(queue.bytes),
   rate(failures(queue)),
   rate(queue.rates.enqueued),
   rate(queue.rates.concluded),

@@ -1,0 +1,72 @@
+"""Commands about quotas: `cqueue quota set`, `list` and `delete`."""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from cqueue.cli import output
+from cqueue.cli.client import NodeOptions, ask, change_options, clusters_option, connect, read_options
+from cqueue.cli.command import Command
+from cqueue.client import queues as calls
+
+if TYPE_CHECKING:
+    from cqueue.client.models import Quota
+
+COLUMNS: Final = ("quota", "at most", "used", "deletable")
+_UNITS: Final = {**output.BYTE_UNITS, "": 1, "kB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12}
+
+
+def _bytes_of(_context: click.Context, _parameter: click.Parameter, text: str) -> int:
+    parts = re.fullmatch(r"([0-9]{1,16}(?:\.[0-9]+)?) ?([A-Za-z]*)", text)
+    if parts is None or parts[2] not in _UNITS:
+        raise click.BadParameter(f"{text!r} is no size such as 500MB, 2GiB or 1000000")
+    return int(Decimal(parts[1]) * _UNITS[parts[2]])
+
+
+@click.group()
+def quota() -> None:
+    """Manage quotas, which limit the memory of queues."""
+
+
+@quota.command(
+    "set",
+    cls=Command,
+    examples=[("cqueue quota set 'shop-*' --max-bytes 2GiB", "limit the memory of all queues of the team shop")],
+)
+@click.argument("pattern", metavar="PATTERN")
+@click.option("--max-bytes", required=True, callback=_bytes_of, metavar="SIZE", help="Size, such as 500MB or 2GiB.")
+@change_options
+def set_quota(nodes: NodeOptions, pattern: str, max_bytes: int, *, as_json: bool) -> None:
+    """Limit the memory of all queues that match PATTERN, in which * stands for any characters."""
+    found = ask(nodes, calls.set_quota(pattern, max_bytes), as_json=as_json)
+    if found is not None:
+        output.table(COLUMNS, [_row_of(found)], wide="quota")
+        for warning in found.warnings:
+            output.words(f"warning: {warning}")
+
+
+@quota.command("list", cls=Command, examples=[("cqueue quota list", "list all quotas and their use")])
+@output.header_option
+@read_options
+def list_quotas(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
+    """List the quotas. The deletable part of what is used is in finished jobs."""
+    found = ask(nodes, calls.list_quotas(**freshness), as_json=as_json)
+    if found is not None:
+        output.table(COLUMNS, map(_row_of, found.quotas), wide="quota")
+
+
+@quota.command("delete", cls=Command, examples=[("cqueue quota delete 'shop-*'", "delete a quota")])
+@click.argument("pattern", metavar="PATTERN")
+@clusters_option
+def delete_quota(nodes: NodeOptions, pattern: str) -> None:
+    """Delete the quota with this PATTERN. The jobs stay."""
+    with connect(nodes) as client:
+        client.delete_quota(pattern)
+
+
+def _row_of(found: Quota) -> tuple[object, ...]:
+    return found.pattern, *map(output.size, (found.max_bytes, found.bytes, found.deletable_bytes))

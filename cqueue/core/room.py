@@ -1,0 +1,180 @@
+"""Decides whether new data fits into the cluster's memory and into quotas, and deletes finished jobs to make room.
+
+Data fits if it would fit without the finished jobs that can be deleted. That is decided from the counts of
+`cqueue.core.accounts` before anything is deleted, so a refused request deletes nothing. Up to feature level 6, jobs
+were deleted first, and from the queue with the most jobs instead of the most bytes.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+from cqueue.core import limits
+from cqueue.core.accounts import LINES, Quota
+from cqueue.core.feature_level import V0_3, V0_7
+from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed
+from cqueue.core.operations import NewJob
+from cqueue.core.results import Refusal
+from cqueue.core.retention import delete_job
+from cqueue.core.state import State
+from cqueue.core.structures.containers import grouped
+
+FULL: Final = 100
+"""The share of a quota, in percent, that requests may fill unless they report on a held job."""
+_ALL: Final = LINES - 1
+_CONCLUDED: Final = 1
+"""How many of a queue's retention lists may be emptied. A result is not worth a job that can be redriven."""
+
+Needs = Mapping[str, int]
+"""{queue: bytes that a request adds to it}."""
+
+
+def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
+    """Delete finished jobs so that `added_bytes` fit into the cluster's memory. Returns whether they fit."""
+    if state.taken_bytes + added_bytes <= state.max_bytes:
+        return True
+    lines = _CONCLUDED if only_concluded else _ALL
+    if state.rules >= V0_7 and not _can_fit(state, added_bytes, lines):
+        return False
+    _delete(state, state.queues, lines, lambda: state.taken_bytes + added_bytes > state.max_bytes)
+    return state.rules >= V0_7 or state.taken_bytes + added_bytes <= state.max_bytes
+
+
+def _can_fit(state: State, added_bytes: int, lines: int = _ALL) -> bool:
+    return state.taken_bytes - sum(state.usage.finished_bytes[:lines]) + added_bytes <= state.max_bytes
+
+
+def check_memory(
+    state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False, percent: int = FULL
+) -> Refusal | None:
+    """The refusal if the jobs do not fit into `percent` of their quotas, or into the cluster; otherwise None.
+
+    Once the jobs are stored, the caller calls `trim`. Up to feature level 6, this check deletes finished jobs itself.
+    """
+    extra_bytes = are_children * CHILD_BYTES
+    added_bytes = needed(state, news) + len(news) * extra_bytes
+    if has_options and state.rules >= V0_3:
+        added_bytes += options_needed(news)
+    is_near = state.accounts.quotas and not has_space(state, {new.queue for new in news}, added_bytes)
+    if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), percent)):
+        return refusal
+    if state.taken_bytes + added_bytes <= state.max_bytes:
+        return None
+    return None if (_can_fit if state.rules >= V0_7 else make_room)(state, added_bytes) else cluster_full(state)
+
+
+def cluster_full(state: State) -> Refusal:
+    """The refusal at the cluster's limit."""
+    return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
+
+
+def needed(state: State, news: list[NewJob]) -> int:
+    """Memory that new jobs will take without their options, in bytes."""
+    job_bytes = BASE_BYTES if state.rules >= V0_3 else limits.JOB_BYTES
+    return len(news) * job_bytes + sum([len(new.payload) for new in news])
+
+
+def needs_of(news: list[NewJob], extra_bytes: int = 0) -> dict[str, int]:
+    """The memory that new jobs need in each queue, with `extra_bytes` more for each job."""
+    by_queue = grouped([new.queue for new in news], news)
+    return {queue: needed_by(alike) + len(alike) * extra_bytes for queue, alike in by_queue}
+
+
+def has_space(state: State, queues: Iterable[str], added_bytes: int) -> bool:
+    """Whether `added_bytes` fit into each quota of these queues without a deletion; a quick check for batches."""
+    for queue in queues:
+        for quota in state.accounts.quotas_of(queue):
+            if quota.bytes + added_bytes > quota.max_bytes:
+                return False
+    return True
+
+
+def check_quotas(state: State, needs: Needs, percent: int = FULL, source: str | None = None) -> Refusal | None:
+    """The refusal if the data does not fit into `percent` of each quota of its queues; otherwise None.
+
+    source: the queue from which the data moves. Its quotas have counted the data already.
+    """
+    counted = () if source is None else state.accounts.quotas_of(source)
+    added: dict[Quota, int] = {}
+    for queue, added_bytes in needs.items():
+        for quota in state.accounts.quotas_of(queue):
+            added[quota] = added.get(quota, 0) + added_bytes
+    for quota, added_bytes in added.items():
+        if quota not in counted and _kept_bytes(quota) + added_bytes > quota.limit(percent):
+            return Refusal("queue_full", f"the quota {quota.pattern!r} of {quota.max_bytes} bytes is used up")
+    return None
+
+
+def _kept_bytes(quota: Quota) -> int:
+    return quota.bytes - sum(quota.finished_bytes[:_ALL])
+
+
+def trim(state: State, queues: Collection[str], percent: int = FULL) -> None:
+    """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
+    if state.accounts.quotas:
+        trim_quotas(state, queues, percent)
+    if state.rules >= V0_7:
+        make_room(state, 0)
+
+
+def trim_quotas(state: State, queues: Collection[str], percent: int = FULL, *, is_forced: bool = False) -> None:
+    """Delete finished jobs until the quotas of these queues are at `percent`, if that can be reached or `is_forced`."""
+    for queue in sorted(queues):
+        for quota in state.accounts.quotas_of(queue):
+            if quota.bytes > quota.max_bytes and (is_forced or _kept_bytes(quota) <= quota.limit(percent)):
+                _trim_quota(state, quota, quota.limit(percent), _ALL)
+
+
+def _trim_quota(state: State, quota: Quota, most_bytes: int, lines: int) -> None:
+    if quota.bytes > most_bytes and any(quota.finished_bytes[:lines]):
+        _delete(state, quota.queues, lines, lambda: quota.bytes > most_bytes)
+
+
+def trim_results(state: State) -> None:
+    """Before each log entry, delete concluded jobs where results have exceeded a margin or the cluster's limit."""
+    accounts = state.accounts
+    for pattern in sorted(accounts.overfull) if accounts.overfull else ():
+        quota = accounts.quotas[pattern]
+        _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
+        if quota.bytes <= quota.margin_bytes:
+            accounts.overfull.discard(pattern)
+    if state.taken_bytes > state.max_bytes:
+        _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)
+
+
+def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable[[], bool]) -> None:
+    """Delete finished jobs of these queues while `is_over`: successes first, from the queue where they take the most.
+
+    This stops after about `limits.ROOM_JOBS_MAX` jobs, and leaves the rest to later requests.
+    """
+    if len(state.jobs) == state.live:
+        return
+    deleted = 0
+    fullest = sorted([place for name in queues for place in _places(state, name, lines)])
+    while is_over() and deleted < limits.ROOM_JOBS_MAX and fullest:
+        at, _, name = place = fullest.pop()
+        if place not in _places(state, name, lines):
+            continue  # The list has changed, and is in `fullest` again under its new size.
+        jobs = state.jobs.some(list(islice(state.queues[name].lines[-at], limits.SWEEP_JOBS_MAX)))
+        parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
+        for job in jobs:
+            if not is_over():
+                break
+            delete_job(state, job)
+            deleted += 1
+        # Parents that are no longer spared have joined the lists of their queues.
+        for changed in {name, *(parent.queue for parent in parents if parent)}:
+            for place in _places(state, changed, lines) if changed in queues else ():
+                insort(fullest, place)
+
+
+def _places(state: State, name: str, lines: int) -> list[tuple[int, int, str]]:
+    """Sort keys for the first `lines` retention lists of a queue. The highest key is emptied first."""
+    queue = state.queues.get(name)
+    if queue is None:
+        return []
+    sizes = queue.account.finished_bytes if state.rules >= V0_7 else list(map(len, queue.lines))
+    return [(-at, size, name) for at, size in enumerate(sizes[:lines]) if size]

@@ -1,0 +1,100 @@
+"""The model's limits on memory: that of the cluster, and quotas. Every size is added up anew."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from cqueue.core import limits
+from cqueue.core.feature_level import V0_3, V0_7
+from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
+from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes
+from cqueue.simulation.model.state import State
+
+
+def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
+    """Delete finished jobs until `added_bytes` fit into the cluster; from level 7 on, only if that can succeed."""
+    if state.bytes_max >= limits.BYTES_MAX_DEFAULT:
+        return True  # No run comes near that limit, and adding up the memory of all jobs takes long.
+    if state.rules >= V0_7 and not can_fit(state, added_bytes, only_concluded=only_concluded):
+        return False
+    delete(state, "*", lambda: state.taken_bytes() + added_bytes > state.bytes_max, only_concluded=only_concluded)
+    return state.rules >= V0_7 or state.taken_bytes() + added_bytes <= state.bytes_max
+
+
+def can_fit(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
+    """Whether `added_bytes` would fit into the cluster without the finished jobs that can be deleted."""
+    over = state.taken_bytes() + added_bytes - state.bytes_max
+    return over <= 0 or over <= state.deletable_bytes(only_concluded=only_concluded)
+
+
+def admits(state: State, news: list[NewJob], extra_bytes: int = 0, percent: int = 100) -> bool:
+    """Whether new jobs fit into their quotas and the cluster. Below level 7, this deletes finished jobs for them."""
+    sizes = [limits.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news]
+    needs = [(new.queue, size + extra_bytes) for new, size in zip(news, sizes, strict=True)]
+    added_bytes = sum(size for _, size in needs)
+    if state.rules < V0_7:
+        return make_room(state, added_bytes)
+    return not state.full_quota(needs, percent) and can_fit(state, added_bytes)
+
+
+def trim(state: State, queues: list[str], percent: int = 100) -> None:
+    """From level 7 on, make room after queues have grown: first in their quotas, then in the cluster."""
+    if queues and state.rules >= V0_7:
+        trim_quotas(state, queues, percent)
+        make_room(state, 0)
+
+
+def trim_quotas(state: State, queues: Iterable[str], percent: int = 100, *, is_forced: bool = False) -> None:
+    """Delete finished jobs until the quotas of these queues are at `percent`, if that can be reached or is forced."""
+    for pattern in [pattern for queue in sorted(set(queues)) for pattern in state.quotas_of(queue)]:
+        most = state.quotas[pattern] * percent // 100
+        if is_forced or state.quota_bytes(pattern) - state.deletable_bytes(pattern) <= most:
+            trim_quota(state, pattern, most, only_concluded=False)
+
+
+def trim_quota(state: State, pattern: str, most_bytes: int, *, only_concluded: bool) -> None:
+    """Delete finished jobs of one quota until it takes at most `most_bytes`."""
+    delete(state, pattern, lambda: state.quota_bytes(pattern) > most_bytes, only_concluded=only_concluded)
+
+
+def trim_results(state: State) -> None:
+    """Delete concluded jobs while a quota is beyond its margin, or the cluster beyond its limit."""
+    for pattern, most in sorted(state.quotas.items()):
+        trim_quota(state, pattern, most * limits.QUOTA_MARGIN_PERCENT // 100, only_concluded=True)
+    if state.bytes_max < limits.BYTES_MAX_DEFAULT:
+        delete(state, "*", lambda: state.taken_bytes() > state.bytes_max, only_concluded=True)
+
+
+def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_concluded: bool) -> None:
+    """Delete finished jobs in batches: the least important status first, from the queue where they take the most."""
+    batch: list[Record] = []
+    deleted = 0
+    while is_over():
+        if not batch:
+            lists = {name: each for name, each in state.lists_for_room().items() if is_within(name[1], (pattern,))}
+            sizes = {
+                name: sum(map(own_bytes, each)) if state.rules >= V0_7 else len(each) for name, each in lists.items()
+            }
+            allowed = [(-rank, size, name) for (rank, name), size in sizes.items() if not rank or not only_concluded]
+            if not allowed or deleted >= limits.ROOM_JOBS_MAX:
+                return
+            rank, _, name = max(allowed)
+            batch = lists[-rank, name][: limits.SWEEP_JOBS_MAX]
+        state.delete(batch.pop(0))
+        deleted += 1
+
+
+def set_quota(state: State, operation: SetQuota, _reach: Reach | None) -> Record:
+    """Define a quota, or change its size."""
+    if operation.pattern not in state.quotas and len(state.quotas) >= limits.QUOTAS_MAX:
+        return {"code": "too_many_limits"}
+    state.quotas = {**state.quotas, operation.pattern: operation.max_bytes}
+    return {}
+
+
+def drop_quota(state: State, operation: DropQuota, _reach: Reach | None) -> Record:
+    """Delete a quota."""
+    if operation.pattern not in state.quotas:
+        return {"code": "not_found"}
+    state.quotas = {pattern: most for pattern, most in state.quotas.items() if pattern != operation.pattern}
+    return {}

@@ -1,0 +1,215 @@
+"""Quotas limit the memory of the queues that match a pattern, and refusals delete nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pytest
+
+from cqueue.core import limits
+from cqueue.core import operations as ops
+from cqueue.core.feature_level import V0_7, level_of
+from cqueue.core.jobs import DependsOn, Options, Unique
+from cqueue.core.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
+from cqueue.core.queries import ListQuotas
+from cqueue.core.results import Accepted, Quotas, QuotaState
+from cqueue.simulation import invariants
+from tests.simulation.compared import Compared
+
+QUOTA: Final = 10_000
+
+
+@pytest.fixture
+def team() -> Iterator[Compared]:
+    """A cluster with a quota for `a*`, whose answers are compared with those of the model."""
+    queue = Compared()
+    queue.perform(SetQuota("a*", QUOTA))
+    yield queue
+    queue.compare()
+    assert invariants.check(queue.machine) == []
+
+
+def new(size: int, queue: str = "a") -> NewJob:
+    """A job with a payload of so many bytes."""
+    return NewJob("mail", b"1" * size, queue)
+
+
+def held(queue: Compared, size: int = 1, name: str = "a") -> tuple[int, int]:
+    """The id and lease token of a new job, which is leased."""
+    queue.enqueue("held", payload=b"1" * size, queue=name)
+    [job] = queue.dequeue(queues=(name,), types=("held",), lease_ms=600_000)
+    return job.id, job.lease_token
+
+
+def concluded(queue: Compared, size: int, name: str = "a") -> int:
+    """The id of a new job that is concluded."""
+    job_id, token = held(queue, size, name)
+    queue.conclude(job_id, token)
+    return job_id
+
+
+def dead(queue: Compared, size: int, name: str = "a") -> int:
+    """The id of a new job that is DEAD."""
+    job_id, token = held(queue, size, name)
+    queue.fail(job_id, token, retryable=False)
+    return job_id
+
+
+def quotas(queue: Compared, reach: ops.Reach | None = None) -> list[QuotaState]:
+    """The quotas that a caller sees."""
+    found = queue.machine.query(ListQuotas(reach))
+    assert isinstance(found, Quotas)
+    return found.quotas
+
+
+def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: Compared) -> None:
+    """Successes go first. The refusal names the quota and deletes nothing, and other queues are untouched."""
+    ids = dead(team, 2_000), concluded(team, 2_000, "a2"), concluded(team, 2_000, "b")
+    [refusal] = team.perform(Enqueue([new(QUOTA)]))
+    assert (refusal.code, refusal.detail) == ("queue_full", "the quota 'a*' of 10000 bytes is used up")
+    assert team.statuses(*ids) == ["DEAD", "CONCLUDED", "CONCLUDED"]
+
+    team.perform(Enqueue([new(2_500)]), Enqueue([new(2_500)]))
+    assert team.statuses(*ids) == ["DEAD", "gone", "CONCLUDED"]
+    team.perform(Enqueue([new(2_500)]))
+    assert team.statuses(*ids) == ["gone", "gone", "CONCLUDED"]
+
+
+def test_a_request_that_is_refused_at_the_limit_of_the_cluster_deletes_nothing(team: Compared) -> None:
+    """Neither one that cannot fit, nor one that would fit but names an unknown parent."""
+    ids = dead(team, 2_000, "b"), concluded(team, 2_000, "b")
+    team.perform(SetBounds(9, 6_000))
+    orphan = NewJob("mail", b"1" * 2_000, "c", Options(depends_on=DependsOn((99,))))
+
+    refusals = team.perform(Enqueue([new(6_000, "c")]), Enqueue([orphan]))
+
+    assert [each.code for each in refusals] == ["queue_full", "parent_not_found"]
+    assert team.statuses(*ids) == ["DEAD", "CONCLUDED"]
+
+
+def test_the_cluster_makes_room_where_the_bytes_are(team: Compared) -> None:
+    """One large success goes, although another queue has more successes."""
+    small, large = [concluded(team, 1, "b") for _ in range(3)], concluded(team, 5_000, "c")
+    team.perform(SetBounds(9, team.machine.state.taken_bytes), Enqueue([new(1, "b")]))
+    assert team.statuses(*small, large) == ["CONCLUDED"] * 3 + ["gone"]
+
+
+REPORTS: Final[dict[str, Callable[[int, int, int], Any]]] = {
+    "result": lambda job, token, size: ops.Conclude([ops.Conclusion(job, token, b"1" * size)]),
+    "step": lambda job, token, size: ops.Progress([ops.Report(job, token, steps=(("s", b"1" * size),))]),
+    "waits": lambda job, token, size: ops.Release(
+        [ops.Held(job, token, waits=(ops.NewWait(tuple(map(str, range(size // 250))), 9_000),))]
+    ),
+    "next job": lambda job, token, size: ops.Spawn(
+        [ops.Spawning(job, token, [new(size)], conclusion=ops.Conclusion(job, token))]
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", REPORTS)
+def test_a_report_may_use_the_margin_and_beyond_it_kills_its_job(team: Compared, kind: str) -> None:
+    """The job's error names the quota."""
+    first, second = held(team), held(team)
+    team.perform(Enqueue([new(9_000)]))
+
+    assert team.settle(REPORTS[kind](*first, 3_000)) == "lease_lost"
+    assert (team.job(first[0]).status, "'a*'" in (team.details(first[0]).changes[-1].error or "")) == ("DEAD", True)
+    assert team.settle(REPORTS[kind](*second, 1_500)) != "lease_lost"
+    assert team.settle(REPORTS[kind](*second, 1_500)) in {"IN_PROGRESS", "CONCLUDED", "lease_lost"}
+    assert team.job(second[0]).status != "DEAD"
+
+
+def test_a_late_result_beyond_the_margin_leaves_its_job_alone(team: Compared) -> None:
+    """Its consumer no longer holds the job."""
+    team.set_queue("a", accept_late_conclude=True)
+    job = held(team)
+    team.end_lease(*job)
+    assert (team.conclude(*job, b"1" * 2 * QUOTA), team.status(job[0])) == ("lease_lost", "QUEUED")
+
+
+def test_beyond_the_margin_small_results_are_stored_and_failures_are_final(team: Compared) -> None:
+    """The quota was lowered. Successes are then deleted with the next entry, so that the backlog drains."""
+    first, second, _ = held(team), held(team), held(team, 5_000)
+    team.perform(SetQuota("a*", 1_000))
+
+    assert team.conclude(*first, b"true") == "CONCLUDED"
+    assert team.fail(*second, "e" * 9_000) == "DEAD"
+
+    assert team.statuses(first[0]) == ["gone"]
+    assert len(team.details(second[0]).changes[-1].error or "") < 400
+
+
+def test_log_lines_and_notes_are_dropped_at_the_quota(team: Compared) -> None:
+    """The job goes on."""
+    job = held(team, 9_600)
+    assert team.progress(*job, note="n" * 200, log=("line",)) == "IN_PROGRESS"
+    log = team.details(job[0]).log
+    assert (team.details(job[0]).note, log and (log.lines, log.forgotten)) == (None, ((), 1))
+
+
+def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: Compared) -> None:
+    """So parents that fill the quota themselves get out."""
+    spawn = ops.Spawn([ops.Spawning(*held(team, 9_600), [new(1)], "parts")])
+    assert team.settle(spawn) == "queue_full"
+    team.pass_time(limits.PARENT_WAIT_MS)
+    assert team.settle(spawn) == "IN_PROGRESS"
+
+
+def test_whatever_else_adds_to_a_full_quota_is_refused(team: Compared) -> None:
+    """A move within the quota adds nothing. A dead letter from outside that exceeds the margin stays in its queue."""
+    [inside], [outside] = team.enqueue("mail", payload=b"1" * 9_600, queue="a"), team.enqueue("mail", queue="b")
+    team.set_queue("c", dead_letter_queue="a")
+    schedule = ops.ScheduleSettings(ops.Rule(every_ms=60_000), new(1))
+    refusals = team.perform(ops.SetQueue("a", labels={"team": "ada"}), ops.SetSchedule("s", schedule))
+
+    assert {team.update(outside, queue="a"), team.answer(inside, "s", b"1"), *(each.code for each in refusals)} == {
+        "queue_full"
+    }
+    assert team.update(inside, queue="a2") == "QUEUED"
+    assert team.job(dead(team, 5_000, "c")).queue == "c"
+
+
+def test_the_counts_follow_schedules_keys_and_snapshots(team: Compared) -> None:
+    """Overlapping quotas each count the queue. A unique key counts for as long as it outlives its job."""
+    team.enqueue("mail", queue="a", unique=Unique("k", "window", 5_000))
+    for size in (900, 95):
+        team.perform(ops.SetSchedule("s", ops.ScheduleSettings(ops.Rule(every_ms=60_000), new(size))))
+    team.perform(SetQuota("*", 2 * QUOTA), SetQuota("b", 1))
+    before = quotas(team)
+    team.restart()
+
+    assert quotas(team) == before
+    assert [each.bytes for each in before] == [team.machine.state.taken_bytes + 400] * 2 + [0]
+    assert [each.pattern for each in quotas(team, ("a*", "c"))] == ["a*"]
+    team.update(1, queue="c")
+    team.perform(ops.ChangeSchedule("s", "drop"))
+    assert quotas(team, ("a*",))[0].bytes == 170
+    team.pass_time(5_000)
+    assert (quotas(team, ("a*",))[0].bytes, list(team.machine.state.accounts.by_queue)) == (0, ["c"])
+
+
+def test_quotas_are_limited_and_can_be_deleted(team: Compared, limit: Callable[..., None]) -> None:
+    """They need feature level 7."""
+    limit(QUOTAS_MAX=1)
+    too_many, unknown, dropped = team.perform(SetQuota("b", 1), DropQuota("b"), DropQuota("a*"))
+    assert (too_many.code, unknown.code, dropped) == ("too_many_limits", "not_found", Accepted())
+    assert (team.perform(Enqueue([new(2 * QUOTA)]))[0].ids, level_of(SetQuota("b", 1))) == ([1], V0_7)
+
+
+def test_the_last_schedules_are_for_callers_that_have_few(team: Compared, limit: Callable[..., None]) -> None:
+    """A caller with its share is refused at nine tenths of the limit."""
+    limit(SCHEDULES_MAX=100)
+
+    def add(name: str, queue: str) -> str:
+        settings = ops.ScheduleSettings(ops.Rule(every_ms=60_000), new(1, queue))
+        return getattr(team.perform(ops.SetSchedule(name, settings, (queue,)))[0], "code", "set")
+
+    assert [add(str(number), "b") for number in range(91)] == ["set"] * 90 + ["too_many_schedules"]
+    assert add("other", "c") == "set"
+
+
+def test_enqueues_of_limited_callers_are_applied_together(team: Compared) -> None:
+    """The results are the same for a new queue, for which they are applied one by one, and for a known queue."""
+    scoped = [ops.Scoped(("a*",), Enqueue([new(1)]))] * 2
+    assert [each.ids for _ in range(2) for each in team.perform(*scoped)] == [[1], [2], [3], [4]]

@@ -1,0 +1,28 @@
+"""The status of a team reports refusals only in the team's own queues."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.fixtures import StartNode
+from tests.support import eventually
+from tests.web.callers import Callers
+
+pytestmark = pytest.mark.cluster
+
+
+def test_only_callers_with_the_queue_learn_of_its_refusals(start_node: StartNode, tmp_path: Path) -> None:
+    """The enqueue is repeated, because the status forgets a refusal after ten seconds."""
+    callers = Callers(tmp_path)
+    for name, pattern in (("shop", "shop-*"), ("mail", "mail-*"), ("all", "*")):
+        callers.add(name, "operator", queues=(pattern,))
+    node, shop = start_node(tokens=str(callers.path)), callers.header("shop")
+    node.ask("PATCH", "/queues/shop-1", {"max_depth": 1}, shop)
+
+    def refusals() -> list[str | None]:
+        assert node.ask("PUT", "/jobs/enqueue", [{"queue": "shop-1"}] * 2, shop).status == 503
+        return [node.ask("GET", "/status", None, callers.header(name)).body.get("refused") for name in callers.secrets]
+
+    eventually(lambda: refusals() == ["queue_full", None, "queue_full"])

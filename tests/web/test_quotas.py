@@ -1,0 +1,41 @@
+"""The routes of quotas, and where the bytes of queues are shown."""
+
+from __future__ import annotations
+
+from cqueue.core import limits
+from tests.web.web import Web
+
+
+def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web) -> None:
+    """The status names the queues that hold the most."""
+    web.send("PUT", "/quotas/shop-*", {"max_bytes": 10_000})
+    for queue, size in (("shop-a", 1_000), ("shop-b", 8_000), ("other", 9_000)):
+        web.send("PUT", "/jobs/enqueue", {"queue": queue, "payload": "x" * size})
+
+    refused = web.send("PUT", "/jobs/enqueue", {"queue": "shop-a", "payload": "x" * 1_000})
+
+    assert (refused.status, refused.json["detail"]) == (503, "the quota 'shop-*' of 10000 bytes is used up")
+    assert [each["bytes"] for each in web.send("GET", "/queues").json["queues"]] == [9_307, 1_307, 8_307]
+    assert web.send("GET", "/status").json["limits"] == [
+        {
+            "limit": "quota",
+            "used": 9_614,
+            "allowed": 10_000,
+            "pattern": "shop-*",
+            "largest": {"shop-b": 8_307, "shop-a": 1_307},
+        }
+    ]
+
+
+def test_setting_a_quota_warns_of_what_does_not_fit(web: Web) -> None:
+    """A quota within another one does not count twice."""
+
+    def warnings(pattern: str, max_bytes: int) -> str:
+        return " ".join(web.send("PUT", f"/quotas/{pattern}", {"max_bytes": max_bytes}).json.get("warnings", ()))
+
+    half = limits.BYTES_MAX_DEFAULT // 2
+    web.send("PUT", "/jobs/enqueue", {"queue": "small"})
+
+    assert (warnings("a-*", half), warnings("a-mail-*", half)) == ("", "")
+    assert "more than the quota with its margin" in warnings("small", 1)
+    assert "with their margins add up to" in warnings("b-*", half)
