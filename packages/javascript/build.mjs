@@ -31,6 +31,12 @@ if (mistakes.length > 0) {
 
 rmSync("dist", { recursive: true, force: true });
 program.emit();
+// Only the types that the entry point leads to are of use to programs.
+const entry = ts.createProgram(["dist/cjs/index.d.ts"], { module: options.module, noLib: true, types: [] });
+for (const file of fileNames) {
+  const types = `dist/cjs/${basename(file, ".ts")}.d.ts`;
+  if (!entry.getSourceFile(types)) rmSync(types);
+}
 for (const file of fileNames) {
   for (const [folder, module] of Object.entries({ dist: ts.ModuleKind.ES2022, "dist/cjs": ts.ModuleKind.CommonJS })) {
     const compilerOptions = { module, target: options.target, esModuleInterop: true, removeComments: true };

@@ -9,6 +9,7 @@ from pathlib import Path
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S
 from tests.javascript.package import start
+from tests.raft.authority import Authority
 
 HEAD = """
 import { createServer } from "node:http";
@@ -146,3 +147,54 @@ def test_an_extension_does_not_wait_for_a_new_token(q: LocalQueue, project: Path
         await new Worker(address, settings).job(() => new Promise(() => {})).run();
     """
     assert printed_by(program, q, project, cleanup) == ["/jobs/extend Bearer 1", "/jobs/extend Bearer 2"]
+
+
+def test_a_client_leaves_an_address_of_a_name_that_hangs(project: Path, cleanup: ExitStack) -> None:
+    """That address accepts connections, and the name server keeps naming it first."""
+    program = """
+        import dns from "node:dns";
+        const { port } = new URL(`http://${await serve((request, response) => response.end("1"))}`);
+        await new Promise((resolve) => createServer(() => {}).listen(port, "127.0.0.2", resolve));
+        dns.lookup = (name, options, done) =>
+          done(null, ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 })));
+        console.log(await new Client(`queue.test:${port}`, { answerSeconds: 0.3 }).call("GET /queues"));
+        process.exit();
+    """
+    assert start(HEAD + program, "", project, cleanup).communicate(timeout=START_S)[0] == "1\n"
+
+
+def test_a_connection_finds_its_address_and_shows_a_renewed_certificate(
+    project: Path, tmp_path: Path, cleanup: ExitStack
+) -> None:
+    """The name ends with a dot, and its first address refuses. A certificate counts as soon as its key is there."""
+    authority = Authority(tmp_path)
+    for name in ("node", "client", "renewed"):
+        authority.given_files("queue.test", name=name)
+    program = """
+        import dns from "node:dns";
+        import { X509Certificate } from "node:crypto";
+        import { once } from "node:events";
+        import { copyFileSync, readFileSync as read } from "node:fs";
+        import { createServer } from "node:https";
+        import { setTimeout as pause } from "node:timers/promises";
+        import { Client } from "cqueue-client";
+
+        process.chdir(FOLDER);
+        const renewed = new X509Certificate(read("renewed.pem")).serialNumber;
+        const tls = { ca: read("ca.pem"), cert: read("node.pem"), key: read("node.key"), requestCert: true };
+        const server = createServer(tls, ({ socket }, response) =>
+          response.end(JSON.stringify([socket.servername, socket.getPeerCertificate().serialNumber === renewed])));
+        await once(server.listen(0, "127.0.0.1").unref(), "listening");
+        dns.lookup = (name, options, done) => done(null, ["::1", "127.0.0.1"].map((address, at) =>
+          ({ address, family: at ? 4 : 6 })));
+        const files = { caFile: "ca.pem", certFile: "client.pem", keyFile: "client.key" };
+        const client = new Client(`https://queue.test.:${server.address().port}`, files);
+        for (const ending of ["pem", "key"]) {
+          copyFileSync(`renewed.${ending}`, `client.${ending}`);
+          await pause(1_100);
+          console.log(...(await client.call("GET /queues")));
+        }
+        process.exit();
+    """
+    process = start(program.replace("FOLDER", json.dumps(str(tmp_path))), "", project, cleanup)
+    assert process.communicate(timeout=START_S)[0] == "queue.test false\nqueue.test true\n"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
+import yaml
 
 from cqueue.testing import LocalQueue
 from tests.cluster.harness import START_S
@@ -33,6 +34,8 @@ async function outcomesOf(handlers, worker = new Worker(undefined, { log })) {
   return (await Promise.all(jobs.map((job) => client.get(job)))).map((job) => job.errors?.at(-1).error ?? job.result);
 }
 """
+
+FAILED_REQUESTS: Final = Path(__file__).parents[1] / "worker" / "failed_requests.yaml"
 
 Run = Callable[..., Any]
 
@@ -270,3 +273,18 @@ def test_a_handler_cannot_confuse_its_worker(run: Run) -> None:
         ]));
     """)
     assert (changed, later, "retryIf: expected a function that is not async" in refused) == ("its own", "later", True)
+
+
+def test_a_failed_request_has_the_same_consequence_as_in_python(run: Run) -> None:
+    """For each case of the table that both languages share."""
+    cases = yaml.safe_load(FAILED_REQUESTS.read_bytes())
+    decided = run(f"""
+        const errors = await import("cqueue-client");
+        const {{ decide }} = await import("./node_modules/cqueue-client/dist/decisions.js");
+        for (const each of {json.dumps(cases)}) {{
+          const {{ error: [kind, code], detail = "", parts = 1, has_new_fields = false, if_never = "fail_job" }} = each;
+          const shape = {{ parts, hasNewFields: has_new_fields, ifNever: if_never }};
+          show({{ ...each, then: decide(new errors[kind](detail, code), shape, each.blocked_leases) }});
+        }}
+    """)
+    assert decided == cases

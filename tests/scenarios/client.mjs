@@ -93,6 +93,7 @@ const ERRORS = { type: TypeError, range: RangeError };
 let tries = 0;
 let running = 0;
 let worker;
+const called = new Set();
 
 const events = new WeakMap();
 /** A promise for the event of this name within one call of a handler, with the function that sets the event. */
@@ -141,6 +142,8 @@ const actions = {
     running--;
     return before;
   },
+  first_and_later: ([first, later], job, context) =>
+    perform(called.has(job.id) ? later : (called.add(job.id), first), job, context),
   own_job: (_, job) => job,
   abort: (text) => Promise.reject(new DOMException(text, "AbortError")),
   fail: (text) => Promise.reject(new TypeError(text)),

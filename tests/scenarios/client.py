@@ -34,6 +34,7 @@ TRIES: Final = count(1)
 ERRORS: Final = {"type": TypeError, "range": ValueError}
 REAL_TIME: Final = time.time
 RUNNING: Final[set[int]] = set()
+CALLED: Final[set[int]] = set()
 CROWDED: Final = Event()
 WORKERS: Final[list[Worker]] = []
 
@@ -281,6 +282,13 @@ def crowd(count: int, job: Job) -> int:
     return running
 
 
+def first_and_later(value: list[Any], job: Job, context: Context) -> Any:
+    """Do the first actions when the handler is first called for a job, and the second ones in later calls."""
+    actions = value[job.id in CALLED]
+    CALLED.add(job.id)
+    return perform(actions, job, context)
+
+
 def rethrow(value: list[Any], job: Job, context: Context) -> Any:
     """Do the first actions. If they raise, do the second ones, and then raise the error, or a `Retry` because of it."""
     first, second, how = value
@@ -301,6 +309,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "hang": lambda _value, _job, _context: Event().wait(),
     "stop_worker": lambda _value, _job, _context: WORKERS[0].stop(),
     "crowd": lambda value, job, _context: crowd(value, job),
+    "first_and_later": first_and_later,
     "own_job": lambda _value, job, _context: job,
     "abort": lambda value, _job, _context: fail(Cancelled(value)),
     "fail": lambda value, _job, _context: fail(TypeError(value)),

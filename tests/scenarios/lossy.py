@@ -47,6 +47,8 @@ class LossyServer(ThreadingHTTPServer):
         without   it passes the request on, and removes this header from the answer
 
     bytes_max: larger bodies are refused. hasty: it refuses them unread, and hangs up at `let_go`.
+    lease_seconds: the length that it writes into all requests for leases. A worker with short leases then acts soon,
+        but loses no job on a slow machine.
     login: the `Authorization` that it requires. requests: all that it has got. holding: how many answers it has held
     back. connections: how many it has accepted. tls: makes it a server of HTTPS.
     """
@@ -64,6 +66,7 @@ class LossyServer(ThreadingHTTPServer):
         self.refusals: list[dict[str, Any]] = []
         self.login: str | None = None
         self.hasty = False
+        self.lease_seconds: int | None = None
         self.requests: list[Request] = []
         self.connections = self.holding = 0
         self.let_go = Event()
@@ -128,6 +131,9 @@ class _Handler(BaseHTTPRequestHandler):
             return
         if self.server.login is not None:
             del self.headers["Authorization"]
+        if self.server.lease_seconds and body:
+            body = re.sub(rb'(?<="lease_seconds":)[\d.]+', b"%d" % self.server.lease_seconds, body)
+            self.headers.replace_header("Content-Length", str(len(body)))
         node = HTTPConnection(self.server.node, timeout=60)
         node.request(self.command, self.path, body, dict(self.headers))
         answer = node.getresponse()

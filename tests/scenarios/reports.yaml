@@ -147,15 +147,69 @@
     - {concluded: 3}
     - {stop: []}
 
-- name: A worker gives up an outcome that a proxy never passes on, although it passes on extensions
+- name: A request that a proxy blocks for a whole lease fails its own job, and no other
   nodes: [lossy]
   steps:
-    - {send: [PATCH, /queues/$queue, '{"max_attempts": 1}']}
-    - {enqueue_many: [[{queue: $queue, type: result}, {queue: $queue, type: next}, {queue: $queue, type: error}]]}
-    - {proxy: {refusals: [{when: forbidden, always: true, status: 403}, {when: hung up, always: true, raw: ""}]}}
-    - work: {queues: $queue, lease_seconds: 1}
-      types: {result: [{return: forbidden}], next: [{enqueue_next: [{payload: forbidden}]}], error: [{dead: hung up}]}
-    - {iter_jobs: [{queue: $queue}], eventually: true, gives: [&expired {status: DEAD, errors: [{event: lose_last_lease}]}, *expired, *expired]}
+    - enqueue_many:
+        - - {queue: $queue, type: result}
+          - {queue: $queue, type: hung_up}
+          - {queue: $queue, type: step}
+          - {queue: $queue, type: next}
+          - {queue: $queue, type: children}
+          - {queue: $queue, type: wait}
+          - {queue: $queue, type: error, backoff: {seconds: 3600}}
+          - {queue: $queue, type: log}
+          - {queue: $queue, type: fine}
+    - {proxy: {lease_seconds: 3600, refusals: [{when: taboo, always: true, status: 403}, {when: poison, always: true, raw: ""}]}}
+    - work: {queues: $queue, concurrency: 9, lease_seconds: 1}
+      types:
+        result: [{return: taboo}]
+        hung_up: [{return: poison}]
+        step: [{step_of: [page, [{return: poison}]]}]
+        next: [{enqueue_next: [{queue: $queue, payload: taboo}]}]
+        children: [{gather: [parts, [{queue: $queue, payload: taboo}]]}]
+        wait: [{sleep: [taboo, 3600]}]
+        error: [{fail: taboo}]
+        log: [{log: taboo}, {return: 1}]
+        fine: [{step: [page, 2]}]
+    - iter_jobs: [{queue: $queue}]
+      gives:
+        - &blocked {status: DEAD, attempt: 1, errors: [{error: {like: result.* blocked}}]}
+        - *blocked
+        - {status: DEAD, errors: [{error: {like: step page.* blocked}}]}
+        - {status: DEAD, errors: [{error: {like: next jobs.* blocked}}]}
+        - {status: DEAD, errors: [{error: {like: children.* blocked}}]}
+        - {status: DEAD, errors: [{error: {like: blocked}}]}
+        - {status: SCHEDULED, errors: [{error: {like: blocked}}]}
+        - {status: CONCLUDED, result: 1}
+        - {status: CONCLUDED, result: 2}
+
+- name: A job whose children a proxy does not let it read is dead
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - {proxy: {lease_seconds: 3600, refusals: [{when: '^/jobs/\d+/children', always: true, status: 403}]}}
+    - {work: {queues: $queue, lease_seconds: 1}, types: {parent: [{gather: [parts, [{queue: $queue, type: part}]]}], part: [{return: 1}]}}
+    - {get: [$parent], gives: {status: DEAD, errors: [{error: {like: children.* blocked}}]}}
+
+- name: A worker gives a job up if a proxy also blocks the failure of that job
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue}], as: added}
+    - {proxy: {lease_seconds: 3600, refusals: [{when: ^/jobs/(conclude|fail), always: true, status: 403}]}}
+    - {work: {queues: $queue, lease_seconds: 1}, types: {"*": [{echo: true}]}}
+    - {get: [$added], gives: {status: IN_PROGRESS, attempt: 1}}
+
+- name: Reports do not wait for a request that a proxy leaves unanswered
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: silent}]}
+    - {enqueue: [1, {queue: $queue, type: later}], as: later}
+    - {proxy: {refusals: [{when: taboo, always: true, silent: true}]}}
+    - {work: {queues: $queue, lease_seconds: 3600, until_empty: false}, types: {silent: [{return: taboo}], later: [{wait_for_go: true}, {return: 2}]}}
+    - {requests: taboo, eventually: true, gives: {count: {at_least: 1}}}
+    - {go: true}
+    - {result: [$later], gives: 2}
 
 - name: A worker keeps an outcome for longer than a lease while no node answers
   nodes: [lossy]
@@ -184,7 +238,109 @@
     - {get: [$next], gives: {status: DEAD, attempt: 1}}
     - {send: [GET, "/jobs/count?queue=$queue", ''], gives: {matched: 7}}
 
+# -- outages
+
+- name: In an outage a handler that sees the request to stop is given back, and the result of another handler counts
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: deaf, max_attempts: 1}], as: deaf}
+    - {enqueue: [1, {queue: $queue, type: listens, max_attempts: 1}], as: listens}
+    - {proxy: {lease_seconds: 3600}}
+    - work: {queues: $queue, lease_seconds: 1, until_empty: false}
+      types:
+        deaf: [{first_and_later: [[{log: began}, {wait_for_go: true}, {return: once}], [{return: twice}]]}]
+        listens: &listens [{first_and_later: [[{log: began}, {catch: [{wait_for_stop: true}]}, {return: early}], [{return: whole}]]}]
+    - &deaf_began {log: [$deaf], eventually: true, gives: {lines: [{text: began}]}}
+    - &listens_began {log: [$listens], eventually: true, gives: {lines: [{text: began}]}}
+    - &outage {proxy: {refusals: [{when: "^/jobs/[a-z]", always: true, raw: ""}]}} # the test itself still reaches single jobs
+    - {hear: [lease_lost]}
+    - {go: true}
+    - {requests: '"once"', eventually: true, gives: {count: {at_least: 2}}}
+    - &return {proxy: {refusals: []}}
+    - {wait: [$deaf], gives: {status: CONCLUDED, result: once, attempt: 1}}
+    - {wait: [$listens], gives: {status: CONCLUDED, result: whole, attempt: 1}}
+
+- name: A finished step is stored after an outage, unless the step has seen the request to stop
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: deaf, max_attempts: 1}], as: deaf}
+    - {enqueue: [1, {queue: $queue, type: listens, max_attempts: 1}], as: listens}
+    - {proxy: {lease_seconds: 3600}}
+    - work: {queues: $queue, lease_seconds: 1, until_empty: false}
+      types:
+        deaf: [{step_of: [work, [{first_and_later: [[{log: began}, {wait_for_go: true}, {return: once}], [{return: twice}]]}]]}]
+        listens: [{step_of: [work, *listens]}]
+    - *deaf_began
+    - *listens_began
+    - *outage
+    - {hear: [lease_lost]}
+    - {go: true}
+    - {requests: '"once"', eventually: true, gives: {count: {at_least: 2}}}
+    - *return
+    - {wait: [$deaf], gives: {status: CONCLUDED, result: once}}
+    - {wait: [$listens], gives: {status: CONCLUDED, result: whole}}
+
+- name: No job begins while its lease is in doubt, and a request to stop that no handler has seen is withdrawn
+  realtime: true
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: deaf, max_attempts: 1}], as: deaf}
+    - {enqueue: [1, {queue: $queue, type: listens}], as: listens}
+    - {enqueue: [1, {queue: $queue, type: ahead}], as: ahead}
+    - {proxy: {lease_seconds: 3600}}
+    - work: {queues: $queue, concurrency: 2, prefetch: 1, lease_seconds: 2, until_empty: false}
+      types:
+        deaf: [{first_and_later: [[{log: began}, {wait_for_go: true}, {pause: 1.5}, {progress: [50]}, {return: once}], [{return: twice}]]}]
+        listens: *listens
+        ahead: [{say: began}]
+    - *deaf_began
+    - *listens_began
+    - {get: [$ahead], gives: {status: IN_PROGRESS}}
+    - *outage
+    - {hear: [lease_lost]}
+    - {requests: ^/jobs/release, eventually: true, gives: {count: {at_least: 2}}}
+    - {purge: [$ahead, {force: true}]}
+    - *return
+    - {result: [$listens], gives: whole}
+    - {go: true}
+    - {result: [$deaf], gives: once}
+    - {stop: []}
+
+# -- run time
+
+- name: Every outcome of a handler says for how long the handler ran
+  nodes: [lossy]
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: result}, {queue: $queue, type: next}, {queue: $queue, type: error}, {queue: $queue, type: wait}]]}
+    - work: {queues: $queue}
+      types:
+        result: [&work {pause: 0.12}]
+        next: [*work, {enqueue_next: [{queue: $queue-next}]}]
+        error: [*work, {dead: broken}]
+        wait: [*work, {sleep: [night, 3600]}]
+    - {requests: '^/jobs/conclude.*"run_seconds":(0\.)?[1-9]', gives: &sent {count: {at_least: 1}}}
+    - {requests: '^/jobs/\d+/conclude.*"run_seconds":(0\.)?[1-9]', gives: *sent}
+    - {requests: '^/jobs/fail.*"run_seconds":(0\.)?[1-9]', gives: *sent}
+    - {requests: '^/jobs/release.*"run_seconds":(0\.)?[1-9]', gives: *sent}
+
+- name: The run time leaves out the time that a job has waited in the worker
+  realtime: true
+  nodes: [lossy]
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: slow}, {queue: $queue, type: quick}]]}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 1}, types: {slow: [{pause: 1}], quick: [{return: quick}]}}
+    - {requests: '"quick",[^}]*"run_seconds":0\b|"run_seconds":0\b[^}]*"quick"', gives: *sent}
+
 # -- older nodes
+
+- name: After an older node has refused the run time, a worker leaves it out
+  nodes: [lossy]
+  steps:
+    - {fill: 10}
+    - {proxy: {refusals: [{when: run_seconds, always: true, unknown: /jobs/0/run_seconds}]}}
+    - {work: {queues: $queue, concurrency: 1, prefetch: 0}, types: {echo: [{echo: true}]}}
+    - {concluded: 10}
+    - {requests: run_seconds, gives: {count: {at_least: 1, at_most: 4}}}
 
 - name: After an older node has refused to hand out jobs with a report, a worker takes them with requests of their own
   nodes: [lossy]

@@ -1,40 +1,50 @@
-/** `Attempt`: what a worker knows about a job that it holds. */
+/** `Attempt`: what a worker knows about a job that it has leased, and the phases through which that job passes. */
 import { now } from "./clock.js";
 import type { Context } from "./context.js";
-import { Cancelled, Dead, Unavailable } from "./errors.js";
+import { Cancelled, Dead } from "./errors.js";
 import type { Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
-import { codeOf, NOT_UPGRADED } from "./reports.js";
 import { causesOf } from "./step-errors.js";
 
-/** What names a job in a report. */
-export type Lease = Pick<Job, "id" | "lease_token">;
+/**
+ *     waiting    the handler has not begun
+ *     running    the handler runs, and takes up one of the worker's places
+ *     overdue    the handler has passed its time limit and given up its place, but its order key still waits for it
+ *     lost       a node has said that the lease is lost, and the handler still takes up its place
+ *     reporting  the attempt has an outcome, which the queue does not have yet
+ *     done       nothing is left to do
+ */
+export type Phase = "waiting" | "running" | "overdue" | "lost" | "reporting" | "done";
+
+/** The phases that may follow each phase. `Held.move` refuses all others. */
+export const TRANSITIONS: Record<Phase, readonly Phase[]> = {
+  waiting: ["running", "reporting", "done"],
+  running: ["overdue", "lost", "reporting"],
+  overdue: ["reporting", "done"],
+  lost: ["done"],
+  reporting: ["done"],
+  done: [],
+};
 
 /** A job that the worker has leased. */
 export class Attempt {
-  /** A copy, because a handler may change its job. */
-  readonly lease: Lease;
-  /** When its lease was last extended. */
+  phase: Phase = "waiting";
+  /** What names the job in a report. This is a copy, because a handler may change its job. */
+  readonly lease: Pick<Job, "id" | "lease_token">;
+  /** When the last extension was sent that a node has answered. */
   extendedMs: number;
-  isExtending = false;
-  /** Whether its handler has a place among those that run. */
-  isRunning = false;
+  /** When the next extension may be sent; Infinity while one is under way. */
+  extendableMs = 0;
+  /** When the handler began, and for how long it ran. */
+  beganMs: number | undefined;
+  runSeconds: number | undefined;
+  /** The timer of its time limit. */
   timer?: NodeJS.Timeout;
-  /** Set when its time limit has passed. This function fails the attempt, whatever the handler has returned. */
-  timeOut?: () => void;
-  /** Whether it has an outcome, which the queue may not have yet, or has lost its lease. */
-  hasEnded = false;
-  /** Whether its conclusion with new jobs is under way, whose answer says whether the lease was lost. */
-  isConcluding = false;
-  /** Settled when the queue has what the handler has reported. */
-  reported?: Promise<void>;
+  /** Set while progress or log lines are on their way. */
+  sending: Promise<void> | undefined;
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
   leave?: ((outcome: Outcome) => void) | undefined;
   isLeft = false;
-  /** When a report of its outcome has first failed without a decision of a node. */
-  #failedMs: number | undefined;
-  /** Whether the outcome is given up if its next report fails, too. */
-  isLastTry = false;
 
   constructor(
     readonly job: Job,
@@ -45,16 +55,18 @@ export class Attempt {
     this.lease = { id: job.id, lease_token: job.lease_token! };
   }
 
-  /**
-   * Note that a report of the outcome has failed, and say whether to give the outcome up. No lease expires without a
-   * leader, so only a proxy blocks an outcome for good: it fails for a whole lease, although extensions are answered.
-   */
-  givesUp(error: unknown, leaseSeconds: number): boolean {
-    const isBlocked = !(error instanceof Unavailable) && codeOf(error) !== NOT_UPGRADED;
-    if (isBlocked && this.isLastTry) return true;
-    this.#failedMs = isBlocked ? (this.#failedMs ?? now()) : undefined;
-    this.isLastTry = this.extendedMs >= (this.#failedMs ?? Infinity) + leaseSeconds * 1000;
-    return false;
+  /** Whether the attempt has an outcome or has lost its lease, so that nothing that its handler does counts. */
+  get hasEnded(): boolean {
+    return !TRANSITIONS[this.phase].includes("reporting");
+  }
+
+  /** Whether the worker keeps the lease. */
+  get isHeld(): boolean {
+    return this.phase !== "lost" && this.phase !== "done";
+  }
+
+  get hasPlace(): boolean {
+    return this.phase === "running" || this.phase === "lost";
   }
 }
 

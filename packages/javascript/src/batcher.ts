@@ -1,5 +1,4 @@
-/** `Batcher`: joins what a program sends at the same time into few requests. */
-import { nextTurn } from "./clock.js";
+/** How much fits into one request, and how a refused request is divided. Enqueues and reports share these rules. */
 import { Refused } from "./errors.js";
 
 /** A part of a request, and the call that waits for it. */
@@ -20,51 +19,6 @@ const SHARED_CODES = new Set([
   "invalid_token",
   "insufficient_scope",
 ]);
-
-/** Has one request at a time under way for each group. What is added meanwhile is sent together, with the next one. */
-export class Batcher<Result> {
-  readonly #send;
-  readonly #waiting = new Map<string, Item<Result>[]>();
-
-  /** send: sends the JSON of some items of a group, and returns the result of each. */
-  constructor(send: (group: string, items: string[]) => Promise<readonly Result[]>) {
-    this.#send = send;
-  }
-
-  /** Send an item. It has its own result or error. */
-  add(group: string, json: string): Promise<Result> {
-    return new Promise((resolve, reject) => {
-      const item = { json, resolve, reject };
-      const waiting = this.#waiting.get(group);
-      if (waiting) {
-        waiting.push(item);
-      } else {
-        this.#waiting.set(group, [item]);
-        void this.#sendAll(group);
-      }
-    });
-  }
-
-  async #sendAll(group: string): Promise<void> {
-    const waiting = this.#waiting.get(group)!;
-    while (waiting.length > 0) {
-      await nextTurn(); // for others of this turn of the event loop
-      await this.#sendSome(group, takeBatch(waiting));
-    }
-    this.#waiting.delete(group);
-  }
-
-  async #sendSome(group: string, items: Item<Result>[]): Promise<void> {
-    try {
-      const sent = items.map(({ json }) => json);
-      const results = await this.#send(group, sent);
-      items.forEach(({ resolve }, at) => resolve(results[at]!));
-    } catch (error) {
-      if (items.length === 1 || !dependsOnItems(error)) for (const { reject } of items) reject(error);
-      else for (const half of halves(items)) await this.#sendSome(group, half); // until the item at fault is alone
-    }
-  }
-}
 
 /** Remove as many of the first items as fit into one request, and at least one. */
 export function takeBatch<Each extends { json: string }>(waiting: Each[]): Each[] {

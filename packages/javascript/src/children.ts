@@ -5,8 +5,9 @@
 import { isDeepStrictEqual } from "node:util";
 import type { EnqueueBody, Json } from "./api.js";
 import type { Client } from "./client.js";
-import { ChildFailed, type CqueueError, Dead, FailedPositions } from "./errors.js";
+import { ChildFailed, Dead, FailedPositions } from "./errors.js";
 import type { Job } from "./jobs.js";
+import type { Request } from "./reports.js";
 
 /** Source: docs/api/jobs.md#new-jobs-with-a-report. */
 export const CHILDREN_MAX = 10_000;
@@ -30,8 +31,8 @@ export interface Gathering {
   mustRead: boolean;
 }
 
-/** Sends a request until a node has decided, as long as the worker holds the job. */
-type Insist = <Answer>(request: (signal: AbortSignal) => Promise<Answer>) => Promise<Answer>;
+/** `Reports.insist`, for the attempt of the job. what: names the request in the error of the job. */
+type Insist = <Answer>(what: string, request: Request<Answer>, parts?: number) => Promise<Answer | undefined>;
 
 /** Add the children that a job lacks, and return all of them; undefined: some are still to end. */
 export async function gather(
@@ -46,17 +47,11 @@ export async function gather(
   const isLinked = jobs.some((each) => (JSON.parse(each) as EnqueueBody).depends_on);
   for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length;) {
     const part = isLinked ? jobs.slice(offset) : firstPart(jobs.slice(offset, offset + countMax));
-    try {
-      await insist((signal) => client.bring(job, "progress", { children: name, offset }, part, signal));
-      offset += part.length;
-    } catch (error) {
-      const { code, message } = error as CqueueError;
-      if (typeof code !== "string") throw error;
-      if (!/^body_too_large$|413$/.test(code) || isLinked || part.length === 1) {
-        throw new Dead(`the children of the step ${name}, from position ${offset} on, were refused: ${message}`);
-      }
-      countMax = Math.floor(part.length / 2);
-    }
+    const what = `the children of the step ${name}, from position ${offset} on, were`;
+    const add: Request<boolean> = (how) =>
+      client.bring(job, "progress", { children: name, offset }, part, how).then(() => true);
+    if (await insist(what, add, isLinked ? 1 : part.length)) offset += part.length;
+    else countMax = Math.floor(part.length / 2);
   }
   return undefined;
 }
@@ -67,7 +62,8 @@ async function read(client: Client, job: Job, { name, jobs, mustRead }: Gatherin
   do {
     // Most reads before the end only find out that the job has to wait again.
     const limit = cursor || mustRead || jobs.length <= REPORT_JOBS_MAX ? REPORT_JOBS_MAX : 1;
-    const page = await insist((signal) => client.children(job, { name, cursor, limit }, { signal }));
+    const what = `the request for the children of the step ${name} was`;
+    const page = (await insist(what, (how) => client.childrenPage(job, { name, cursor, limit }, how)))!;
     if (page.unfinished && !mustRead) return undefined;
     const found = [...page.jobs.map((job) => ({ id: job.id, job })), ...(page.gone ?? []).map((id) => ({ id }))];
     children.push(...found.sort((one, other) => one.id - other.id));

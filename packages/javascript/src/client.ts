@@ -37,8 +37,6 @@ type Besides = { count?: number; report?: object; again?: Call["again"] };
 type Settled = { results: api.ResultAnswer[]; next: Job[] };
 
 const WAIT_SECONDS_MAX = 60;
-/** How long to repeat a report that brings jobs, before the worker checks whether it still holds the job. */
-const BRING_SECONDS = 5;
 const FINISHED = new Set(["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]);
 /** Reports that may be repeated with the lease token, except to add to a log. */
 const IDEMPOTENT = new Set(["conclude", "extend", "progress"]);
@@ -233,12 +231,13 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     which: { name?: string; cursor?: string | undefined; limit?: number } = {},
     options: CallOptions = {},
   ): Promise<Omit<api.PageAnswer, "jobs"> & { jobs: Job[] }> {
-    const { value, text } = await this.#call(
-      "GET /jobs/{id}/children",
-      { id: idOf(job), ...which },
-      undefined,
-      options,
-    );
+    return this.childrenPage(job, which, checkedOptions(options));
+  }
+
+  /** @internal For the worker, which sets its own time limit. */
+  async childrenPage(job: WhichJob, which: object, how: Partial<Call>): ReturnType<Client["children"]> {
+    const { method, target, again } = callOf("GET /jobs/{id}/children", { id: idOf(job), ...which }, undefined);
+    const { value, text } = await this.#send(method, target, undefined, { ...how, again });
     const page = value as api.PageAnswer;
     return { ...page, jobs: jobsOf(page.jobs, () => membersOf(text).get("jobs")!) };
   }
@@ -249,11 +248,10 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     verb: "conclude" | "progress",
     fields: object,
     jobs: readonly string[],
-    signal: AbortSignal,
+    how: Partial<Call>,
   ): Promise<void> {
     const body = `${encode({ ...leaseOf(job), ...fields }).slice(0, -1)},"enqueue":[${jobs.join()}]}`;
-    const options = { again: "always", timeoutSeconds: BRING_SECONDS, finalCode: "queue_full", signal } as const;
-    await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, options);
+    await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, { ...how, again: "always", finalCode: "queue_full" });
   }
 
   /** Wait until a job has finished or is a dead letter, and return it as it is then. */

@@ -1,9 +1,12 @@
 /** Sends single requests over connections that are kept open. */
+import dns from "node:dns";
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import type { LookupFunction } from "node:net";
+import { createSecureContext } from "node:tls";
 import { unzipSync } from "node:zlib";
-import { clearTimeout, setImmediate, setTimeout } from "./clock.js";
+import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
 import { OutcomeUnknown, Unavailable } from "./errors.js";
 
 /** Paths of PEM files. */
@@ -41,22 +44,62 @@ const CONNECT_MS_MAX = 3_000;
 /** Requests at a time to each node. Those that wait for jobs or results do not count. */
 const SOCKETS_MAX = 64;
 
+/** How often the files for TLS are read again, because they may have been renewed. */
+const REREAD_MS = 1_000;
+
+const SUSPECTS_MAX = 100;
+
 const ignore = () => {};
 
 /** Connections to all nodes. */
 export class Connections {
-  readonly #modules;
-  readonly #agents: Record<string, http.Agent>;
+  readonly #modules = { "http:": http, "https:": https };
+  readonly #agents: Record<string, http.Agent> = {
+    "http:": new http.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
+    "https:": new https.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
+    "http:waits": new http.Agent({ keepAlive: true }),
+    "https:waits": new https.Agent({ keepAlive: true }),
+  };
+  readonly #files: Tls;
+  #pems: ReturnType<typeof read>;
+  #readMs = now();
+  /** The IP addresses that have accepted a connection and then failed to answer, the latest last. */
+  #suspects: string[] = [];
 
-  constructor({ caFile, certFile, keyFile = certFile }: Tls) {
-    const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file) : undefined));
-    this.#modules = { "http:": http, "https:": https };
-    this.#agents = {
-      "http:": new http.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
-      "https:": new https.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX, ca, cert, key }),
-      "http:waits": new http.Agent({ keepAlive: true }),
-      "https:waits": new https.Agent({ keepAlive: true, ca, cert, key }),
-    };
+  constructor(files: Tls) {
+    this.#files = files;
+    this.#pems = read(files);
+  }
+
+  /** Node.js tries all addresses of a name in this order, but only until one of them accepts the connection. */
+  readonly #lookup: LookupFunction = (name, options, done) =>
+    dns.lookup(name, options, (error, found, family) => {
+      const rankOf = ({ address }: dns.LookupAddress) => this.#suspects.indexOf(address);
+      done(error, Array.isArray(found) ? found.toSorted((one, other) => rankOf(one) - rankOf(other)) : found, family);
+    });
+
+  /** Prefer the other addresses of a name from now on, and close the idle connections to this one. */
+  #suspect(address: string): void {
+    this.#suspects = [...this.#suspects.filter((each) => each !== address), address].slice(-SUSPECTS_MAX);
+    const idle = Object.values(this.#agents).flatMap((agent) => Object.values(agent.freeSockets ?? {}).flat());
+    for (const socket of idle) if (socket?.remoteAddress === address) socket.destroy();
+  }
+
+  /** The options for TLS. An agent opens new connections when they change. */
+  #tlsOf(url: string): https.RequestOptions {
+    if (now() - this.#readMs >= REREAD_MS) {
+      this.#readMs = now();
+      try {
+        const pems = read(this.#files);
+        if (JSON.stringify(pems) !== JSON.stringify(this.#pems)) createSecureContext(pems);
+        this.#pems = pems;
+      } catch {
+        // A renewal is under way, so a file is missing or the key does not fit yet. The last files stay in use.
+      }
+    }
+    // The name of a server has no trailing dot in TLS (RFC 6066, 3), and some proxies refuse one.
+    const { hostname } = new URL(url);
+    return { ...this.#pems, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
   }
 
   /** Send a request. waits: whether the node may hold it back. Throws `Unavailable` or `OutcomeUnknown`. */
@@ -66,7 +109,9 @@ export class Connections {
     return new Promise((resolve, reject) => {
       let isSent = false;
       let isOver = false;
-      const request = this.#modules[protocol].request(url, { method, headers, agent });
+      let address: string | undefined;
+      const tls = protocol === "https:" ? this.#tlsOf(url) : undefined;
+      const request = this.#modules[protocol].request(url, { method, headers, agent, lookup: this.#lookup, ...tls });
       // A request that still waits for a connection would emit its error only when it gets one.
       const cut = (why: string) => {
         lose(new Error(why));
@@ -81,8 +126,9 @@ export class Connections {
         signal?.removeEventListener("abort", onAbort);
       };
       const lose = (error: Error) => {
+        const { origin: node, hostname } = new URL(url);
+        if (address && !isOver && !signal?.aborted && !hostname.includes(address)) this.#suspect(address);
         end();
-        const node = new URL(url).origin;
         const why = error.message || String(error);
         if (isSent) reject(new OutcomeUnknown(`${node} did not answer to the end: ${why}`, "no_answer"));
         else reject(new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 }));
@@ -90,7 +136,9 @@ export class Connections {
       request.on("socket", (socket) => {
         clearTimeout(timer);
         isSent = !socket.connecting;
+        if (isSent) address = socket.remoteAddress;
         if (isSent || isOver) return;
+        socket.once("connect", () => (address = socket.remoteAddress));
         // After an early answer, Node.js has no listener for a write that fails, which would end the process.
         socket.on("error", ignore);
         // If the program has blocked its event loop, the connection may be there, and is noticed before this.
@@ -125,6 +173,11 @@ export class Connections {
   close(): void {
     for (const agent of Object.values(this.#agents)) agent.destroy();
   }
+}
+
+function read({ caFile, certFile, keyFile = certFile }: Tls) {
+  const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file, "utf8") : undefined));
+  return { ca, cert, key };
 }
 
 /** The text of a body, which a proxy may have compressed without being asked; undefined: it cannot be unpacked. */

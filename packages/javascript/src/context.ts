@@ -65,6 +65,8 @@ export class Context<Jobs = Undeclared> {
   readonly #job: Job;
   readonly #host: Host;
   #reason: Reason | undefined;
+  /** The request to stop while the lease is in doubt. It can be withdrawn until the handler has seen it. */
+  #doubt: "unseen" | "seen" | undefined;
   #controller: AbortController | undefined;
   #progress: Progress | undefined;
   #hasDroppedProgress = false;
@@ -89,18 +91,29 @@ export class Context<Jobs = Undeclared> {
   get signal(): AbortSignal {
     // Made on demand: few handlers use it.
     this.#controller ??= sharedController();
-    if (this.#reason) this.#controller.abort(new Cancelled(this.#reason));
+    if (this.reason) this.#controller.abort(new Cancelled(this.reason));
     return this.#controller.signal;
   }
 
   /** Why the handler has to stop; undefined: it may go on. */
   get reason(): Reason | undefined {
-    return this.#reason;
+    if (this.#doubt && !this.#reason) this.#doubt = "seen";
+    return this.firmReason;
+  }
+
+  /** @internal The reason, unless it may still be withdrawn. The worker reads this, which does not count as seeing. */
+  get firmReason(): Reason | undefined {
+    return this.hasSeenDoubt ? "lease_lost" : this.#reason;
+  }
+
+  /** @internal Whether the handler was told to stop because its lease was in doubt. It may have returned early. */
+  get hasSeenDoubt(): boolean {
+    return this.#doubt === "seen";
   }
 
   /** Throw if the handler has to stop. */
   check(): void {
-    if (this.#reason) throw new Cancelled(this.#reason);
+    if (this.reason) throw new Cancelled(this.reason);
   }
 
   /** Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. */
@@ -225,14 +238,14 @@ export class Context<Jobs = Undeclared> {
    */
   progress(percent?: number, note?: string): void {
     try {
-      this.check();
+      if (this.firmReason || (this.#doubt && isAwaitedByHandler())) this.check();
       check("percent", Number(percent ?? 0), PERCENT);
       const text = note === undefined || note === null ? undefined : String(note).toWellFormed();
       check("length of the note", text?.length ?? 0, NOTE_LENGTH);
       this.#progress = { percent: percent && Math.round(percent), note: text };
     } catch (error) {
       if (isAwaitedByHandler()) throw error;
-      if (this.#reason || this.#hasDroppedProgress) return;
+      if (this.firmReason || this.#hasDroppedProgress) return;
       this.#hasDroppedProgress = true;
       this.log(`a report of progress was left out: ${messageOf(error)}`);
     }
@@ -298,6 +311,19 @@ export class Context<Jobs = Undeclared> {
     if (this.#reason && reason !== "lease_lost") return;
     this.#reason = reason;
     this.#controller?.abort(new Cancelled(reason));
+  }
+
+  /** @internal For the worker: whether no extension was answered for a whole lease. */
+  setDoubt(isInDoubt: boolean): void {
+    if (this.hasSeenDoubt) return;
+    this.#doubt = isInDoubt ? "unseen" : undefined;
+    // A handler that has taken the signal sees the request at once, because an abort cannot be withdrawn.
+    if (isInDoubt && this.#controller) this.#controller.abort(new Cancelled(this.reason));
+  }
+
+  /** @internal For the worker: report a note of its own. */
+  note(note: string): void {
+    this.#progress = { note };
   }
 
   /** For the worker: what was reported since the last call. */

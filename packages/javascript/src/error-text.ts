@@ -28,9 +28,9 @@ export function messageOf(error: unknown): string {
 }
 
 /** A text that a node accepts. Of a long one, the start has the message, and the end has the frames and causes. */
-export function shortened(text: string, charsMax = ERROR_CHARS_MAX): string {
-  const half = Math.floor(charsMax / 2);
-  return (text.length > charsMax ? `${text.slice(0, half)}…${text.slice(1 - half)}` : text).toWellFormed();
+export function shortened(text: string): string {
+  const half = ERROR_CHARS_MAX / 2;
+  return (text.length > ERROR_CHARS_MAX ? `${text.slice(0, half)}…${text.slice(1 - half)}` : text).toWellFormed();
 }
 
 /** An error and its causes, each of them once. */

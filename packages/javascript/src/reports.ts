@@ -1,139 +1,260 @@
-/** `Reports`: sends what a worker has to say about its jobs, in few requests, also to nodes of older versions. */
-import type { DequeueBody, ResultAnswer, WaitBody } from "./api.js";
-import type { Attempt, Lease } from "./attempts.js";
-import { Batcher } from "./batcher.js";
-import type { Client } from "./client.js";
-import { now, sleep } from "./clock.js";
-import { CqueueError } from "./errors.js";
+/**
+ * `Reports`: sends what a worker has to say about its jobs, in few requests, and acts on `decide` when a request fails.
+ *
+ * If the cause of a failure is unclear, the worker sends a probe, which is an extension of one job of the request. If a
+ * node answers the probe, there is no outage, so a proxy blocks the request.
+ */
+import type { DequeueBody, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
+import type { Attempt } from "./attempts.js";
+import { halves, type Item, takeBatch } from "./batcher.js";
+import { clearTimeout, nextTurn, now, setTimeout, sleep } from "./clock.js";
+import { causeOf, codeOf, decide, type Decision, type IfNever, NOT_UPGRADED, type Shape } from "./decisions.js";
+import { messageOf } from "./error-text.js";
+import { Cancelled, CqueueError } from "./errors.js";
+import type { Plan } from "./held.js";
 import { encode, type Job } from "./jobs.js";
-import { isFinal } from "./retry.js";
-import type { Log } from "./settings.js";
+import type { Call } from "./retry.js";
 
-/** What reports need of their worker. */
-interface Owner {
-  log: Log;
-  leaseSeconds: number;
-  /** Which jobs to take with a report, if the worker has room. `took` has to follow. */
+/** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
+export const PAUSE_MS = 1_000;
+/** The codes with which the queue refuses new jobs for the time being. */
+export const NO_ROOM = new Set(["queue_full", "disk_full", NOT_UPGRADED]);
+/** The codes with which the queue refuses a request because the job is no longer held. */
+export const LOST = new Set(["lease_lost", "gone", "not_found"]);
+const TOO_LARGE = new Set(["body_too_large", "http_413"]);
+/** Ids of a cluster (docs/clusters.md): a request about jobs of several fails while one of them is down. */
+const IDS_EACH = 1e14;
+/** How long `run_seconds` is left out after a node has refused it. */
+const UNTIMED_MS = 60_000;
+/** When to try a wait again that older nodes do not know. */
+const UPGRADE_SECONDS = 300;
+
+/** A request about one job. runSeconds: undefined while the handler runs, and for older nodes. */
+export type Request<Answer> = (how: Partial<Call>, runSeconds: number | undefined) => Promise<Answer>;
+
+/** The part of `Intake` with which a conclusion takes the next jobs. */
+interface Taker {
   takes(): DequeueBody | undefined;
   took(jobs: readonly Job[]): void;
 }
 
-export const NOT_UPGRADED = "not_upgraded";
-/** Between two tries of a request that has failed. */
-export const PAUSE_MS = 1_000;
-/** How long to repeat a request that others wait for, or that is soon out of date. */
-const SHORT_SECONDS = 5;
-/** The same for an outcome, unless its lease is shorter. */
-const LONG_SECONDS = 60;
-/** Ids of a cluster (docs/clusters.md): a request about jobs of several fails while one of them is down. */
-const IDS_EACH = 1e14;
-/** A larger outcome has a request of its own, because some proxies hang up on large requests instead of answering. */
-const SHARED_CHARS_MAX = 65_536;
-/** Marks reports with fields of version 0.6. Until all nodes know those, the worker does without them. */
-const NEWER = "newer";
+/** What is tried until it passes. blockedMs: since when it has failed although nodes answer probes. */
+interface Tried {
+  attempt: Attempt;
+  verb: string;
+  blockedMs?: number | undefined;
+}
+
+interface Report extends Tried, Item<ResultAnswer> {
+  fields: object;
+  ifNever: IfNever;
+  /** The version of cqueue that knows all fields of `json`: 6 stands for 0.6, and 5 also for older versions. */
+  needs: 5 | 6 | 7;
+}
+
+/** A request can never pass. The cause is its last error. */
+export class Undeliverable extends Error {
+  readonly isBlocked: boolean;
+
+  constructor(cause: unknown) {
+    super(messageOf(cause), { cause });
+    this.isBlocked = causeOf(cause) === "unclear";
+  }
+
+  /** The error for the job. subject: such as "the result was". */
+  textOf(subject: string): string {
+    const how = this.isBlocked ? "blocked for a whole lease, probably by a proxy" : "refused";
+    return `${subject} ${how}: ${this.message}`;
+  }
+}
 
 export class Reports {
-  readonly #client: Client;
+  readonly #plan: Plan;
+  readonly #taker: Taker;
   readonly #closing: AbortSignal;
-  readonly #owner: Owner;
-  readonly #batcher = new Batcher((group, reports) => {
-    const [verb, , version] = group.split(" ");
-    return this.#sendBatch(verb!, reports, version === NEWER);
-  });
+  readonly #how: Partial<Call>;
+  /** The reports for the next request of each verb and cluster. */
+  readonly #waiting = new Map<string, Report[]>();
   /** When a failure of each verb was last logged. */
   readonly #loggedMs = new Map<string, number>();
   /** Whether a conclusion takes the next jobs, which an older node refuses. */
   #takesNext = true;
+  #untimedUntilMs = 0;
 
   /** closing: ends the reports that no node has taken. */
-  constructor(client: Client, closing: AbortSignal, owner: Owner) {
-    this.#client = client;
+  constructor(plan: Plan, taker: Taker, closing: AbortSignal) {
+    this.#plan = plan;
+    this.#taker = taker;
     this.#closing = closing;
-    this.#owner = owner;
+    this.#how = { signal: closing, closing, timeoutSeconds: PAUSE_MS / 1000, finalCode: NOT_UPGRADED };
   }
 
-  /** Send a report on a job that the worker keeps, for a few seconds. */
-  send(job: Lease, verb: "extend" | "progress", fields: object): Promise<ResultAnswer> {
-    return this.#batcher.add(groupOf(job, verb, fields), jsonOf(job, fields));
+  /** Send a report until a node answers. Throws `Undeliverable`, or `Cancelled` if the report is no longer needed. */
+  send(attempt: Attempt, verb: string, fields: object, ifNever: IfNever): Promise<ResultAnswer> {
+    return new Promise((resolve, reject) => {
+      const report: Report = { attempt, verb, fields, ifNever, resolve, reject, json: "", needs: 7 };
+      if (this.#encode(report, 7)) this.#add(report);
+    });
   }
 
-  /** Send an outcome until a node has taken or refused it, or it is given up. Conclusions take the next jobs, too. */
-  async deliver(attempt: Attempt, verb: "conclude" | "fail" | "release", fields: object): Promise<ResultAnswer> {
-    const job = attempt.lease;
-    const json = jsonOf(job, fields);
-    const group = groupOf(job, verb, fields);
-    // An outcome that has failed leaves the group of the new ones, so that it cannot hold them up.
-    for (let lane = ""; ; lane = " again") {
+  /**
+   * Like `send`, for a request of its own; undefined: the caller has to send fewer parts. The errors with the codes of
+   * `NO_ROOM` and `LOST` are left to the caller.
+   */
+  async insist<Answer>(attempt: Attempt, verb: string, request: Request<Answer>, parts = 1) {
+    const tried: Tried = { attempt, verb };
+    const { hasEnded } = attempt; // a request of a handler ends with its attempt
+    while (attempt.hasEnded === hasEnded && !this.#closing.aborted) {
+      const runSeconds = this.#runSecondsOf(attempt);
       try {
-        const isAlone = json.length > SHARED_CHARS_MAX || attempt.isLastTry;
-        return await this.#batcher.add(isAlone ? `${group} ${job.id}` : group + lane, json);
+        return await request(this.#how, runSeconds);
       } catch (error) {
-        const lacksUpgrade = isNewer(fields) && codeOf(error) === NOT_UPGRADED;
-        if (this.#closing.aborted || lacksUpgrade || isRefused(error)) throw error;
-        if (attempt.givesUp(error, this.#owner.leaseSeconds)) return { id: job.id, code: codeOf(error) };
+        const hasNewFields = runSeconds !== undefined;
+        const code = codeOf(error);
+        if (LOST.has(code) || (NO_ROOM.has(code) && !(hasNewFields && code === NOT_UPGRADED))) throw error;
+        if (this.#closing.aborted) break;
+        // Fewer parts help only against a proxy or a limit of size. After another refusal, no part must be added.
+        const maySplit = causeOf(error) === "unclear" || TOO_LARGE.has(code);
+        const shape: Shape = { parts: maySplit ? parts : 1, hasNewFields, ifNever: "fail_job" };
+        const decision = await this.#decide(error, [tried], shape);
+        if (decision === "split") return undefined;
+        if (decision === "leave_out") this.#untimedUntilMs = now() + UNTIMED_MS;
+        else if (decision === "repeat") await sleep(PAUSE_MS, { signal: this.#closing });
+        else throw new Undeliverable(error);
       }
-      await sleep(PAUSE_MS, { signal: this.#closing });
+    }
+    throw new Cancelled("the attempt has ended");
+  }
+
+  #runSecondsOf({ runSeconds }: Attempt): number | undefined {
+    return this.#untimedUntilMs > 0 && now() < this.#untimedUntilMs ? undefined : runSeconds;
+  }
+
+  /** Write the JSON of a report for nodes of this version. Returns false if the report has none, and is rejected. */
+  #encode(report: Report, version: number): boolean {
+    const { attempt, verb } = report;
+    const fields = version < 6 ? olderFields(report.fields) : report.fields;
+    const run_seconds = version < 7 || isKept(verb) ? undefined : this.#runSecondsOf(attempt);
+    report.needs = run_seconds !== undefined ? 7 : olderFields(fields) !== fields ? 6 : 5;
+    try {
+      report.json = encode({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
+      return true;
+    } catch (error) {
+      report.reject(new Undeliverable(error));
+      return false;
     }
   }
 
-  async #sendBatch(verb: string, reports: string[], areNewer: boolean): Promise<ResultAnswer[]> {
-    const signal = this.#closing;
-    const isKept = verb === "extend" || verb === "progress";
+  #add(report: Report): void {
+    const group = `${report.verb} ${Math.floor(report.attempt.lease.id / IDS_EACH)}`;
+    const waiting = this.#waiting.get(group);
+    if (waiting) waiting.push(report);
+    else void this.#sendGroup(group, [report]);
+  }
+
+  /** Send one request after the other. What is added meanwhile shares the next request. */
+  async #sendGroup(group: string, waiting: Report[]): Promise<void> {
+    this.#waiting.set(group, waiting);
+    while (waiting.length > 0) {
+      await nextTurn(); // for others of this turn of the event loop
+      await new Promise((resolve) => {
+        const timer = setTimeout(resolve, PAUSE_MS);
+        void this.#sendBatch(takeBatch(waiting), true).then(() => resolve(clearTimeout(timer)));
+      });
+    }
+    this.#waiting.delete(group);
+  }
+
+  /** Send one request. mayTake: whether a conclusion may take the next jobs. This does not wait for further tries. */
+  async #sendBatch(reports: Report[], mayTake = false): Promise<void> {
+    const { verb } = reports[0]!;
+    const takes = mayTake && verb === "conclude" && this.#takesNext ? this.#taker.takes() : undefined;
+    let next: Job[] = [];
+    try {
+      const lines = reports.map(({ json }) => json);
+      const answer = await this.#settle(verb, lines, takes);
+      next = answer.next;
+      reports.forEach(({ resolve }, at) => resolve(answer.results[at]!));
+    } catch (error) {
+      if (error instanceof CqueueError && error.pointer?.startsWith("/next")) this.#takesNext = false;
+      if (this.#closing.aborted) for (const { reject } of reports) reject(new Cancelled("stopping"));
+      else if (takes)
+        void this.#sendBatch(reports); // the jobs to take may be the reason
+      else void this.#recover(reports, error);
+    }
+    if (takes) this.#taker.took(next);
+  }
+
+  #settle(verb: string, lines: string[], takes?: DequeueBody) {
     // Without a key, repeated log lines may be there twice. Keys of busy workers could use up the limit.
-    const again = isKept || verb === "conclude" ? "always" : "with key";
-    const isUrgent = verb === "extend";
-    const finalCode = areNewer ? NOT_UPGRADED : undefined;
-    for (let takes = verb === "conclude" && this.#takesNext ? this.#owner.takes() : undefined; ; takes = undefined) {
-      const timeoutSeconds = isKept || takes ? SHORT_SECONDS : Math.min(this.#owner.leaseSeconds, LONG_SECONDS);
-      let next: Job[] = [];
-      try {
-        const how = { again, signal, closing: signal, takes, timeoutSeconds, finalCode, isUrgent } as const;
-        const answer = await this.#client.settle(verb, reports, how);
-        next = answer.next;
-        return answer.results;
-      } catch (error) {
-        if (signal.aborted || (areNewer && codeOf(error) === NOT_UPGRADED)) throw error;
-        if (error instanceof CqueueError && error.pointer?.startsWith("/next")) this.#takesNext = false;
-        if (takes) continue; // the jobs to take may be the reason
-        if (!isRefused(error)) this.#logFailure(verb, reports.length, error);
-        throw error;
-      } finally {
-        if (takes) this.#owner.took(next);
-      }
+    const again = isKept(verb) || verb === "conclude" ? "always" : "with key";
+    return this.#plan.client.settle(verb, lines, { ...this.#how, again, takes, isUrgent: verb === "extend" });
+  }
+
+  async #recover(reports: Report[], error: unknown): Promise<void> {
+    const { verb, ifNever } = reports[0]!;
+    const needs = Math.max(...reports.map((report) => report.needs));
+    const decision = await this.#decide(error, reports, { parts: reports.length, hasNewFields: needs > 5, ifNever });
+    if (decision === "split") {
+      for (const half of halves(reports)) void this.#sendBatch(half);
+    } else if (decision === "leave_out") {
+      if (needs === 7) this.#untimedUntilMs = now() + UNTIMED_MS;
+      const older = reports.filter((report) => this.#encode(report, needs - 1));
+      if (older.length > 0) void this.#sendBatch(older);
+    } else if (decision === "repeat" && verb !== "extend") {
+      await sleep(PAUSE_MS, { signal: this.#closing });
+      for (const report of reports) this.#repeat(report, causeOf(error) === "old_node");
+    } else {
+      // `Leases` repeats extensions, because it has to know when the one was sent that a node answers.
+      for (const { reject } of reports) reject(new Undeliverable(error));
     }
   }
 
-  /** At most once a second, because each half of a refused batch fails again. */
-  #logFailure(verb: string, jobs: number, error: unknown): void {
-    if (now() - (this.#loggedMs.get(verb) ?? -Infinity) < PAUSE_MS) return;
-    this.#loggedMs.set(verb, now());
-    this.#owner.log(`${verb}_failed`, { jobs, code: codeOf(error) });
+  /** A report that has failed by itself stays alone, so that it cannot make other reports fail again. */
+  #repeat(report: Report, awaitsUpgrade: boolean): void {
+    const { attempt, verb, ifNever } = report;
+    const isStep = verb === "progress" && ifNever !== "drop";
+    if (isStep ? attempt.hasEnded : !attempt.isHeld) report.reject(new Cancelled("the attempt has ended"));
+    else if (!awaitsUpgrade && report.blockedMs === undefined) this.#add(report);
+    else if (!awaitsUpgrade || this.#encode(report, 7)) void this.#sendBatch([report]);
+  }
+
+  /** Log a failure, send a probe if its cause is unclear, and decide what follows. */
+  async #decide(error: unknown, tried: readonly Tried[], shape: Shape): Promise<Decision> {
+    const first = tried[0]!;
+    const cause = causeOf(error);
+    // At most once a second, because each half of a batch may fail again.
+    const mayLog = now() - (this.#loggedMs.get(first.verb) ?? -Infinity) >= PAUSE_MS;
+    if (mayLog && !(cause === "old_node" && shape.hasNewFields)) {
+      this.#loggedMs.set(first.verb, now());
+      this.#plan.log(`${first.verb}_failed`, { id: first.attempt.lease.id, jobs: tried.length, code: codeOf(error) });
+    }
+    const isBlocked = cause === "unclear" && (await this.#probe(first.attempt));
+    const nowMs = now();
+    for (const each of tried) each.blockedMs = isBlocked ? (each.blockedMs ?? nowMs) : undefined;
+    const blockedSeconds = (nowMs - (first.blockedMs ?? nowMs)) / 1000;
+    return decide(error, shape, isBlocked ? blockedSeconds / this.#plan.leaseSeconds : undefined);
+  }
+
+  /** Whether a node answers an extension of this job. */
+  #probe({ lease }: Attempt): Promise<boolean> {
+    const line = encode({ ...lease, lease_seconds: this.#plan.leaseSeconds });
+    return this.#settle("extend", [line]).then(Boolean, () => false);
   }
 }
 
-/** Reports share a request if they have the same verb, cluster and version. */
-function groupOf({ id }: Lease, verb: string, fields: object): string {
-  return `${verb} ${Math.floor(id / IDS_EACH)} ${isNewer(fields) ? NEWER : "any"}`;
+/** Whether the worker keeps the job after a report with this verb. */
+function isKept(verb: string): boolean {
+  return verb === "extend" || verb === "progress";
 }
 
-function jsonOf({ id, lease_token }: Lease, fields: object): string {
-  return encode({ id, lease_token, ...fields });
-}
-
-export function isNewer(fields: object): boolean {
-  return "waits" in fields || "step_errors" in fields || "begun" in fields;
-}
-
-/** The code of an error. Older nodes refuse fields that they do not know, as all nodes do within new jobs. */
-export function codeOf(error: unknown): string {
-  if (!(error instanceof CqueueError)) return "unexpected_error";
-  const { code, message } = error;
-  return message.endsWith(": unknown field") && !message.startsWith("/enqueue/") ? NOT_UPGRADED : code;
-}
-
-/** Whether a report will never be taken: a node that is not upgraded takes it later. */
-export function isRefused(error: unknown): boolean {
-  return isFinal(error) && codeOf(error) !== NOT_UPGRADED;
+/** A report without the fields of version 0.6; the same object if it has none. */
+function olderFields(fields: object): object {
+  if ("step_errors" in fields) return { steps: (fields as ProgressBody).steps };
+  if ("begun" in fields) return {};
+  if (!("waits" in fields)) return fields;
+  const simple = (fields.waits as WaitBody[]).find(isSimple);
+  return simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS };
 }
 
 /** The fields of a release with these waits. A single first wait has the form that nodes of version 0.5 know, too. */
@@ -143,6 +264,6 @@ export function waiting(waits: readonly WaitBody[]): object {
   return waits.length === 1 && isSimple(first) ? { wait_for: first.names[0], delay_seconds: first.seconds } : { waits };
 }
 
-export function isSimple(wait: WaitBody): boolean {
+function isSimple(wait: WaitBody): boolean {
   return wait.names.length === 1 && wait.answers_seen === undefined && !wait.number;
 }

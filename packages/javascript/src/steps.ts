@@ -42,7 +42,9 @@ export interface StepHost {
 
 /** What steps need of the context of their handler. */
 interface Owner {
+  /** To read this is to see a request to stop, so read it only where the handler then gets `Cancelled`. */
   readonly reason: string | undefined;
+  readonly firmReason: string | undefined;
   log(text: string): void;
 }
 
@@ -393,7 +395,7 @@ export class Steps {
     });
   }
 
-  /** Number a wait in the order of the calls. cqueue/worker/wait_numbers.py says when it takes over an open wait. */
+  /** Number a wait in the order of the calls. cqueue/worker/waits.py says when it takes over an open wait. */
   #numberWait(names: readonly string[], isSleep: boolean) {
     const call = { numbers: new Map<string, number>(), outcomes: this.#outcomes, givenUp: 0 };
     for (const name of names) {
@@ -483,12 +485,13 @@ export class Steps {
   }
 
   get #mayStore(): boolean {
-    return this.#owner.reason === undefined || this.#owner.reason === "stopping";
+    return this.#owner.firmReason === undefined || this.#owner.firmReason === "stopping";
   }
 
   /** After `settle`: store or remove the errors of steps, and throw what the handler must not catch. */
   async end(outcome: Outcome): Promise<void> {
-    if (!("error" in outcome) || (this.#owner.reason && (outcome.error as Error | undefined)?.name === "AbortError")) {
+    const { firmReason } = this.#owner;
+    if (!("error" in outcome) || (firmReason && (outcome.error as Error | undefined)?.name === "AbortError")) {
       if (this.#mayStore) await this.#storeErrors().catch(() => undefined);
     } else if (!this.#left) {
       await this.#removePassed(outcome.error);

@@ -5,11 +5,12 @@ import type { DequeueBody, Json } from "./api.js";
 import { BOOLEAN, check, checked, FUNCTION, NAME } from "./checks.js";
 import { Client } from "./client.js";
 import type { Context } from "./context.js";
+import type { Plan } from "./held.js";
 import type { AsJson, IfDeclared, JobTypes, PayloadOf, ResultOf, TypeOf, Undeclared } from "./job-types.js";
 import type { Job } from "./jobs.js";
 import type { Middleware } from "./middleware.js";
 import { isAwaitedByHandler } from "./outcomes.js";
-import { type Plan, Run } from "./run.js";
+import { Run } from "./run.js";
 import { checkedWorkerSettings, logOf, type Nodes, TIME_LIMIT, type WorkerSettings } from "./settings.js";
 import { stopOnSignals } from "./signals.js";
 

@@ -1,0 +1,49 @@
+/**
+ * Decides what follows from a failed request of a worker. cqueue/worker/decisions.py has the same rules, and
+ * tests/worker/failed_requests.yaml has the cases for both.
+ */
+import { CqueueError, Refused, Unavailable } from "./errors.js";
+
+export type Decision = "repeat" | "split" | "leave_out" | "fail_job" | "give_up";
+/** What follows if a request can never pass. `drop` is for progress and log lines, which never wait for long. */
+export type IfNever = "fail_job" | "give_up" | "drop";
+
+/** What matters about a request. */
+export interface Shape {
+  /** How many parts it can be split into. */
+  parts: number;
+  /** Whether it has fields that can be left out for older nodes. */
+  hasNewFields: boolean;
+  ifNever: IfNever;
+}
+
+export const NOT_UPGRADED = "not_upgraded";
+const REFUSED_TOKEN = new Set(["unauthenticated", "invalid_token"]);
+
+/** blockedLeases: for how many leases the request has failed while nodes answer probes; undefined: none answers. */
+export function decide(error: unknown, { parts, hasNewFields, ifNever }: Shape, blockedLeases?: number): Decision {
+  const cause = causeOf(error);
+  if (cause === "outage" || (cause === "unclear" && blockedLeases === undefined)) return "repeat";
+  if (cause === "old_node" && hasNewFields) return "leave_out";
+  if (parts > 1) return "split";
+  // One failure may be chance, so progress and log lines get a second try.
+  if (ifNever === "drop") return cause === "unclear" && blockedLeases === 0 ? "repeat" : "give_up";
+  return cause === "refusal" || (cause === "unclear" && blockedLeases! >= 1) ? ifNever : "repeat";
+}
+
+/** Why a request has failed. `unclear`: either no node can be reached, or a proxy blocks this very request. */
+export function causeOf(error: unknown): "old_node" | "outage" | "refusal" | "unclear" {
+  if (!(error instanceof CqueueError)) return "refusal"; // for example a result that has no JSON
+  const code = codeOf(error);
+  if (code === NOT_UPGRADED) return "old_node";
+  if (code.startsWith("http_")) return code === "http_413" ? "refusal" : "unclear";
+  if (error instanceof Unavailable || REFUSED_TOKEN.has(code)) return "outage";
+  return error instanceof Refused ? "refusal" : "unclear";
+}
+
+/** The code of an error. Older nodes refuse fields that they do not know, as all nodes do within new jobs. */
+export function codeOf(error: unknown): string {
+  if (!(error instanceof CqueueError)) return "unexpected_error";
+  const { code, message } = error;
+  return message.endsWith(": unknown field") && !message.startsWith("/enqueue/") ? NOT_UPGRADED : code;
+}

@@ -1,0 +1,78 @@
+/** `Held`: the attempts of one run of a worker. All parts of the run share it, and only it changes phases. */
+import type { DequeueBody } from "./api.js";
+import { type Attempt, type Phase, TRANSITIONS } from "./attempts.js";
+import type { Client } from "./client.js";
+import { clearTimeout, setTimeout } from "./clock.js";
+import type { Context } from "./context.js";
+import type { Job } from "./jobs.js";
+import type { Middleware } from "./middleware.js";
+import type { Log } from "./settings.js";
+import type { ErrorClass } from "./step-errors.js";
+
+/** What a worker gives each of its runs. */
+export interface Plan {
+  client: Client;
+  log: Log;
+  /** By the type of job; under `undefined`, the handler of all other types. */
+  handlers: Map<
+    string | undefined,
+    { handler(job: Job, context: Context): unknown; timeoutSeconds: number | undefined }
+  >;
+  middleware: Middleware[];
+  errors: readonly ErrorClass[];
+  /** Which jobs to take. */
+  which: DequeueBody;
+  concurrency: number;
+  prefetch: number | undefined;
+  leaseSeconds: number;
+  graceSeconds: number;
+  cleanupSeconds: number;
+}
+
+export class Held {
+  /** The attempts whose leases the worker keeps, oldest first. */
+  readonly attempts = new Map<Job, Attempt>();
+  /** The line of attempts whose handlers have not begun. An attempt that loses its lease stays until its turn. */
+  readonly waiting: Attempt[] = [];
+  /** How many places handlers take up. */
+  running = 0;
+  readonly #onMove: (attempt: Attempt) => void;
+  readonly #waiters = new Set<() => void>();
+
+  constructor(onMove: (attempt: Attempt) => void) {
+    this.#onMove = onMove;
+  }
+
+  add(attempt: Attempt): void {
+    this.attempts.set(attempt.job, attempt);
+    this.waiting.push(attempt);
+  }
+
+  move(attempt: Attempt, phase: Phase): void {
+    if (!TRANSITIONS[attempt.phase].includes(phase)) throw new Error(`no way from ${attempt.phase} to ${phase}`);
+    if (attempt.hasPlace) this.running--;
+    attempt.phase = phase;
+    if (attempt.hasPlace) this.running++;
+    if (!attempt.isHeld) this.attempts.delete(attempt.job);
+    this.#onMove(attempt);
+    // The report of an outcome takes the next jobs itself, and a dequeue must not get ahead of that report.
+    if (phase !== "running" && phase !== "reporting") this.wake();
+  }
+
+  wake(): void {
+    if (this.#waiters.size > 0) for (const waiter of [...this.#waiters]) waiter();
+  }
+
+  /** Wait until something has changed, at most for this time. */
+  change(ms?: number): Promise<void> {
+    return new Promise((resolve) => {
+      const waiter = () => {
+        this.#waiters.delete(waiter);
+        clearTimeout(timer);
+        resolve();
+      };
+      const timer = ms === undefined ? undefined : setTimeout(waiter, Math.max(ms, 1));
+      this.#waiters.add(waiter);
+    });
+  }
+}

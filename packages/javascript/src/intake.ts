@@ -1,0 +1,132 @@
+/** `Intake`: takes jobs while the worker has room, and decides how many to take ahead. */
+import type { DequeueBody, LeftAnswer } from "./api.js";
+import type { Attempt } from "./attempts.js";
+import { now } from "./clock.js";
+import { codeOf } from "./decisions.js";
+import { messageOf } from "./error-text.js";
+import { Refused } from "./errors.js";
+import type { Held, Plan } from "./held.js";
+import type { Job } from "./jobs.js";
+import { PAUSE_MS } from "./reports.js";
+import { isFinal } from "./retry.js";
+
+const TAKEN_JOBS_MAX = 1_000;
+/** How long a node may hold a dequeue that finds no job. */
+const WAIT_SECONDS = 20;
+/** The same with `untilEmpty`, while a limit holds back jobs. */
+const HELD_BACK_SECONDS = 1;
+/** By default, prefetch as many jobs as end in this time. */
+const AHEAD_MS = 250;
+/** Such a job that waits this long returns to the queue, and none are prefetched for a while. */
+const STRANDED_MS = 1_000;
+const STALLED_MS = 5_000;
+
+export class Intake {
+  readonly #plan: Plan;
+  readonly #held: Held;
+  readonly #stopping: AbortSignal;
+  readonly #accept: (jobs: readonly Job[]) => void;
+  #isTaking = false;
+  #measuredMs = now();
+  /** Attempts that have ended since then. */
+  #ended = 0;
+  /** Those of them that were also taken since then. At least so many are prefetched, so that a burst need not wait. */
+  #endedAtOnce = 0;
+  /** How many jobs to prefetch by default. */
+  #ahead = 0;
+  #stalledUntilMs = 0;
+
+  /** accept: gets the jobs that were taken. */
+  constructor(plan: Plan, held: Held, stopping: AbortSignal, accept: (jobs: readonly Job[]) => void) {
+    this.#plan = plan;
+    this.#held = held;
+    this.#stopping = stopping;
+    this.#accept = accept;
+  }
+
+  /** Take jobs until the worker stops; with `untilEmpty`, until none is left. */
+  async run(untilEmpty: boolean, closing: AbortSignal): Promise<void> {
+    const signal = this.#stopping;
+    const { client, log } = this.#plan;
+    let wait = 0; // the first answer shows quickly whether a node can be reached
+    while (!signal.aborted) {
+      const takes = this.takes();
+      if (!takes) {
+        await this.#held.change(PAUSE_MS); // a report that is stuck leaves room, but wakes nothing
+        continue;
+      }
+      // A job that is held may return to the queue just after the node has looked.
+      const wasIdle = this.#held.attempts.size === 0;
+      let jobs: Job[] | undefined;
+      try {
+        jobs = await client.take({ ...takes, wait }, { signal, closing });
+      } catch (error) {
+        if (isFinal(error)) throw error;
+        if (!signal.aborted) log("taking_failed", { code: codeOf(error), why: messageOf(error) });
+      } finally {
+        this.took(jobs ?? []);
+      }
+      wait = untilEmpty ? 0 : WAIT_SECONDS;
+      if (signal.aborted) return;
+      if (!jobs) await this.#held.change(PAUSE_MS);
+      else if (untilEmpty && jobs.length === 0) {
+        const left = await this.#countLeft(takes, signal);
+        if (signal.aborted) return;
+        if (left.ready) wait = HELD_BACK_SECONDS;
+        else if (this.#held.attempts.size > 0) await this.#held.change();
+        else if (wasIdle) {
+          if (Object.values(left).some(Boolean)) log("worker_stopped", left);
+          return;
+        }
+      }
+    }
+  }
+
+  /** The unfinished jobs in the queues of this worker. While no node can tell, one counts as ready. */
+  #countLeft(takes: DequeueBody, signal: AbortSignal): Promise<Partial<LeftAnswer>> {
+    // Nodes before version 0.6 lack the route, and a proxy may not pass it on.
+    const instead = (error: unknown) => (error instanceof Refused ? {} : { ready: 1 });
+    return this.#plan.client.call("POST /jobs/left", {}, takes, { signal }).catch(instead);
+  }
+
+  /** Which jobs to take now, if there is room. Only one request does so at a time, so `took` has to follow. */
+  takes(): (DequeueBody & { count: number }) | undefined {
+    if (this.#isTaking || this.#stopping.aborted) return undefined;
+    const { which, concurrency, prefetch = this.#defaultPrefetch() } = this.#plan;
+    const active = this.#held.running + this.#held.waiting.length;
+    if (this.#held.attempts.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
+    const count = Math.min(Math.floor(concurrency + prefetch) - active, TAKEN_JOBS_MAX);
+    if (count <= 0) return undefined;
+    this.#isTaking = true;
+    const types = this.#plan.handlers.has(undefined) ? undefined : ([...this.#plan.handlers.keys()] as string[]);
+    return { ...which, types, count, wait: 0 };
+  }
+
+  #defaultPrefetch(): number {
+    const most = TAKEN_JOBS_MAX - this.#plan.concurrency; // so that one request takes all
+    return now() < this.#stalledUntilMs ? 0 : Math.min(Math.max(this.#ahead, this.#endedAtOnce), most);
+  }
+
+  took(jobs: readonly Job[]): void {
+    this.#isTaking = false;
+    this.#accept(jobs);
+  }
+
+  countEnded(attempt: Attempt): void {
+    this.#ended++;
+    if (attempt.takenMs >= this.#measuredMs) this.#endedAtOnce++;
+  }
+
+  /** Adapt the prefetch to the jobs that have ended. Returns whether the jobs that wait have to be given back. */
+  adapt(): boolean {
+    const nowMs = now();
+    const endedAhead = (this.#ended / Math.max(1, nowMs - this.#measuredMs)) * AHEAD_MS;
+    this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, TAKEN_JOBS_MAX);
+    this.#ended = this.#endedAtOnce = 0;
+    this.#measuredMs = nowMs;
+    const [oldest] = this.#held.waiting;
+    if (this.#plan.prefetch !== undefined || !oldest || nowMs - oldest.takenMs <= STRANDED_MS) return false;
+    this.#stalledUntilMs = nowMs + STALLED_MS;
+    return true;
+  }
+}

@@ -1,0 +1,166 @@
+/** `Settler`: reports the outcomes, steps and children of attempts, and fails a job whose report can never pass. */
+import type { ProgressBody, ResultAnswer } from "./api.js";
+import { type Attempt, isAbort } from "./attempts.js";
+import { type Child, gather, type Gathering } from "./children.js";
+import { clearTimeout, now } from "./clock.js";
+import { codeOf, type IfNever } from "./decisions.js";
+import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
+import { Cancelled, Dead, Retry } from "./errors.js";
+import type { Held, Plan } from "./held.js";
+import type { Leases } from "./leases.js";
+import type { Outcome } from "./outcomes.js";
+import { LOST, NO_ROOM, type Reports, Undeliverable } from "./reports.js";
+
+type Verb = "conclude" | "fail" | "release";
+
+const SUBJECTS = { conclude: "the result was", fail: "the error was", release: "the wait was" };
+/** How much is kept of an error whose whole text was refused. Older nodes accept no more. */
+const SHORT_ERROR_CHARS = 4_096;
+/** When a job runs again for whose new jobs the queue had no room. */
+const NO_ROOM_SECONDS = 5;
+const DEAD = { retryable: false };
+
+export class Settler {
+  readonly #plan: Plan;
+  readonly #held: Held;
+  readonly #reports: Reports;
+  readonly #leases: Leases;
+
+  constructor(plan: Plan, held: Held, reports: Reports, leases: Leases) {
+    this.#plan = plan;
+    this.#held = held;
+    this.#reports = reports;
+    this.#leases = leases;
+  }
+
+  /** Report what a handler has returned or thrown. */
+  endWith(attempt: Attempt, outcome: Outcome): void {
+    if (attempt.context.hasSeenDoubt) return this.end(attempt, "release");
+    if (!("error" in outcome)) return this.end(attempt, "conclude", outcome);
+    const { error } = outcome;
+    try {
+      // The queue makes a cancelled job CANCELLED, whatever is reported.
+      if (attempt.context.firmReason && isAbort(error)) return this.end(attempt, "release");
+      if (error instanceof Dead) return this.fail(attempt, reasonOf(error), DEAD);
+      if (error instanceof Retry) return this.fail(attempt, reasonOf(error), { retry_in_seconds: error.inSeconds });
+    } catch {
+      // Even a look at what was thrown may throw, for example if that is a revoked proxy.
+    }
+    this.fail(attempt, traceOf(error));
+  }
+
+  fail(attempt: Attempt, text: string, fields: object = {}): void {
+    this.end(attempt, "fail", attempt.hasEnded ? {} : this.#failure(attempt, text, fields));
+  }
+
+  /** Log a failure, and return the fields of its report. */
+  #failure({ job }: Attempt, text: string, fields: object): object {
+    const error = shortened(text);
+    this.#plan.log("job_failed", { id: job.id, type: job.type, attempt: job.attempt, error });
+    return { ...(error && { error }), ...fields };
+  }
+
+  /** Free the place of an attempt, and report this outcome, unless the attempt has one or has lost its lease. */
+  end(attempt: Attempt, verb: Verb, fields: object = {}): void {
+    clearTimeout(attempt.timer);
+    attempt.context.close();
+    if (attempt.phase === "lost") this.#held.move(attempt, "done");
+    if (attempt.hasEnded) return;
+    if (attempt.beganMs !== undefined) attempt.runSeconds = Math.round(now() - attempt.beganMs) / 1000;
+    this.#held.move(attempt, "reporting");
+    // A job that the worker only gives back has done nothing wrong, so it must not become DEAD.
+    const isGivenBack = verb === "release" && !("waits" in fields || "wait_for" in fields);
+    void this.#report(attempt, verb, fields, isGivenBack ? "give_up" : "fail_job");
+  }
+
+  async #report(attempt: Attempt, verb: Verb, fields: object, ifNever: IfNever): Promise<void> {
+    // A job that has ended takes no progress.
+    if (attempt.sending) await attempt.sending;
+    if (this.#leases.sendProgress(attempt)) await attempt.sending;
+    const jobs = verb === "conclude" && attempt.context.nextJobs?.length ? attempt.context.nextJobs : undefined;
+    let code: ResultAnswer["code"];
+    let detail: string | undefined;
+    try {
+      if (jobs) await this.#concludeWithJobs(attempt, fields, jobs);
+      else ({ code } = await this.#reports.send(attempt, verb, fields, ifNever));
+    } catch (error) {
+      if (error instanceof Cancelled) return; // the run has ended
+      const isUndeliverable = error instanceof Undeliverable;
+      if (isUndeliverable && ifNever === "fail_job") {
+        const why = error.textOf(jobs ? "the result or the next jobs were" : SUBJECTS[verb]);
+        const failure = verb === "fail" ? withOtherError(fields, error, why) : this.#failure(attempt, why, DEAD);
+        return this.#report(attempt, "fail", failure, "give_up");
+      }
+      code = codeOf(isUndeliverable ? error.cause : error);
+      detail = messageOf(error);
+      if (jobs && NO_ROOM.has(code)) return this.#report(attempt, "release", this.#noRoom(attempt, error), "give_up");
+    }
+    if (code === "steps_full" && verb !== "fail") {
+      const failure = this.#failure(attempt, "the job has no room for another step", DEAD);
+      return this.#report(attempt, "fail", failure, "give_up");
+    }
+    if (code && verb !== "release") this.#plan.log("job_not_settled", { id: attempt.job.id, code, detail });
+    this.#held.move(attempt, "done");
+  }
+
+  /** Conclude one job, and add the jobs that its handler has given to `enqueueNext`. */
+  #concludeWithJobs(attempt: Attempt, fields: object, jobs: readonly string[]): Promise<void> {
+    return this.#reports.insist(attempt, "conclude", (how, run_seconds) =>
+      this.#plan.client.bring(attempt.lease, "conclude", { ...fields, run_seconds }, jobs, how),
+    );
+  }
+
+  /** Say that the queue has no room for new jobs, and return the fields of the release that gives their job back. */
+  #noRoom({ job, context }: Attempt, error: unknown): object {
+    const why = messageOf(error);
+    this.#plan.log("new_jobs_refused", { id: job.id, type: job.type, why, again_in_seconds: NO_ROOM_SECONDS });
+    context.note(`its new jobs were refused: ${why.slice(0, 500)}`);
+    return { delay_seconds: NO_ROOM_SECONDS };
+  }
+
+  /** See `StepHost.store`. */
+  async store(attempt: Attempt | undefined, name: string, report: ProgressBody): Promise<boolean> {
+    // A step that has seen the request to stop may have returned early, so its result must not count.
+    if (!attempt || attempt.hasEnded || attempt.context.hasSeenDoubt) throw cancelled(attempt);
+    let answer: ResultAnswer;
+    try {
+      answer = await this.#reports.send(attempt, "progress", report, "fail_job");
+    } catch (error) {
+      throw error instanceof Undeliverable ? new Dead(error.textOf(`the step ${name} was`)) : cancelled(attempt);
+    }
+    if (answer.code === "steps_full") throw new Dead(`the job has no room for the step ${name}`);
+    const isAnswered = answer.code === "step_exists";
+    this.#leases.heed(attempt, isAnswered ? { ...answer, code: undefined } : answer);
+    if (answer.code && !isAnswered) throw cancelled(attempt);
+    return !isAnswered;
+  }
+
+  /** See `StepHost.gather`. */
+  gather(attempt: Attempt | undefined, wanted: Gathering): Promise<Child[] | undefined> {
+    if (!attempt) throw cancelled(attempt);
+    return gather(this.#plan.client, attempt.job, wanted, async (what, request, parts) => {
+      if (attempt.hasEnded) throw cancelled(attempt);
+      try {
+        return await this.#reports.insist(attempt, "gathering", request, parts);
+      } catch (error) {
+        if (error instanceof Undeliverable) throw new Dead(error.textOf(what));
+        const code = codeOf(error);
+        if (LOST.has(code)) this.#leases.heed(attempt, { code }, messageOf(error));
+        if (NO_ROOM.has(code)) {
+          this.end(attempt, "release", this.#noRoom(attempt, error));
+          attempt.context.stop("lease_lost");
+        }
+        throw cancelled(attempt);
+      }
+    });
+  }
+}
+
+/** A failure with the same retry fields. A refused error was probably too long; a blocked one has forbidden words. */
+function withOtherError(fields: { error?: string }, { isBlocked }: Undeliverable, why: string): object {
+  return { ...fields, error: isBlocked ? why : fields.error?.slice(-SHORT_ERROR_CHARS).toWellFormed() };
+}
+
+function cancelled(attempt: Attempt | undefined): Cancelled {
+  return new Cancelled(attempt?.context.firmReason ?? "lease_lost");
+}
