@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import ssl
 from pathlib import Path
 
 import pytest
 
-from cqueue import AsyncClient, Client
+from cqueue import AsyncClient, Client, Worker
 from cqueue.client import jobs
 from cqueue.client.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sync_client import drive
 from cqueue.errors import OutcomeUnknown, Refused
 from tests.client.test_connections import listening
+from tests.cluster.fixtures import StartNode
 from tests.raft.authority import Authority
+from tests.support import eventually
+from tests.web.callers import Callers
 
 ADDED = Response(201, {}, b'{"id": 1}')
 REFUSED = Response(401, {}, b'{"code": "invalid_token", "detail": "unknown"}')
@@ -61,6 +65,29 @@ def test_the_last_token_is_used_while_its_file_is_unusable(tmp_path: Path) -> No
             client.enqueue()
     tokens = [head.partition(b"Bearer ")[2].split()[0] for head in listener.heads]
     assert tokens == [b"first", b"second", b"second", b"second", b"third"]
+
+
+@pytest.mark.cluster
+def test_a_worker_reports_with_the_renewed_token(start_node: StartNode, tmp_path: Path) -> None:
+    """The token with which it has taken the job is removed while the handler runs."""
+    callers, file = Callers(tmp_path), tmp_path / "token"
+    new = callers.add("new", "operator")
+    without_old = callers.path.read_text()
+    file.write_text(callers.add("old", "consumer"))
+    node = start_node(tokens=str(callers.path), workers=1)
+    worker = Worker(node.url, token_file=file)
+
+    @worker.job("renew")
+    def renew(_job: object, _context: object) -> None:
+        file.write_text(new)
+        callers.path.write_text(without_old)
+        node.send_signal(signal.SIGHUP)
+        eventually(lambda: node.ask("GET", "/whoami", headers=callers.header("old")).status == 401)
+
+    with Client(node.url, token=new) as client:
+        job = client.enqueue(type="renew")
+        worker.run(until_empty=True)
+        assert client.get(job).status == "CONCLUDED"
 
 
 def test_a_new_connection_uses_the_renewed_certificate(tmp_path: Path) -> None:

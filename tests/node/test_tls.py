@@ -22,4 +22,5 @@ def test_a_cluster_works_over_tls(start_cluster: StartCluster, tmp_path: Path) -
     for node in cluster.nodes:
         assert {node.call("GET", f"/jobs/{job}").body["status"] for job in ids} == {"QUEUED"}
         assert f"raft_tls_loaded cert={files.cert}" in node.log
+        assert b'cqueue_certificate_expiry_timestamp_seconds{port="raft"} ' in node.ask("GET", "/metrics").data
         assert "link_refused" not in node.log

@@ -28,8 +28,8 @@ from cqueue.core.operations import (
     Update,
 )
 from cqueue.core.queries import GetJob, GetStats, ListJobs
-from cqueue.errors import Refused
-from cqueue.web.clusters.dequeues import _parts
+from cqueue.errors import Refused, Unavailable
+from cqueue.web.clusters.dequeues import Receiving, _parts, receive_jobs
 from cqueue.web.clusters.forwarder import HANDED, give_back
 from cqueue.web.clusters.links import CHOSEN, FORWARDED, NodeLink, request_of
 from cqueue.web.clusters.queues import News, mark_of
@@ -129,6 +129,43 @@ def test_jobs_are_added_in_the_cluster_of_those_on_which_they_depend(router: Rou
         dependent = NewJob("a", b"null", "mail", Options(depends_on=DependsOn((parent,), "cancel")))
         request = Enqueue([dependent, *jobs("mail", "s-mail").jobs])
         assert clusters_of(request, router.clusters) == [cluster]
+
+
+def answer_with(router: Router, monkeypatch: pytest.MonkeyPatch, status_of: Callable[[str, str], int]) -> None:
+    """Let the clusters answer with one job, and with the status for (cluster, method)."""
+
+    def ask(cluster: str, asked: dict[str, Any], _body: Any = None) -> Answer:
+        return Answer(status_of(cluster, asked["REQUEST_METHOD"]), b'{"jobs":[{"id":1}]}')
+
+    monkeypatch.setattr(router, "ask", ask)
+
+
+def test_an_error_of_a_cluster_is_not_taken_for_an_empty_answer(
+    router: Router, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """South has jobs of the queue, but does not know the caller's token yet."""
+    answer_with(router, monkeypatch, lambda cluster, _method: 401 if cluster == "south" else 200)
+    router.queues.learn("south", "s", frozenset([mark_of("mail")]))
+    with pytest.raises(Unavailable, match="south may have 'mail', and answers 401"):
+        router.ask_others(environ("/jobs/left"), ("mail",))
+    with pytest.raises(Unavailable, match="south may have 'mail', and answers 401"):
+        router._set_queue("north", "/queues/mail", environ("/queues/mail/pause"))
+    assert router.ask_others(environ("/jobs/left"), ("news",)) == []
+
+
+def test_a_schedule_that_stays_in_its_old_cluster_is_reported(router: Router, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would run in both clusters."""
+    answer_with(router, monkeypatch, lambda _cluster, method: 503 if method == "DELETE" else 200)
+    assert router._set_schedule("north", "/schedules/daily", environ("/schedules/daily")).status.startswith("503")
+
+
+def test_jobs_of_one_cluster_are_delivered_although_the_next_refuses(
+    router: Router, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They are leased already."""
+    answer_with(router, monkeypatch, lambda cluster, _method: 401 if cluster == "south" else 200)
+    wanted = Receiving(Dequeue(5, queues=("mail", "s-mail")), lambda *_: {}, 0)
+    assert receive_jobs(router, environ("/jobs/dequeue"), wanted).status.startswith("200")
 
 
 def test_what_cannot_be_divided_is_refused(router: Router) -> None:
