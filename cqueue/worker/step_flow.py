@@ -11,7 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Suspended
 from cqueue.worker.step_callers import POLL_S, Caller, Position
@@ -24,13 +24,12 @@ inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None
 class Host(Protocol):
     """The part of a handler's `Context` that steps use."""
 
+    firm_reason: Any
+    has_seen_doubt: bool
+
     @property
     def reason(self) -> str | None:
         """Why the handler must stop, or None if it may go on."""
-
-    @property
-    def firm_reason(self) -> str | None:
-        """The same, but a lease that is only in doubt does not count."""
 
     def log(self, text: str) -> None:
         """Add a line to the log of the job."""

@@ -201,6 +201,8 @@ class Steps:
 
     async def _store_result(self, name: str, result: Any, caller: Caller) -> Any:
         """Store the result of a step, and return it decoded from JSON, as later calls of the handler will get it."""
+        if self.flow.host.has_seen_doubt:  # The function may have returned early, with half of its work done.
+            raise Cancelled("lease_lost")
         if iscoroutine(result):
             result.close()
             raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")
