@@ -187,7 +187,8 @@ class TaskRunner:
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
         """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
-        if context.firm_reason in {None, "stopping"} and self._running.pop(job.id, None) is not None:
+        is_reported = context.firm_reason in {None, "stopping"} and not context.has_seen_doubt
+        if is_reported and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)
 

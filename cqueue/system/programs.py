@@ -20,7 +20,7 @@ from cqueue.system.processes import all_pids, read_file, status_of
 KILL_AFTER_S: Final = 0.5
 """The time between SIGTERM and SIGKILL."""
 _POLL_S: Final = 0.02
-_MARK: Final = "CQUEUE_WORKER_PID"
+_MARK: Final = "_CQUEUE_WORKER"
 _SPARED: Final = b"cqueue-keeper"
 
 

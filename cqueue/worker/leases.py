@@ -52,12 +52,11 @@ class Leases:
         extended_s = self._held.slots.taken_s
         late = [each for each in self._held if extended_s[each.slot] < now_s - self._lease_s / 3]
         in_doubt = {each for each in late if extended_s[each.slot] < now_s - self._lease_s}
-        if in_doubt and not self._in_doubt:
-            log.warning("leases_in_doubt", jobs=len(in_doubt))
         for attempt in self._in_doubt - in_doubt:
             attempt.watched.doubt_lease(is_in_doubt=False)
         for attempt in late:
             if attempt in in_doubt and attempt not in self._in_doubt and attempt.ending is None:
+                log.warning("lease_in_doubt", **_fields_of(attempt.job))
                 self._executors.doubt_lease(attempt)
         self._in_doubt = in_doubt
         for cluster, attempts in by_cluster(late, lambda attempt: attempt.job.id).items():
@@ -89,9 +88,7 @@ class Leases:
             if outcome.cancel_requested and attempt.ending is None:
                 self._executors.interrupt(attempt, "cancelled")
         elif self._held.move(attempt, "lost"):
-            job = attempt.job
-            fields = {"id": job.id, "type": job.type, "lease_token": job.lease_token, "why": outcome.code}
-            self._warn(attempt, partial(log.warning, "lease_lost", **fields))
+            self._warn(attempt, partial(log.warning, "lease_lost", **_fields_of(attempt.job), why=outcome.code))
             self._executors.interrupt(attempt, "lease_lost")
 
     def settled(self, attempt: Attempt, outcome: Outcome) -> None:
@@ -100,7 +97,7 @@ class Leases:
         job, verb = attempt.job, attempt.ending and attempt.ending.verb
         level = logging.DEBUG if outcome.code is None or verb == "release" else logging.WARNING
         if _logger.isEnabledFor(level):  # The fields would cost a tenth of the time of a trivial job.
-            fields: Any = {"id": job.id, "type": job.type, "attempt": job.attempt, "lease_token": job.lease_token}
+            fields = _fields_of(job) | {"attempt": job.attempt}
             write = partial(log.log, level, "job_settled", **fields, verb=verb, outcome=outcome.status or outcome.code)
             if level == logging.DEBUG:
                 write()
@@ -124,3 +121,7 @@ class Leases:
             task.add_done_callback(self.warnings.discard)
         else:
             warn()
+
+
+def _fields_of(job: Job) -> dict[str, Any]:
+    return {"id": job.id, "type": job.type, "lease_token": job.lease_token}
