@@ -110,6 +110,7 @@ def given_calls() -> list[Request[Any]]:
         queues.list_schedules(),
         *(verb("q") for verb in (limits.set_limit, limits.get_limit, limits.delete_limit)),  # type: ignore[operator]
         limits.list_limits(),
+        *(limits.set_quota("q", 1), limits.list_quotas(), limits.delete_quota("q")),
         cluster.cluster(),
         cluster.add_member("a:1"),
         cluster.remove_member("a:1"),
