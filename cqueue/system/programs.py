@@ -3,6 +3,8 @@
 A program belongs to the process if it is a descendant, or if it has inherited the mark of the process in its
 environment, as an orphan has. A program that has started its own Unix session, as daemons do, is left alone.
 
+The programs end after the process. Otherwise a handler that waits for a program would go on as if the work were done.
+
 Only Linux lists processes in /proc. On macOS and Windows, such programs keep running. Source: proc(5).
 """
 
@@ -12,9 +14,11 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
+from cqueue.system import signals
 from cqueue.system.processes import all_pids, read_file, status_of
 
 KILL_AFTER_S: Final = 0.5
@@ -22,6 +26,7 @@ KILL_AFTER_S: Final = 0.5
 _POLL_S: Final = 0.02
 _MARK: Final = "_CQUEUE_WORKER"
 _SPARED: Final = b"cqueue-keeper"
+_BOOT: Final = "import sys; sys.path[:] = {}; from cqueue.system.programs import _end_after; _end_after({}, {})"
 
 
 def mark_programs() -> None:
@@ -30,41 +35,65 @@ def mark_programs() -> None:
 
 
 def spare_this_process() -> None:
-    """Give the lease keeper a name by which `end_programs` knows it. The keeper has to outlive its worker."""
+    """Give the lease keeper a name by which this module knows it. The keeper has to outlive its worker."""
     with suppress(OSError), open("/proc/self/comm", "wb") as file:  # noqa: PTH123 - pathlib is slow to import
         file.write(_SPARED)
 
 
-def end_programs(*workers: int) -> None:
-    """Send SIGTERM to the programs of these processes, and SIGKILL to those that still run after `KILL_AFTER_S`."""
-    if sys.platform != "linux":
-        return
+def kill_with_programs(workers: Collection[int]) -> None:
+    """Kill these worker processes, and then end their programs."""
+    programs = _programs_of(workers, set())
+    for pid in workers:
+        signals.kill(pid)
+    _end(workers, programs)
+
+
+def end_programs_after_exit() -> None:
+    """Have another process end the programs of this process, as soon as this process has exited."""
+    if (
+        sys.platform == "linux"
+        and not getattr(sys, "frozen", False)
+        and (programs := _programs_of([os.getpid()], set()))
+    ):
+        path = [*map(str, sys.path), __file__.rsplit(os.sep, 3)[0]]
+        with suppress(OSError):
+            boot = _BOOT.format(path, os.getpid(), programs)
+            os.posix_spawn(sys.executable, [sys.executable, "-I", "-S", "-c", boot], {})
+
+
+def _end_after(worker: int, programs: set[int]) -> None:
+    while os.getppid() == worker:
+        time.sleep(_POLL_S)
+    _end([worker], programs)
+
+
+def _end(workers: Collection[int], programs: set[int]) -> None:
+    """Send SIGTERM to the programs of processes that have ended, and SIGKILL after `KILL_AFTER_S`."""
     asked: set[int] = set()
     until_s = time.monotonic() + KILL_AFTER_S
-    # The search is repeated, because a handler that has waited for one program may start the next.
-    while programs := {pid for worker in workers for pid in _programs_of(worker, asked)}:
+    while programs := _programs_of(workers, programs):
         is_late = time.monotonic() >= until_s
         for pid in programs if is_late else programs - asked:
             with suppress(OSError):
-                os.kill(pid, signal.SIGKILL if is_late else signal.SIGTERM)
+                signals.kill(pid) if is_late else os.kill(pid, signal.SIGTERM)
         if is_late:
             return
         asked |= programs
         time.sleep(_POLL_S)
 
 
-def _programs_of(worker: int, known: set[int]) -> set[int]:
-    """The running programs of a process. Those in `known` were found before, and may be orphans by now."""
+def _programs_of(workers: Collection[int], known: set[int]) -> set[int]:
+    """The running programs of these processes. Those in `known` were found before, and may be orphans by now."""
     if sys.platform != "linux":
         return set()
-    mark, parents, found = f"\0{_MARK}={worker}\0".encode(), {}, {worker}
+    marks, parents, found = {f"{_MARK}={pid}".encode() for pid in workers}, {}, set(workers)
     for pid in all_pids() or ():
         with suppress(OSError):
-            status = status_of(pid) if os.getsid(pid) == os.getsid(0) else None
+            status = status_of(pid) if os.getsid(pid) == os.getsid(0) and pid != os.getpid() else None
             if status is not None and not status.has_ended and read_file(f"/proc/{pid}/comm").strip() != _SPARED:
                 parents[pid] = status.parent
-                if pid in known or mark in b"\0" + read_file(f"/proc/{pid}/environ"):
+                if pid in known or marks.intersection(read_file(f"/proc/{pid}/environ").split(b"\0")):
                     found.add(pid)
     while children := {pid for pid, parent in parents.items() if parent in found} - found:
         found |= children
-    return found - {worker}
+    return found.difference(workers)

@@ -401,6 +401,7 @@ class Plan:
     prefetch: how many jobs to lease ahead. With None, that follows the rate at which jobs finish.
     lifespan: an async context manager around all jobs, entered in the handlers' event loop.
     entries: the handlers by job type. The key None has the handler for all other types.
+    has_token_file: whether the token is read from a file, so that a refused token may be replaced.
     replace: starts a process to replace this one, which then only finishes its jobs. It is None if that is impossible.
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     """
@@ -417,6 +418,7 @@ class Plan:
     lifespan: AbstractAsyncContextManager[Any] | None = None
     entries: dict[str | None, Entry] = field(default_factory=dict)
     middleware: list[Around] = field(default_factory=list)
+    has_token_file: bool = False
     replace: Callable[[], None] | None = None
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
 

@@ -27,7 +27,7 @@ IfNever = Literal["fail_job", "give_up", "drop"]
 FAILURES: Final = (CqueueError, msgspec.MsgspecError)
 """The exceptions of a request that has failed."""
 
-_BAD_TOKEN: Final = frozenset(("unauthenticated", "invalid_token"))
+BAD_TOKEN: Final = frozenset(("unauthenticated", "invalid_token"))
 _FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
 """Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
 _UNKNOWN: Final = ": unknown field"
@@ -55,7 +55,7 @@ def decide(
         if has_new_fields:
             return "leave_out"
         is_hopeless = if_never == "drop"
-    elif is_decided(error) and error.code not in _BAD_TOKEN:
+    elif is_decided(error) and error.code not in BAD_TOKEN:
         is_hopeless = True
     elif is_unclear(error) and blocked_leases is not None:
         is_hopeless = blocked_leases > 0 if if_never == "drop" else blocked_leases >= 1

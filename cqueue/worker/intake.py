@@ -19,7 +19,7 @@ from cqueue.client.options import DequeueOptions
 from cqueue.errors import Refused
 from cqueue.worker.attempts import Attempts
 from cqueue.worker.context import Plan
-from cqueue.worker.decisions import FAILURES, code_of, is_decided
+from cqueue.worker.decisions import BAD_TOKEN, FAILURES, code_of, is_decided
 from cqueue.worker.executors import Executors
 from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
 
@@ -33,6 +33,8 @@ STRANDED_S: Final = 1.0
 """A prefetched job that waits this long returns to the queue, unless `prefetch` was set explicitly."""
 STALLED_S: Final = 5.0
 """After prefetched jobs were released for waiting too long, no jobs are taken for this long, unless a handler ends."""
+TOKEN_S: Final = 120.0
+"""How long a running worker whose token is refused waits for a new one in the token's file."""
 WINDOW_S: Final = 0.05
 """The shortest period over which the rate of finished jobs is measured, to decide how many jobs to prefetch."""
 AHEAD_S: Final = 0.25
@@ -64,6 +66,7 @@ class Intake:
         """
         until_empty, changed = self._plan.until_empty, self._held.changed
         wait_s = 0.0  # The first request does not wait for jobs, so that it quickly shows whether a node responds.
+        may_renew, refused_s = False, math.inf
         while not stop_asked.is_set():
             changed.clear()
             room = self.begin_taking()
@@ -75,12 +78,15 @@ class Intake:
                 jobs = await client.dequeue_many(room, **options)
             except FAILURES as error:
                 if is_decided(error):
-                    raise
+                    refused_s = min(refused_s, self._loop.time())
+                    if not (may_renew and error.code in BAD_TOKEN) or self._loop.time() > refused_s + TOKEN_S:
+                        raise
                 log.warning("taking_failed", code=code_of(error))
                 await asyncio.sleep(PAUSE_S)
                 continue
             finally:
                 self._is_taking = False
+            may_renew, refused_s = self._plan.has_token_file, math.inf
             wait_s = 0.0 if until_empty else WAIT_S
             if jobs:
                 self._put(jobs)

@@ -24,10 +24,9 @@ from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from cqueue.system import signals
 from cqueue.system.files import memory_file
 from cqueue.system.processes import processor_time
-from cqueue.system.programs import end_programs, spare_this_process
+from cqueue.system.programs import kill_with_programs, spare_this_process
 
 if TYPE_CHECKING:
     from cqueue.client.models import Outcome
@@ -237,8 +236,7 @@ class LeaseKeeper:
         ]
         self._overdue.update(overdue)
         if overdue and self._is_replaceable and self._worker_pid == os.getppid():
-            end_programs(self._worker_pid)
-            signals.kill(self._worker_pid)
+            kill_with_programs([self._worker_pid])
             return
         self._time_out(overdue)
         for lease in overdue:

@@ -23,7 +23,7 @@ from cqueue import logs
 from cqueue.processes import fork
 from cqueue.system import signals
 from cqueue.system.processes import avoid_frameworks
-from cqueue.system.programs import end_programs
+from cqueue.system.programs import kill_with_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker.processes import StopSignals, begin_anew, leave, wait_for_threads
 
@@ -80,8 +80,7 @@ class Processes:
                     self._kill_s = math.inf
                     late = [pid for pid, start in self._living.items() if self._reports[start] != DONE]
                     log.warning("worker_processes_killed", count=len(late))
-                    end_programs(*late)
-                    _send(late, signal.SIGKILL)
+                    kill_with_programs(late)
                 for pid in list(self._living):
                     self._check(pid)
         finally:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import atexit
 import logging
-import os
 import queue
 import signal
 import socket
@@ -26,7 +25,7 @@ from cqueue import system
 from cqueue.errors import Unusable
 from cqueue.processes import exit_now
 from cqueue.system import signals
-from cqueue.system.programs import end_programs
+from cqueue.system.programs import end_programs_after_exit
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import failures
 
@@ -184,7 +183,7 @@ def leave(code: int, *, hangs: bool = False) -> NoReturn:
     try:
         atexit._run_exitfuncs()
         if hangs:
-            end_programs(os.getpid())
+            end_programs_after_exit()
     finally:
         exit_now(code)
 
@@ -211,7 +210,7 @@ def limit_exit(left: Collection[threading.Thread], until_s: float, code: int, ha
         with suppress(TimeoutError):
             waiting.result(max(until_s - time.monotonic(), 0.0) + EXIT_S)
             if hangs():
-                end_programs(os.getpid())
+                end_programs_after_exit()
             return
         for thread in threading.enumerate():
             if not thread.daemon and thread not in left and thread is not threading.main_thread():

@@ -303,6 +303,7 @@ class Worker:
             until_empty,
             entries={name: _with_time_limit(entry, settings["timeout_s"]) for name, entry in self._entries.items()},
             middleware=self._middleware,
+            has_token_file=self.connection.token_file is not None,
         )
 
     def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:

@@ -19,6 +19,7 @@ from tests.cluster.fixtures import StartNode
 from tests.raft.authority import Authority
 from tests.support import eventually
 from tests.web.callers import Callers
+from tests.worker.running import running
 
 ADDED = Response(201, {}, b'{"id": 1}')
 REFUSED = Response(401, {}, b'{"code": "invalid_token", "detail": "unknown"}')
@@ -88,6 +89,27 @@ def test_a_worker_reports_with_the_renewed_token(start_node: StartNode, tmp_path
         job = client.enqueue(type="renew")
         worker.run(until_empty=True)
         assert client.get(job).status == "CONCLUDED"
+
+
+@pytest.mark.cluster
+def test_a_running_worker_waits_for_a_token_that_is_renewed_late(
+    start_node: StartNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The old token is removed before the file has the new one."""
+    callers, file = Callers(tmp_path), tmp_path / "token"
+    new = callers.add("new", "operator")
+    without_old = callers.path.read_text()
+    file.write_text(callers.add("old", "consumer"))
+    node = start_node(tokens=str(callers.path), workers=1)
+    worker = Worker(node.url, token_file=file)
+    worker.job()(lambda _job, _context: "done")
+    with Client(node.url, token=new) as client, running(worker):
+        assert client.result(client.enqueue()) == "done"
+        callers.path.write_text(without_old)
+        node.send_signal(signal.SIGHUP)
+        eventually(lambda: "taking_failed" in caplog.text)
+        file.write_text(new)
+        assert client.result(client.enqueue()) == "done"
 
 
 def test_a_new_connection_uses_the_renewed_certificate(tmp_path: Path) -> None:

@@ -66,7 +66,8 @@ def hang(job, context):
     print(daemon.pid, int(orphan), stubborn.pid, flush=True)
     while how == "holding the GIL":
         ctypes.PyDLL(None).sleep(600)
-    stubborn.wait()
+    subprocess.run(["sleep", "600"], **quiet)
+    print("the handler goes on", flush=True)
 
 worker.run(until_empty=True)
 """
@@ -75,10 +76,11 @@ worker.run(until_empty=True)
 @pytest.mark.realtime
 @pytest.mark.parametrize("how", ["one process", "a forked process", "holding the GIL"])
 def test_the_programs_of_a_hung_handler_end_with_its_process(q: LocalQueue, how: str) -> None:
-    """Also an orphan, and a program that ignores SIGTERM and has an environment of its own; but not a daemon."""
+    """Also an orphan, and a program that ignores SIGTERM and has an environment of its own; but no daemon."""
     q.enqueue(max_attempts=1)
     program = [sys.executable, "-c", HANGING, q.address, how]
     done = subprocess.run(program, env=environment(), capture_output=True, text=True, timeout=END_S, check=False)
+    assert "goes on" not in done.stdout
     daemon, *others = map(int, done.stdout.split())
     daemon_status = status_of(daemon)
     os.kill(daemon, signal.SIGKILL)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import gevent
 import gevent.ssl
@@ -23,9 +23,6 @@ from cqueue.logs import Refusals
 from cqueue.system.sockets import is_established
 from cqueue.tls import TlsFiles, reason_of
 from cqueue.web.http import Environ
-
-if TYPE_CHECKING:
-    from cqueue.web.auth.principal import Principal
 
 log = logs.of(__name__)
 
@@ -234,7 +231,7 @@ class ClientConnection:
     same, and counts as gone too: HTTP clients do not do that. Over TLS, readable data on the socket may be just a
     protocol message such as the closing alert, so the TLS layer is asked instead.
 
-    caller: the sender of the client's last request, if the node authenticates callers.
+    caller: the `Principal` of the client's last request, if the node authenticates callers.
     rests_until_s: the monotonic time before which an overloaded node has asked the client not to retry.
     wanted: the queues of the client's last dequeue. It is set only if there are several clusters.
     connection: gevent's socket, or None if the server provides none. The client then always counts as connected.
@@ -244,7 +241,7 @@ class ClientConnection:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self.caller: Principal | None = None
+        self.caller: Any = None
         self.rests_until_s = 0.0
         self.wanted: tuple[str, ...] = ()
         self._is_tls = isinstance(connection, TlsSocket)
