@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import signal
+import threading
+from functools import partial
 from typing import Any, Final, Unpack
 
 from cqueue import logs
 from cqueue.client.sync_client import Client
-from cqueue.errors import OutcomeUnknown, Unavailable
+from cqueue.errors import CqueueError, Refused
+from cqueue.system import signals
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
 from cqueue.tasks.task import BaseTask
 from cqueue.worker.outcomes import Dead
+from cqueue.worker.processes import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
 
 log = logs.of(__name__)
 
 SCHEDULES_S: Final = 3.0
-"""The timeout of one try to set the schedules. A worker that is asked to stop first waits for the end of the try."""
+"""The timeout of one try to set the schedules, and the pause before the next try."""
 
 
 class AppWorker(Worker):
@@ -63,20 +68,31 @@ class AppWorker(Worker):
     def run(self, *, until_empty: bool = False) -> None:
         """Set the app's schedules, and then run jobs; see `Worker.run`."""
         self.check()
-        if self.sets_schedules:
-            self._set_schedules()
-        super().run(until_empty=until_empty)
+        has_ended = threading.Event()
+        if self.sets_schedules and not self._set_schedules(self._stop_asked, waits_for_room=False):
+            # The jobs that this worker runs make the room. The thread must not take the worker's signals.
+            blocked = signals.block(signal.valid_signals())
+            start(partial(self._set_schedules, has_ended, waits_for_room=True), "cqueue-schedules")
+            signals.restore(blocked)
+        try:
+            super().run(until_empty=until_empty)
+        finally:
+            has_ended.set()
 
-    def _set_schedules(self) -> None:
-        """Set the app's schedules in the queue, and retry until a node answers or the worker is stopped."""
-        app = self._name
-        prefix = "" if app == NAME_DEFAULT else f"{app}."
+    def _set_schedules(self, stop: threading.Event, *, waits_for_room: bool) -> bool:
+        """Set the app's schedules, and retry until `stop`. Returns False if it gives up because a quota is full."""
+        prefix = "" if self._name == NAME_DEFAULT else f"{self._name}."
         schedules = {prefix + task.name: task.running.schedule for task in self._tasks if task.running.schedule}
         with Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S) as client:
-            while not self._stop_asked.is_set():
+            while not stop.is_set():
                 try:
-                    set_schedules(client, app, schedules)
-                except (Unavailable, OutcomeUnknown) as error:
+                    set_schedules(client, self._name, schedules)
+                    break
+                except CqueueError as error:
+                    if isinstance(error, Refused) and not waits_for_room:
+                        raise
+                    if error.code == "queue_full" and not waits_for_room:
+                        return False
                     log.warning("schedules_not_set", why=error.detail)
-                else:
-                    return
+                    stop.wait(SCHEDULES_S)
+        return True
