@@ -79,7 +79,7 @@ class Account:
         self.bytes += grown
         for quota in self.quotas:
             quota.bytes += grown
-            if quota.bytes > quota.margin_bytes:
+            if quota.bytes > quota.max_bytes:
                 self._overfull.add(quota.pattern)
 
     def grow_finished(self, line: int, grown: int) -> None:
@@ -93,7 +93,7 @@ class Account:
 class Accounts:
     """All accounts and quotas. An account outlives its queue while unique keys stay taken there.
 
-    overfull: the patterns of the quotas that may be beyond their margin.
+    overfull: the patterns of the quotas that may be exceeded. Only these can need deletions.
     """
 
     def __init__(self, usage: Usage, queues: Container[str]) -> None:

@@ -129,6 +129,8 @@ CONSUMERS_NEW_MAX = 200
 
 GRACE_MS_MAX = 30_000
 """The longest time that holders get to renew their leases after an outage."""
+GRACE_USED_MS_MIN = 1_000
+"""The least of that time that a lease uses up whenever an outage prolongs it."""
 LEASE_MS_DEFAULT = 300_000
 LEASE_MS_MIN = 1_000
 LEASE_MS_MAX = 86_400_000

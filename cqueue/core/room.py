@@ -114,15 +114,14 @@ def _kept_bytes(quota: Quota) -> int:
 
 def trim(state: State, queues: Collection[str], percent: int = FULL) -> None:
     """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
-    if state.accounts.quotas:
-        trim_quotas(state, queues, percent)
+    trim_quotas(state, queues, percent)
     if state.rules >= V0_7:
         make_room(state, 0)
 
 
 def trim_quotas(state: State, queues: Collection[str], percent: int = FULL, *, is_forced: bool = False) -> None:
     """Delete finished jobs until the quotas of these queues are at `percent`, if that can be reached or `is_forced`."""
-    for queue in sorted(queues):
+    for queue in sorted(queues) if state.accounts.overfull else ():
         for quota in state.accounts.quotas_of(queue):
             if quota.bytes > quota.max_bytes and (is_forced or _kept_bytes(quota) <= quota.limit(percent)):
                 _trim_quota(state, quota, quota.limit(percent), _ALL)
@@ -139,7 +138,7 @@ def trim_results(state: State) -> None:
     for pattern in sorted(accounts.overfull) if accounts.overfull else ():
         quota = accounts.quotas[pattern]
         _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
-        if quota.bytes <= quota.margin_bytes:
+        if quota.bytes <= quota.max_bytes:
             accounts.overfull.discard(pattern)
     if state.taken_bytes > state.max_bytes:
         _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.children import groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
+from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -335,7 +335,7 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
         state.statistics.concluded(jobs, are_alike=are_alike)
     for name, of_queue in ((jobs[0].queue, jobs),) if are_alike else grouped([job.queue for job in jobs], jobs):
         queue, concluded = state.queues[name], ids if are_alike else [job.id for job in of_queue]
-        queue.account.grow_finished(0, memory_of(of_queue))
+        _book_concluded(queue, of_queue)
         queue.counts[IN_PROGRESS] -= len(concluded)
         queue.counts[CONCLUDED] += len(concluded)
         queue.totals["conclude"] += len(concluded)
@@ -347,6 +347,15 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
                 if job.group_keys is not None:
                     queue_limits.release(state, queue, job.group_keys)
         retention.keep_newest(state, queue, len(concluded))
+
+
+def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
+    """Book the results of concluded jobs without details, and the memory of these jobs as deletable."""
+    if result_bytes := sum([len(job.result) for job in jobs if job.result is not None]):
+        queue.account.grow(size=result_bytes)
+    plain_bytes = len(jobs) * BASE_BYTES + sum([len(job.payload) for job in jobs]) + result_bytes
+    may_have_keys = isinstance(queue.ready, FairQueue)
+    queue.account.grow_finished(0, memory_of(jobs) if may_have_keys else plain_bytes)
 
 
 def note_runs(state: State, items: list[Conclusion]) -> None:
@@ -372,9 +381,7 @@ def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bo
         job.due_ms = 0
         job.finished_ms = now_ms
         job.finished_index = index
-        if item.result is not None:
-            job.result = item.result
-            state.queues[job.queue].account.grow(size=len(item.result))
+        job.result = item.result
         if (
             job.started_ms is not started_ms
             or job.consumer is not consumer

@@ -217,7 +217,7 @@ def _due_times_match_status(machine: StateMachine) -> Iterator[str]:
 def _grace_is_for_leased_jobs(machine: StateMachine) -> Iterator[str]:
     """Only leased jobs have a record of the time that outages may add, and no grace period exceeds its limit."""
     state = machine.state
-    for job_id, allowed_ms in state.grace.allowed_ms.items():
+    for job_id, (allowed_ms, _) in state.grace.allowed_ms.items():
         job = state.jobs.get(job_id)
         if job is None or job.status != IN_PROGRESS or allowed_ms < 0:
             yield f"outages may prolong the lease of job {job_id} by {allowed_ms} ms, but it has no such lease"

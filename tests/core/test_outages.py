@@ -82,11 +82,23 @@ def test_a_conclusion_in_a_batch_forgets_the_length_of_the_lease() -> None:
 def test_frequent_elections_do_not_keep_the_lease_of_a_dead_consumer() -> None:
     """All outages together add at most the length of the lease."""
     queue = holding(4_000)
-    for _ in range(10):
+    for _ in range(12):
         be_down(queue, 900)
         queue.pass_time(100)
 
     assert queue.job(1).status == "DEAD"
+
+
+@pytest.mark.parametrize(("served_ms", "left_ms"), [(300, 4_000), (2_000, 3_000)])
+@pytest.mark.parametrize("outage_ms", [8_000, 60_000])
+def test_only_time_with_a_leader_uses_up_the_time_to_renew(served_ms: int, left_ms: int, outage_ms: int) -> None:
+    """The node crashes again before the holder could renew. That costs the lease at least a second."""
+    queue = holding(5_000)
+    be_down(queue, outage_ms)
+    queue.pass_time(served_ms)
+    be_down(queue, outage_ms)
+
+    assert lasts_for(queue, left_ms)
 
 
 def test_an_outage_cannot_have_begun_before_the_last_entry() -> None:

@@ -351,6 +351,7 @@ LIMITS: Final[dict[str, Fact]] = {
     "QUOTA_PARENTS_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_PARENTS_PERCENT),
     "PARENT_WAIT_MS": ("api/quotas.md#at-the-quota", limits.PARENT_WAIT_MS // 1000),
     "SMALL_RESULT_BYTES_MAX": ("api/quotas.md#at-the-quota", limits.SMALL_RESULT_BYTES_MAX),
+    "GRACE_USED_MS_MIN": ("consistency.md#leases-after-an-outage", limits.GRACE_USED_MS_MIN // 1000),
     "GRACE_MS_MAX": ("consistency.md#leases-after-an-outage", limits.GRACE_MS_MAX // 1000),
     "HISTORY_SERIES_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
     "HISTORY_SERIES_NEW_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),

@@ -76,7 +76,7 @@ def enqueue(
     if parents:
         register_parents(state, parents)
     enqueued = Enqueued(ids, list(known), _debounce(state, requested, ids, debounced)) if known else Enqueued(ids)
-    if stored and (state.accounts.quotas or state.taken_bytes > state.max_bytes):
+    if stored and (state.accounts.overfull or state.taken_bytes > state.max_bytes):
         room.trim(state, {new.queue for new in stored}, percent)
     return enqueued
 

@@ -275,10 +275,11 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
 
 def _has_large_result_under_quota(state: State, items: list[ops.Conclusion], jobs: list[Job | None]) -> bool:
     """Whether one of the results may reach a quota, and so has to be checked by itself."""
-    sizes = [len(item.result) for item in items if item.result is not None]
-    if not sizes or max(sizes) <= limits.SMALL_RESULT_BYTES_MAX:
+    most_bytes = limits.SMALL_RESULT_BYTES_MAX
+    if not [item for item in items if item.result is not None and len(item.result) > most_bytes]:
         return False
-    return not room.has_space(state, {job.queue for job in jobs if job is not None}, sum(sizes))
+    added_bytes = sum([len(item.result or b"") for item in items])
+    return not room.has_space(state, {job.queue for job in jobs if job is not None}, added_bytes)
 
 
 def run_out(state: State, job: Job) -> None:
@@ -422,7 +423,7 @@ def _extend(state: State, job: Job, item: ops.Extension) -> None:
     due_ms = state.now_ms + (item.lease_ms or state.queues[job.queue].lease_ms(job))
     job.due_ms = state.due.move(job.id, job.due_ms, due_ms)
     if state.rules >= V0_7:
-        state.grace.allowed_ms[job.id] = due_ms - state.now_ms
+        state.grace.allowed_ms[job.id] = due_ms - state.now_ms, 0
     state.emit("extend", [job])
     if state.statistics is not None:
         state.statistics.is_alive(job, state.now_ms)

@@ -70,7 +70,7 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job.update(lease_token=state.last_token, consumer=operation.consumer, percent=None, note=None, progress_ms=0)
     job.update(due_ms=state.now_ms + (operation.lease_ms or own_values.value(state, job, "lease_ms")))
     job.update(started_ms=state.now_ms, started_index=state.index, was_taken=job["is_taken"], is_taken=True, newer_id=0)
-    job["grace_ms"] = job["due_ms"] - state.now_ms
+    job.update(grace_ms=job["due_ms"] - state.now_ms, prolonged_ms=0)
     queue = state.queue(job["queue"])
     job["usual_attempts"] = queue["max_attempts"]
     fairness.serve(queue, fairness_key(job))

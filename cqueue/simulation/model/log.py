@@ -80,7 +80,9 @@ class Model(State):
             convert(self)
         for outage in [each for each in operations if isinstance(each, ops.Outage)]:
             length_ms = min(outage.length_ms, outage.ended_ms - self.now_ms)
-            self.outages = self.outages + [(outage.ended_ms, length_ms)] * (length_ms > 0)
+            if length_ms > 0:
+                self.outages = [*self.outages, (outage.ended_ms, length_ms)]
+                self.down_ms = self.now_ms if length_ms >= limits.GRACE_MS_MAX else outage.ended_ms - length_ms
         self.index = index
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:

@@ -402,7 +402,9 @@ def extend(state: State, job: Record, item: Any) -> None:
 
 def move_end(state: State, job: Record, due_ms: int) -> None:
     """Give a lease a new end. Below feature level 7, its length counts from the hand-out."""
-    job.update(due_ms=due_ms, grace_ms=due_ms - (state.now_ms if state.rules >= V0_7 else job["started_ms"]))
+    job.update(
+        due_ms=due_ms, prolonged_ms=0, grace_ms=due_ms - (state.now_ms if state.rules >= V0_7 else job["started_ms"])
+    )
 
 
 def end_lease(state: State, job: Record, item: Any) -> None:

@@ -48,6 +48,7 @@ class State:
     examined, notified: how many dependent jobs the last entry examined and notified.
     planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
     outages: (end, length) of each time in which the cluster served no requests, in ms.
+    down_ms: when the last of these outages began.
     quotas: {pattern: the most bytes of the queues that match it}.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
@@ -73,6 +74,7 @@ class State:
         self.memory_bytes = 0
         self.quotas: dict[str, int] = {}
         self.outages: list[tuple[int, int]] = []
+        self.down_ms = 0
 
     # -- jobs ----------------------------------------------------------------------------------
 
@@ -284,13 +286,15 @@ class State:
     def run_out(self, job: Record) -> None:
         """End a lease whose time is up, or prolong it if an outage was over less than its own length ago.
 
-        The job's `grace_ms` begins as the length of the lease, and limits all such gains together.
+        The job's `grace_ms` begins as the length of the lease, and is used up while the cluster serves.
         """
         allowed_ms = min(job["grace_ms"], limits.GRACE_MS_MAX)
+        if job["prolonged_ms"]:
+            allowed_ms -= max(min(self.down_ms, job["due_ms"]) - job["prolonged_ms"], limits.GRACE_USED_MS_MIN)
         ends_ms = max([ended_ms + min(length_ms, limits.GRACE_MS_MAX) for ended_ms, length_ms in self.outages] or [0])
         ends_ms = min(ends_ms, self.outages[-1][0] + allowed_ms) if self.outages else 0
         if ends_ms > self.now_ms:
-            job.update(due_ms=ends_ms, grace_ms=allowed_ms - (ends_ms - self.now_ms))
+            job.update(due_ms=ends_ms, grace_ms=allowed_ms, prolonged_ms=self.now_ms)
         else:
             self.end_lease(job)
 
