@@ -263,6 +263,10 @@ class RetryPolicy:
         """Whether `error` refuses the token in the headers `sent`, and `token_file` has another token by now."""
         return error.code == INVALID_TOKEN and self.with_token(sent) != sent
 
+    def forget_dequeue_keys(self) -> None:
+        """Use new keys for the next dequeue, so that the node does not release jobs that never arrived."""
+        self._dequeue_keys.get().clear()
+
     def take_over(self, keys: DequeueKeys) -> None:
         """Use a closed stream's keys for the next dequeue, so that the node releases jobs that never arrived."""
         self._dequeue_keys.get().insert(0, keys)

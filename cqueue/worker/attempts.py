@@ -49,6 +49,7 @@ class Attempt(Struct, eq=False):
     taken_s, expires_s: when the job was received, and when it reaches its `expires_at`.
     begun_s, ended_s: when the handler has begun and ended; 0 until then.
     due_s: when the handler's time limit is over, if it has one.
+    requests, asked_s: how many steps and gathers of the handler wait for the queue, and since when none was answered.
     ending: the outcome to report, from the phase `ended` on.
     """
 
@@ -63,6 +64,8 @@ class Attempt(Struct, eq=False):
     begun_s: float = 0.0
     ended_s: float = 0.0
     due_s: float = math.inf
+    requests: int = 0
+    asked_s: float = 0.0
     ending: AttemptOutcome | None = None
 
     @property

@@ -106,11 +106,14 @@ class Courier:
         """Extend the leases of jobs of one cluster."""
         return self.send(jobs.extend_many([each.job for each in attempts], lease_seconds=self._lease_seconds))
 
-    def log_failure(self, event: str, error: Exception, **fields: Any) -> None:
-        """Log a failed request, unless the same event was logged a moment ago."""
-        if self.loop.time() >= self._logged_s.get(event, -math.inf) + LOG_AGAIN_S:
-            self._logged_s[event] = self.loop.time()
-            log.warning(event, **fields, code=code_of(error))
+    def log_failure(self, kind: str, error: Exception, jobs: int) -> None:
+        """Log a failed request, unless one of the same kind, such as `conclude`, was logged a moment ago."""
+        if self.loop.time() >= self._logged_s.get(kind, -math.inf) + LOG_AGAIN_S:
+            self._logged_s[kind] = self.loop.time()
+            if kind == "extend":
+                log.warning("extending_failed", jobs=jobs, code=code_of(error))
+            else:
+                log.warning("settling_failed", verb=kind, jobs=jobs, code=code_of(error))
 
     async def blocked_leases(self, error: Exception, reports: Sequence[Report]) -> float | None:
         """For how many leases a failed request has been blocked; None if it is not. Updates each `blocked_s`.
@@ -127,8 +130,8 @@ class Courier:
             report.blocked_s = since_s if is_blocked else None
         return (now_s - since_s) / self._lease_seconds if is_blocked else None
 
-    async def deliver(self, attempt: Attempt, request: Request[T], event: str, parts: int = 1) -> T:
-        """Send a request about one job, and repeat it while the job is held. `event` names its failures in the log.
+    async def deliver(self, attempt: Attempt, request: Request[T], kind: str, parts: int = 1) -> T:
+        """Send a request about one job, and repeat it while the job is held. `kind` names it in the log.
 
         Raises:
             Undelivered: the request is to be split or can never pass, the job is lost, or new jobs have no room.
@@ -142,7 +145,7 @@ class Courier:
                 decision = decide(error, parts=parts, blocked_leases=blocked_leases)
                 if decision != "repeat" or code_of(error) in NO_ROOM:
                     raise Undelivered(decision, error) from error
-                self.log_failure(event, error, id=attempt.job.id)
+                self.log_failure(kind, error, 1)
             await asyncio.sleep(PAUSE_S)
         raise Undelivered("give_up", Refused("the lease is over", code="lease_lost"))
 
@@ -151,13 +154,10 @@ class Lane:
     """Sends reports of one kind to one cluster, in batches.
 
     send: sends one request for these reports, and returns the queue's response for each.
-    event, fields: what is logged if a request fails.
     """
 
-    def __init__(
-        self, courier: Courier, send: Callable[[list[Report]], Awaitable[list[Outcome]]], event: str, **fields: str
-    ) -> None:
-        self._courier, self._send, self._event, self._fields = courier, send, event, fields
+    def __init__(self, courier: Courier, send: Callable[[list[Report]], Awaitable[list[Outcome]]], kind: str) -> None:
+        self._courier, self._send, self._kind = courier, send, kind
         self._waiting: deque[Report] = deque()
         self._sender: asyncio.Task[None] | None = None
         self._is_older_until_s = 0.0
@@ -214,7 +214,7 @@ class Lane:
         elif decision == "split":
             await asyncio.gather(self._try(reports[: count // 2]), self._try(reports[count // 2 :]))
         else:
-            self._courier.log_failure(self._event, error, **self._fields, jobs=count)
+            self._courier.log_failure(self._kind, error, count)
             if decision == "repeat":
                 await self._repeat(reports, is_alone=first.blocked_s is not None or code_of(error) == NOT_UPGRADED)
             else:

@@ -1,27 +1,33 @@
 """Leases jobs for the engine: as many as there is *room* for, which is `concurrency` to run and `prefetch` to wait.
 
 Only one request for jobs is in flight at a time, a dequeue or a report, so the worker never gets more than its room.
+
+A proxy may block the response that has one job in it. The node releases the jobs of a lost response, and would hand
+them out in the same way for ever. So the worker then takes these jobs one by one, and lets the lease of the blocked job
+expire.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import asdict
 
 from cqueue import logs
-from cqueue.client.async_client import AsyncClient
+from cqueue.client import jobs as requests
 from cqueue.client.models import Job, Left
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import Refused
 from cqueue.worker.attempts import Attempts
 from cqueue.worker.context import Plan
-from cqueue.worker.decisions import BAD_TOKEN, FAILURES, code_of, is_decided
+from cqueue.worker.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
 from cqueue.worker.executors import Executors
 from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of("cqueue.worker.engine")
 
@@ -33,6 +39,10 @@ STRANDED_S: Final = 1.0
 """A prefetched job that waits this long returns to the queue, unless `prefetch` was set explicitly."""
 STALLED_S: Final = 5.0
 """After prefetched jobs were released for waiting too long, no jobs are taken for this long, unless a handler ends."""
+TAKE_S: Final = 5.0
+"""How long the client retries a dequeue by itself."""
+LOST_MAX: Final = 3
+"""A job is left to its lease after this many dequeues in a row have failed although a node answers."""
 TOKEN_S: Final = 120.0
 """How long a running worker whose token is refused waits for a new one in the token's file."""
 WINDOW_S: Final = 0.05
@@ -50,6 +60,8 @@ class Intake:
         self._loop = asyncio.get_running_loop()
         self._prefetch = Prefetch(self._loop.time())
         self._is_taking = False
+        self._lost_answers = self._singles = 0
+        """How many dequeues in a row have failed although a node answers, and how many jobs to take one by one."""
         self._stalled_until_s = 0.0
         self._unreported_max = JOBS_MAX + plan.batched_jobs_max
         """No jobs are taken while more than this many held jobs wait for their report or their batch."""
@@ -58,7 +70,7 @@ class Intake:
         self.left: dict[str, int] = {}
         """With `until_empty`: the numbers of the unfinished jobs that the worker has left in its queues."""
 
-    async def run(self, client: AsyncClient, stop_asked: asyncio.Event) -> None:
+    async def run(self, client: WatchedClient, stop_asked: asyncio.Event) -> None:
         """Take jobs until `stop_asked` is set, or with `until_empty`, until none are left.
 
         Raises:
@@ -73,9 +85,8 @@ class Intake:
             if not room:
                 await changed.wait()
                 continue
-            options: DequeueOptions = {**self.options, "wait": wait_s}
             try:
-                jobs = await client.dequeue_many(room, **options)
+                jobs = await self._dequeue(client, room, wait_s)
             except FAILURES as error:
                 if is_decided(error):
                     refused_s = min(refused_s, self._loop.time())
@@ -101,7 +112,28 @@ class Intake:
                     self.left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return
 
-    async def _count_left(self, client: AsyncClient) -> Left | None:
+    async def _dequeue(self, client: WatchedClient, count: int, wait_s: float) -> list[Job]:
+        def send(count: int, wait_s: float, timeout_s: float) -> Awaitable[list[Job]]:
+            options: DequeueOptions = {**self.options, "wait": wait_s}
+            return client.run(requests.dequeue_many(count, **options)._replace(timeout_s=timeout_s))
+
+        try:
+            jobs = await (send(1, 0, PAUSE_S) if self._singles else send(count, wait_s, TAKE_S))
+        except FAILURES as error:
+            lost, self._lost_answers = self._lost_answers + 1, 0
+            if is_unclear(error) and lost == LOST_MAX:
+                log.warning("job_not_received", code=code_of(error))
+                client.abandon_unreceived()
+                self._singles = 0
+            elif is_unclear(error):
+                with suppress(*FAILURES):
+                    await send(0, 0, PAUSE_S)  # This releases the jobs of the response, and has none in its own.
+                    self._lost_answers, self._singles = lost, max(self._singles, count)
+            raise
+        self._lost_answers, self._singles = 0, max(self._singles - 1, 0) if jobs else 0
+        return jobs
+
+    async def _count_left(self, client: WatchedClient) -> Left | None:
         """Count the unfinished jobs in the queues of this worker. Returns None if the request fails for now."""
         try:
             return await client.count_left(**self.options)

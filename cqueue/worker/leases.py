@@ -75,7 +75,7 @@ class Leases:
                     self.answered(attempt, outcome)
             self._next_s = 0.0
         except FAILURES as error:
-            self._courier.log_failure("extending_failed", error, jobs=len(attempts))
+            self._courier.log_failure("extend", error, len(attempts))
         finally:
             self._extending.discard(cluster)
 

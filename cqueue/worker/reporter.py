@@ -46,13 +46,13 @@ _TOO_LARGE: Final = frozenset(("body_too_large", f"{FOREIGN}413"))
 T = TypeVar("T")
 
 _LANES: Final = {
-    "conclude": (jobs.conclude_many(()), "settling_failed"),
-    "fail": (jobs.fail_many(()), "settling_failed"),
-    "release": (jobs.release_many(()), "settling_failed"),
-    "steps": (jobs.progress_many(()), "storing_steps_failed"),
-    "progress": (jobs.progress_many(()), "telling_progress_failed"),
+    "conclude": jobs.conclude_many(()),
+    "fail": jobs.fail_many(()),
+    "release": jobs.release_many(()),
+    "steps": jobs.progress_many(()),
+    "progress": jobs.progress_many(()),
 }
-"""For each kind of report: its request without jobs, and the event that is logged if the request fails.
+"""For each kind of report, its request without jobs.
 
 Progress has no idempotency key, so a repeated request may add log lines twice. With keys, busy workers could reach the
 limit for keys, and then no client could enqueue safely.
@@ -91,7 +91,7 @@ class Reporter:
     def _add(self, kind: str, report: Report) -> None:
         key = kind, report.attempt.job.id // IDS_EACH
         if (lane := self._lanes.get(key)) is None:
-            lane = self._lanes[key] = Lane(self._courier, partial(self._send, *key), _LANES[kind][1], verb=kind)
+            lane = self._lanes[key] = Lane(self._courier, partial(self._send, *key), kind)
         lane.add(report)
 
     def _ask(self, kind: str, report: Callable[..., Report]) -> asyncio.Future[Outcome | Undelivered]:
@@ -101,7 +101,7 @@ class Reporter:
         return answer
 
     async def _send(self, kind: str, cluster: int, reports: list[Report]) -> list[Outcome]:
-        request = _LANES[kind][0]._replace(body=encode({"jobs": [report.line for report in reports]}))
+        request = _LANES[kind]._replace(body=encode({"jobs": [report.line for report in reports]}))
         takes_next = kind == "conclude" and cluster not in self._without_next and reports[0].blocked_s is None
         if takes_next and (count := self._intake.begin_taking()):
             taken: Sequence[Job] = ()
@@ -125,7 +125,15 @@ class Reporter:
             over: Future[T] = Future()
             over.set_exception(Cancelled("lease_lost"))
             return over
-        return asyncio.run_coroutine_threadsafe(work(attempt), self._courier.loop)
+        return asyncio.run_coroutine_threadsafe(self._counted(attempt, work), self._courier.loop)
+
+    async def _counted(self, attempt: Attempt, work: Callable[[Attempt], Coroutine[Any, Any, T]]) -> T:
+        attempt.asked_s = attempt.asked_s if attempt.requests else self._courier.loop.time()
+        attempt.requests += 1
+        try:
+            return await work(attempt)
+        finally:
+            attempt.requests, attempt.asked_s = attempt.requests - 1, self._courier.loop.time()
 
     # -- outcomes ----------------------------------------------------------------------------------
 
@@ -246,7 +254,7 @@ class Reporter:
         # The answer has the job, or its outcome if it is no longer kept. `Outcome` reads both.
         request = Request("POST", f"/jobs/{attempt.job.id}/conclude", reader(Outcome), encode(body))
         try:
-            self._leases.settled(attempt, await self._courier.deliver(attempt, request, "settling_failed"))
+            self._leases.settled(attempt, await self._courier.deliver(attempt, request, "conclude"))
         except Undelivered as why:
             if why.code == NOT_UPGRADED and fields.pop("run_seconds", None) is not None:
                 await self._conclude_with_jobs(attempt, fields)
@@ -276,7 +284,7 @@ class Reporter:
                     return await self._read_children(wanted, attempt) if offset == wanted.stored else None
                 news: Any = [*map(Raw, part)]
                 request = jobs.progress(attempt.job, enqueue=news, children=wanted.name, offset=offset)
-                await self._courier.deliver(attempt, request, "gathering_failed", 1 if wanted.is_linked else len(part))
+                await self._courier.deliver(attempt, request, "children", 1 if wanted.is_linked else len(part))
                 offset += len(part)
             except Undelivered as why:
                 if why.code in LOST:
@@ -296,7 +304,7 @@ class Reporter:
             # Most reads before the end only find out that the job has to wait again.
             limit = REPORT_JOBS_MAX if cursor or wanted.must_read or len(wanted.jobs) <= REPORT_JOBS_MAX else 1
             request = queries.children(attempt.job, wanted.name, cursor=cursor, limit=limit)
-            page = await self._courier.deliver(attempt, request, "gathering_failed")
+            page = await self._courier.deliver(attempt, request, "children")
             if page.unfinished and not wanted.must_read:
                 return None
             found = [*(Child(job.id, job) for job in page.jobs), *(Child(job_id, None) for job_id in page.gone)]

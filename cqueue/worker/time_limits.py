@@ -15,6 +15,8 @@ log = logs.of("cqueue.worker.engine")
 
 CLEANUP_S_MIN: Final = 0.5
 """Time for an event loop to cancel a task; a loop that needs longer is blocked."""
+STALLED_S: Final = 1.0
+"""Only this much of a handler's wait for an answer of the queue counts for its time limit."""
 HUNG_MAX: Final = 100
 """With this many hanging handlers, a worker process that no other process can replace ends with an error."""
 BLOCKED_S_MAX: Final = 30.0
@@ -34,6 +36,7 @@ class TimeLimits:
 
     Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
     holds for an event loop that a coroutine blocks. While it is blocked, the limits of other coroutines are paused.
+    A limit is also paused while a step or gather waits for a node that does not answer.
 
     end: gives an attempt its outcome.
     replace: has a new process replace this one because of a hanging handler, and returns whether that is possible.
@@ -71,8 +74,11 @@ class TimeLimits:
         waiting = set() if blocking is None else {*coroutines.running()} - {blocking}
         for attempt in list(self._executors.limited):
             due_s, step = self._next.get(attempt) or (attempt.due_s, self._stop)
-            if attempt in waiting:
+            is_stalled = attempt.requests and attempt.phase == "running" and now_s > attempt.asked_s + STALLED_S
+            if attempt in waiting or is_stalled:
                 self._next[attempt] = due_s + now_s - self._checked_s, step
+                if is_stalled:
+                    self._executors.held.slots.due_s[attempt.slot] += now_s - self._checked_s
             elif due_s <= now_s:
                 step(attempt, now_s)
         self._checked_s = now_s

@@ -53,6 +53,10 @@ class WatchedClient(AsyncClient):
         """Send a request with the client's usual retries, and track whether any node responds."""
         return await drive(self._policy.attempts(call), self._send)
 
+    def abandon_unreceived(self) -> None:
+        """Leave the jobs of lost responses leased. Otherwise the next dequeue makes the node release them."""
+        self._policy.forget_dequeue_keys()
+
     async def close(self) -> None:
         """Stop the warnings, and close the connections."""
         if self._timer is not None:

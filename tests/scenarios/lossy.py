@@ -44,6 +44,7 @@ class LossyServer(ThreadingHTTPServer):
         gzip      JSON that it compresses
         silent    it waits until the client hangs up
         held      it passes the request on, and holds the answer back until `let_go`
+        answer_has  it passes the request on, and hangs up if the answer has this text
         without   it passes the request on, and removes this header from the answer
 
     bytes_max: larger bodies are refused. hasty: it refuses them unread, and hangs up at `let_go`.
@@ -144,7 +145,7 @@ class _Handler(BaseHTTPRequestHandler):
                 self.server.holding += 1
             self.server.let_go.wait()
         del answer.headers[refusal.get("without", "")]
-        if self.server.loses_next():
+        if self.server.loses_next() or ("answer_has" in refusal and refusal["answer_has"].encode() in content):
             self.close_connection = True
         else:
             self._answer(answer.status, answer.getheaders(), content)

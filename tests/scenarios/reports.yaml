@@ -223,6 +223,30 @@
     - {ended: true}
     - {concluded: 1}
 
+- name: A job whose payload a proxy blocks in the answer to a dequeue is left to its lease, and the other jobs run
+  nodes: [lossy]
+  steps:
+    - {enqueue: [fine, {queue: $queue, type: echo, max_attempts: 1}], as: before}
+    - {enqueue: [forbidden, {queue: $queue, type: echo, max_attempts: 1}], as: blocked}
+    - {enqueue: [fine, {queue: $queue, type: echo, max_attempts: 1}], as: after}
+    - {proxy: {refusals: [{when: '^/jobs/(dequeue|conclude)', always: true, answer_has: forbidden}]}}
+    - {work: {queues: $queue, lease_seconds: 3600, until_empty: false}, types: {echo: [{echo: true}]}}
+    - {wait: [$before], gives: {status: CONCLUDED, attempt: 1}}
+    - {wait: [$after], gives: {status: CONCLUDED, attempt: 1}}
+    - {get: [$blocked], gives: {status: IN_PROGRESS, attempt: 1}}
+
+- name: The time for which a step waits for a node does not count for the time limit
+  realtime: true
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order, max_attempts: 1}], as: added}
+    - {proxy: {refusals: [{when: '"steps"|^/jobs/extend', always: true, status: 403}]}}
+    - {work: {queues: $queue, lease_seconds: 3600, timeout_s: 3}, beside: true, types: {order: [{step_of: [charge, [{return: 3}]]}]}}
+    - {requests: '"steps"', eventually: true, gives: {count: {at_least: 6}}}
+    - {proxy: {refusals: []}}
+    - {ended: true}
+    - {get: [$added], gives: {status: CONCLUDED, result: 3}}
+
 - name: New jobs that are too large for a proxy are divided if they are children, and otherwise end their job
   nodes: [lossy]
   steps:

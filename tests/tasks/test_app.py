@@ -243,7 +243,7 @@ def test_an_invalid_schedule_keeps_the_worker_from_starting(q: LocalQueue) -> No
 def test_a_worker_empties_a_full_quota_and_then_sets_its_schedule(q: LocalQueue) -> None:
     """Without the worker, the jobs that fill the quota would stay."""
     app = app_with(report={"cron": "0 6 * * *"})
-    q.enqueue_many([{"type": "report", "payload": {}}] * 100)
+    q.enqueue_many([{"queue": "reports", "type": "report", "payload": {}}] * 100)
     q.set_quota("*", max_bytes=10_000)
     with running(app.worker()):
         eventually(lambda: list(q.iter_schedules()))

@@ -26,6 +26,9 @@ export const TRANSITIONS: Record<Phase, readonly Phase[]> = {
   done: [],
 };
 
+/** Only this much of a handler's wait for an answer of the queue counts for its time limit. */
+const STALLED_MS = 1_000;
+
 /** A job that the worker has leased. */
 export class Attempt {
   phase: Phase = "waiting";
@@ -40,6 +43,10 @@ export class Attempt {
   runSeconds: number | undefined;
   /** The timer of its time limit. */
   timer?: NodeJS.Timeout;
+  /** How many steps and gathers wait for the queue, and since when none was answered. */
+  #requests = 0;
+  #askedMs = 0;
+  #stalledMs = 0;
   /** Set while progress or log lines are on their way. */
   sending: Promise<void> | undefined;
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
@@ -58,6 +65,22 @@ export class Attempt {
   /** Whether the attempt has an outcome or has lost its lease, so that nothing that its handler does counts. */
   get hasEnded(): boolean {
     return !TRANSITIONS[this.phase].includes("reporting");
+  }
+
+  /** For how long the handler has waited for a node that does not answer. That does not count for its time limit. */
+  get stalledMs(): number {
+    return this.#stalledMs + (this.#requests > 0 ? Math.max(now() - this.#askedMs - STALLED_MS, 0) : 0);
+  }
+
+  /** Note for `stalledMs` that the handler waits for this request. */
+  waitsFor(request: Promise<unknown>): void {
+    if (this.#requests++ === 0) this.#askedMs = now();
+    const end = () => {
+      this.#stalledMs = this.stalledMs;
+      this.#askedMs = now();
+      this.#requests--;
+    };
+    request.then(end, end);
   }
 
   /** Whether the worker keeps the lease. */

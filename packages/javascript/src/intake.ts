@@ -2,7 +2,7 @@
 import type { DequeueBody, LeftAnswer } from "./api.js";
 import type { Attempt } from "./attempts.js";
 import { now } from "./clock.js";
-import { codeOf } from "./decisions.js";
+import { causeOf, codeOf } from "./decisions.js";
 import { messageOf } from "./error-text.js";
 import { Refused } from "./errors.js";
 import type { Held, Plan } from "./held.js";
@@ -20,6 +20,10 @@ const AHEAD_MS = 250;
 /** Such a job that waits this long returns to the queue, and none are prefetched for a while. */
 const STRANDED_MS = 1_000;
 const STALLED_MS = 5_000;
+/** How long the client retries a dequeue by itself. */
+const TAKE_SECONDS = 5;
+/** A job is left to its lease after this many dequeues in a row have failed although a node answers. */
+const LOST_MAX = 3;
 
 export class Intake {
   readonly #plan: Plan;
@@ -35,6 +39,9 @@ export class Intake {
   /** How many jobs to prefetch by default. */
   #ahead = 0;
   #stalledUntilMs = 0;
+  /** How many dequeues in a row have failed although a node answers, and how many jobs to take one by one. */
+  #lostAnswers = 0;
+  #singles = 0;
 
   /** accept: gets the jobs that were taken. */
   constructor(plan: Plan, held: Held, stopping: AbortSignal, accept: (jobs: readonly Job[]) => void) {
@@ -47,7 +54,7 @@ export class Intake {
   /** Take jobs until the worker stops; with `untilEmpty`, until none is left. */
   async run(untilEmpty: boolean, closing: AbortSignal): Promise<void> {
     const signal = this.#stopping;
-    const { client, log } = this.#plan;
+    const { log } = this.#plan;
     let wait = 0; // the first answer shows quickly whether a node can be reached
     while (!signal.aborted) {
       const takes = this.takes();
@@ -59,7 +66,7 @@ export class Intake {
       const wasIdle = this.#held.attempts.size === 0;
       let jobs: Job[] | undefined;
       try {
-        jobs = await client.take({ ...takes, wait }, { signal, closing });
+        jobs = await this.#dequeue({ ...takes, wait }, closing);
       } catch (error) {
         if (isFinal(error)) throw error;
         if (!signal.aborted) log("taking_failed", { code: codeOf(error), why: messageOf(error) });
@@ -79,6 +86,30 @@ export class Intake {
           return;
         }
       }
+    }
+  }
+
+  /** cqueue/worker/intake.py says how a job is found whose response a proxy blocks. */
+  async #dequeue(takes: DequeueBody & { count: number }, closing: AbortSignal): Promise<Job[]> {
+    const { client, log } = this.#plan;
+    const how = { signal: this.#stopping, closing, timeoutSeconds: this.#singles ? PAUSE_MS / 1000 : TAKE_SECONDS };
+    const lost = this.#lostAnswers + 1;
+    const abandons = lost === LOST_MAX;
+    this.#lostAnswers = 0;
+    try {
+      const jobs = await client.take(this.#singles ? { ...takes, count: 1, wait: 0 } : takes, { ...how, abandons });
+      this.#singles = jobs.length > 0 ? Math.max(this.#singles - 1, 0) : 0;
+      return jobs;
+    } catch (error) {
+      if (this.#stopping.aborted || causeOf(error) !== "unclear") throw error;
+      if (abandons) {
+        log("job_not_received", { code: codeOf(error) });
+        this.#singles = 0;
+      } else if (await client.take({ ...takes, count: 0, wait: 0 }, how).catch(() => undefined)) {
+        this.#lostAnswers = lost;
+        this.#singles = Math.max(this.#singles, takes.count);
+      }
+      throw error;
     }
   }
 

@@ -47,6 +47,8 @@ export interface Call extends CallOptions {
   finalCode?: string | undefined;
   /** Which jobs it takes, if any. */
   takes?: DequeueBody;
+  /** Whether jobs that this dequeue does not receive stay leased. Otherwise the next dequeue releases them. */
+  abandons?: boolean;
   /** Also stops the request that gives back the jobs of a stopped call. */
   closing?: AbortSignal;
   /** Whether it must not wait for the function that gives the token, as long as the last token is accepted. */
@@ -135,7 +137,8 @@ export class RetryPolicy {
       if (call.signal?.aborted && !call.closing?.aborted) await this.#release(call, keys);
       throw error;
     } finally {
-      this.#dequeueKeys.push(keys);
+      if (call.abandons) this.#dequeueKeys.length = 0;
+      else this.#dequeueKeys.push(keys);
     }
   }
 

@@ -52,11 +52,12 @@ export class Run {
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
     this.#leases = new Leases(plan, this.#held, reports);
     this.#settler = new Settler(plan, this.#held, reports, this.#leases);
+    const awaited = <Answer>(job: Job, request: Promise<Answer>) => (attempts.get(job)?.waitsFor(request), request);
     this.#host = {
       parents: (job) => plan.client.parents(job),
       errors: plan.errors,
-      store: (job, name, report) => this.#settler.store(attempts.get(job), name, report),
-      gather: (job, wanted) => this.#settler.gather(attempts.get(job), wanted),
+      store: (job, name, report) => awaited(job, this.#settler.store(attempts.get(job), name, report)),
+      gather: (job, wanted) => awaited(job, this.#settler.gather(attempts.get(job), wanted)),
       release: (job, waits) => {
         const attempt = attempts.get(job);
         if (!attempt) return;
@@ -205,14 +206,16 @@ export class Run {
   }
 
   /** Stop the handler of an attempt after this time, and fail the attempt. */
-  #limitTime(attempt: Attempt, seconds: number): void {
+  #limitTime(attempt: Attempt, seconds: number, inMs = seconds * 1000): void {
     attempt.timer = setTimeout(() => {
+      const leftMs = attempt.beganMs! + attempt.stalledMs + seconds * 1000 - now();
+      if (attempt.stalledMs > 0 && leftMs > 0) return this.#limitTime(attempt, seconds, Math.max(leftMs, WATCH_MS));
       attempt.context.stop("timed_out");
       if (!attempt.job.order_key || attempt.hasEnded) return this.#timeOut(attempt, seconds);
       // The next job of an order key must not run beside the handler. Other jobs take its place at once.
       attempt.timer = setTimeout(() => this.#timeOut(attempt, seconds), this.#plan.cleanupSeconds * 1000);
       this.#held.move(attempt, "overdue");
-    }, seconds * 1000);
+    }, inMs);
   }
 
   #timeOut(attempt: Attempt, seconds: number): void {
