@@ -436,6 +436,8 @@ class RetryPolicy:
 
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:
     for several in nodes:
+        if not isinstance(several, str):
+            raise TypeError(f"nodes: expected each address as an argument of its own, but got {several!r}")
         scheme = "http"
         for node in several.split(","):
             if node.strip() or "," not in several:

@@ -223,6 +223,9 @@ class Engine:
         for attempt in list(self._held):
             self._reporter.end(attempt, RELEASED)
         await self._until_none_is_held(LAST_WORD_S)
+        for attempt in self._held:
+            verb = attempt.ending and attempt.ending.verb
+            log.warning("outcome_not_reported", id=attempt.job.id, type=attempt.job.type, verb=verb)
 
     def _release(self, attempts: Sequence[Attempt]) -> None:
         for attempt in attempts:

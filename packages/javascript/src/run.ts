@@ -117,6 +117,9 @@ export class Run {
       this.#lastEndedMs = now();
     }
     await this.#until(isReported, Math.max(beganMs, this.#lastEndedMs) + LAST_WORD_MS);
+    for (const { lease, job, isHeld } of attempts.values()) {
+      if (isHeld) this.#plan.log("outcome_not_reported", { id: lease.id, type: job.type });
+    }
     attempts.clear();
     this.#closing.abort();
     this.#plan.client.close();
