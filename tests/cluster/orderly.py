@@ -39,8 +39,8 @@ async def stream(client: AsyncClient, chance: random.Random) -> None:
             async with asyncio.timeout(chance.uniform(0, 1)):
                 job = await anext(jobs)
             await work(job, jobs, chance)
-            if chance.random() < 0.1 and jobs._connection is not None:
-                jobs._connection.transport.abort()
+            if chance.random() < 0.1 and (connection := jobs._links.get()._connection) is not None:
+                connection.transport.abort()
 
 
 async def dequeue(client: AsyncClient, chance: random.Random) -> None:
