@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from difflib import get_close_matches
+from itertools import compress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -63,7 +64,11 @@ def queues(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_jso
         return
     raw, found = all_items(nodes, calls.list_queues, "queues", **freshness)
     rows = map(_row_of, sorted(found, key=worst_first) if output.for_person() else found)
-    output.table(COLUMNS, rows, wide="queue", json=raw if as_json else None)
+    # A terminal needs the width for the names, so the column that says "paused" is left out there if it is empty.
+    is_left_out = output.for_person() and not any(queue.paused for queue in found)
+    shown = [bool(title) or not is_left_out for title in COLUMNS]
+    columns, cells = tuple(compress(COLUMNS, shown)), (tuple(compress(row, shown)) for row in rows)
+    output.table(columns, cells, wide="queue", json=raw if as_json else None)
 
 
 def worst_first(queue: Queue) -> tuple[float, ...]:

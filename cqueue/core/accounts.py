@@ -39,9 +39,10 @@ class Quota:
 
     bytes: what these queues and their schedules take. finished_bytes: as in `Usage`.
     queues: the names of the matching accounts.
+    is_exceeded: whether it held more than `max_bytes` when the current log entry began.
     """
 
-    __slots__ = ("bytes", "finished_bytes", "margin_bytes", "max_bytes", "pattern", "queues")
+    __slots__ = ("bytes", "finished_bytes", "is_exceeded", "margin_bytes", "max_bytes", "pattern", "queues")
 
     def __init__(self, pattern: str, max_bytes: int) -> None:
         self.pattern, self.max_bytes = pattern, max_bytes
@@ -49,6 +50,7 @@ class Quota:
         self.bytes = 0
         self.finished_bytes = [0] * LINES
         self.queues: set[str] = set()
+        self.is_exceeded = False
 
     def limit(self, percent: int) -> int:
         """So many percent of the quota, in bytes."""
@@ -56,15 +58,19 @@ class Quota:
 
 
 class Account:
-    """The memory of one queue: its jobs, their indexes and keys, and its labels. finished_bytes: as in `Usage`."""
+    """The memory of one queue: its jobs, their indexes and keys, and its labels.
 
-    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "quotas")
+    finished_bytes: as in `Usage`. kept_children: the number of its jobs that are kept for their parent.
+    """
+
+    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "kept_children", "quotas")
 
     def __init__(self, usage: Usage | None = None, overfull: set[str] | None = None) -> None:
         self._usage = usage or Usage()
         self._overfull = set() if overfull is None else overfull
         self.bytes = 0
         self.finished_bytes = [0] * LINES
+        self.kept_children = 0
         self.quotas: tuple[Quota, ...] = ()
 
     def grow(self, beyond: int = 0, *, size: int = 0, later: int = 0, histories: int = 0) -> None:

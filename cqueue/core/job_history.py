@@ -96,6 +96,7 @@ def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
         histories = bool(details.changes)
         if details.origin is not None:
             beyond += CHILD_BYTES
+            account.kept_children += sign * details.origin.is_kept
         if details.log is not None:
             beyond += len(details.log.lines) * LOG_LINE_BYTES
             later = sum([wide_bytes(line.text) for line in details.log.lines])
@@ -238,7 +239,7 @@ def change_of(
 
 
 def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
-    """Add a change to a job's history, and drop one if it is full.
+    """Add a change to a job's history, and drop one if the history is full or a quota is exceeded.
 
     rules: see `State.rules`.
     """
@@ -246,7 +247,8 @@ def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
     account.grow(CHANGE_BYTES, size=len(change.error or ""), histories=not details.changes)
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     details.changes += (change,)
-    if len(details.changes) > limits.CHANGES_KEPT_MAX:
+    is_at_quota = any(quota.is_exceeded for quota in account.quotas) if account.quotas else False
+    if len(details.changes) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
         at = _least_important(details.changes) if rules >= V0_5 else 0
         account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
         details.changes = details.changes[:at] + details.changes[at + 1 :]

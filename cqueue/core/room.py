@@ -10,23 +10,37 @@ from __future__ import annotations
 from bisect import insort
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
 from cqueue.core.feature_level import V0_3, V0_7
 from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed
+from cqueue.core.jobs import Job
 from cqueue.core.operations import NewJob
 from cqueue.core.results import Refusal
 from cqueue.core.retention import delete_job
 from cqueue.core.state import State
 from cqueue.core.structures.containers import grouped
 
-FULL: Final = 100
-"""The share of a quota, in percent, that requests may fill unless they report on a held job."""
 _ALL: Final = LINES - 1
 _CONCLUDED: Final = 1
 """How many of a queue's retention lists may be emptied. A result is not worth a job that can be redriven."""
+
+
+class Share(NamedTuple):
+    """How much of a quota a kind of request may fill, and how many of the retention lists it may empty for that."""
+
+    percent: int
+    lines: int = _CONCLUDED
+
+
+NEW_WORK: Final = Share(100, _ALL)
+"""Only requests that add new work delete jobs that can be redriven. The other shares are for reports on held jobs."""
+FULL: Final = Share(100)
+PARENTS: Final = Share(limits.QUOTA_PARENTS_PERCENT)
+MARGIN: Final = Share(limits.QUOTA_MARGIN_PERCENT)
+UNLIMITED: Final = Share(1 << 62)
 
 Needs = Mapping[str, int]
 """{queue: bytes that a request adds to it}."""
@@ -48,9 +62,9 @@ def _can_fit(state: State, added_bytes: int, lines: int = _ALL) -> bool:
 
 
 def check_memory(
-    state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False, percent: int = FULL
+    state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False, share: Share = NEW_WORK
 ) -> Refusal | None:
-    """The refusal if the jobs do not fit into `percent` of their quotas, or into the cluster; otherwise None.
+    """The refusal if the jobs do not fit into `share` of their quotas, or into the cluster; otherwise None.
 
     Once the jobs are stored, the caller calls `trim`. Up to feature level 6, this check deletes finished jobs itself.
     """
@@ -59,7 +73,7 @@ def check_memory(
     if has_options and state.rules >= V0_3:
         added_bytes += options_needed(news)
     is_near = state.accounts.quotas and not has_space(state, {new.queue for new in news}, added_bytes)
-    if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), percent)):
+    if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), share)):
         return refusal
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return None
@@ -92,8 +106,8 @@ def has_space(state: State, queues: Iterable[str], added_bytes: int) -> bool:
     return True
 
 
-def check_quotas(state: State, needs: Needs, percent: int = FULL, source: str | None = None) -> Refusal | None:
-    """The refusal if the data does not fit into `percent` of each quota of its queues; otherwise None.
+def check_quotas(state: State, needs: Needs, share: Share = NEW_WORK, source: str | None = None) -> Refusal | None:
+    """The refusal if the data does not fit into `share` of each quota of its queues; otherwise None.
 
     source: the queue from which the data moves. Its quotas have counted the data already.
     """
@@ -103,28 +117,48 @@ def check_quotas(state: State, needs: Needs, percent: int = FULL, source: str | 
         for quota in state.accounts.quotas_of(queue):
             added[quota] = added.get(quota, 0) + added_bytes
     for quota, added_bytes in added.items():
-        if quota not in counted and _kept_bytes(quota) + added_bytes > quota.limit(percent):
-            return Refusal("queue_full", f"the quota {quota.pattern!r} of {quota.max_bytes} bytes is used up")
+        if quota not in counted and _kept_bytes(quota, share) + added_bytes > quota.limit(share.percent):
+            is_too_large = share == NEW_WORK and added_bytes > quota.max_bytes
+            why = f"is smaller than the {added_bytes} bytes of this request" if is_too_large else "is used up"
+            return Refusal("queue_full", f"the quota {quota.pattern!r} of {quota.max_bytes} bytes {why}")
     return None
 
 
-def _kept_bytes(quota: Quota) -> int:
-    return quota.bytes - sum(quota.finished_bytes[:_ALL])
+def _kept_bytes(quota: Quota, share: Share) -> int:
+    return quota.bytes - sum(quota.finished_bytes[: share.lines])
 
 
-def trim(state: State, queues: Collection[str], percent: int = FULL) -> None:
+def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
+    """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
+
+    So an old parent gets extra room. If even that is full, one old parent at a time may start children that take no
+    more than the extra room.
+    """
+    if not state.accounts.quotas or state.now_ms < parent.created_ms + limits.PARENT_WAIT_MS:
+        return FULL
+    needs = needs_of(children, CHILD_BYTES)
+    if check_quotas(state, needs, PARENTS) is None:
+        return PARENTS
+    for quota in {quota for queue in needs for quota in state.accounts.quotas_of(queue)}:
+        has_children = any(state.accounts.by_queue[queue].kept_children for queue in quota.queues)
+        if has_children or sum(needs.values()) > quota.limit(PARENTS.percent - 100):
+            return PARENTS
+    return UNLIMITED
+
+
+def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
     """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
-    trim_quotas(state, queues, percent)
+    trim_quotas(state, queues, share)
     if state.rules >= V0_7:
         make_room(state, 0)
 
 
-def trim_quotas(state: State, queues: Collection[str], percent: int = FULL, *, is_forced: bool = False) -> None:
-    """Delete finished jobs until the quotas of these queues are at `percent`, if that can be reached or `is_forced`."""
+def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
+    """Delete finished jobs until the quotas of these queues are within `share`, if that can be reached."""
     for queue in sorted(queues) if state.accounts.overfull else ():
         for quota in state.accounts.quotas_of(queue):
-            if quota.bytes > quota.max_bytes and (is_forced or _kept_bytes(quota) <= quota.limit(percent)):
-                _trim_quota(state, quota, quota.limit(percent), _ALL)
+            if quota.bytes > quota.max_bytes and _kept_bytes(quota, share) <= quota.limit(share.percent):
+                _trim_quota(state, quota, quota.limit(share.percent), share.lines)
 
 
 def _trim_quota(state: State, quota: Quota, most_bytes: int, lines: int) -> None:
@@ -138,7 +172,8 @@ def trim_results(state: State) -> None:
     for pattern in sorted(accounts.overfull) if accounts.overfull else ():
         quota = accounts.quotas[pattern]
         _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
-        if quota.bytes <= quota.max_bytes:
+        quota.is_exceeded = quota.bytes > quota.max_bytes
+        if not quota.is_exceeded:
             accounts.overfull.discard(pattern)
     if state.taken_bytes > state.max_bytes:
         _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)

@@ -67,7 +67,7 @@ def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: 
     """Successes go first. The refusal names the quota and deletes nothing, and other queues are untouched."""
     ids = dead(team, 2_000), concluded(team, 2_000, "a2"), concluded(team, 2_000, "b")
     [refusal] = team.perform(Enqueue([new(QUOTA)]))
-    assert (refusal.code, refusal.detail) == ("queue_full", "the quota 'a*' of 10000 bytes is used up")
+    assert refusal.detail == "the quota 'a*' of 10000 bytes is smaller than the 10305 bytes of this request"
     assert team.statuses(*ids) == ["DEAD", "CONCLUDED", "CONCLUDED"]
 
     team.perform(Enqueue([new(2_500)]), Enqueue([new(2_500)]))
@@ -109,15 +109,15 @@ REPORTS: Final[dict[str, Callable[[int, int, int], Any]]] = {
 
 @pytest.mark.parametrize("kind", REPORTS)
 def test_a_report_may_use_the_margin_and_beyond_it_kills_its_job(team: Compared, kind: str) -> None:
-    """The job's error names the quota."""
+    """The job's error names the quota. Later reports delete no DEAD job, and a repeated report needs no room."""
     first, second = held(team), held(team)
     team.perform(Enqueue([new(9_000)]))
 
     assert team.settle(REPORTS[kind](*first, 3_000)) == "lease_lost"
     assert (team.job(first[0]).status, "'a*'" in (team.details(first[0]).changes[-1].error or "")) == ("DEAD", True)
     assert team.settle(REPORTS[kind](*second, 1_500)) != "lease_lost"
-    assert team.settle(REPORTS[kind](*second, 1_500)) in {"IN_PROGRESS", "CONCLUDED", "lease_lost"}
-    assert team.job(second[0]).status != "DEAD"
+    team.settle(REPORTS[kind](*second, 1_500))
+    assert [team.job(job_id).status == "DEAD" for job_id, _ in (first, second)] == [True, False]
 
 
 def test_a_late_result_beyond_the_margin_leaves_its_job_alone(team: Compared) -> None:
@@ -128,13 +128,13 @@ def test_a_late_result_beyond_the_margin_leaves_its_job_alone(team: Compared) ->
     assert (team.conclude(*job, b"1" * 2 * QUOTA), team.status(job[0])) == ("lease_lost", "QUEUED")
 
 
-def test_beyond_the_margin_small_results_are_stored_and_failures_are_final(team: Compared) -> None:
+def test_beyond_the_margin_small_results_are_stored_and_failures_are_retried(team: Compared) -> None:
     """The quota was lowered. Successes are then deleted with the next entry, so that the backlog drains."""
     first, second, _ = held(team), held(team), held(team, 5_000)
     team.perform(SetQuota("a*", 1_000))
 
     assert team.conclude(*first, b"true") == "CONCLUDED"
-    assert team.fail(*second, "e" * 9_000) == "DEAD"
+    assert team.fail(*second, "e" * 9_000) == "SCHEDULED"
 
     assert team.statuses(first[0]) == ["gone"]
     assert len(team.details(second[0]).changes[-1].error or "") < 400
@@ -154,6 +154,30 @@ def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: C
     assert team.settle(spawn) == "queue_full"
     team.pass_time(limits.PARENT_WAIT_MS)
     assert team.settle(spawn) == "IN_PROGRESS"
+
+
+def test_parents_beyond_the_margin_start_their_children_one_at_a_time(team: Compared) -> None:
+    """They can store their first small steps, too."""
+    first, second, _ = held(team), held(team), held(team, 8_000)
+    team.perform(SetQuota("a*", 6_000))
+    team.pass_time(limits.PARENT_WAIT_MS)
+
+    def start_child(parent: tuple[int, int]) -> str:
+        return team.settle(ops.Spawn([ops.Spawning(*parent, [new(1)], "parts")]))
+
+    assert team.progress(*first, charge=b"1") == "IN_PROGRESS"
+    assert (start_child(first), start_child(second)) == ("IN_PROGRESS", "queue_full")
+    team.conclude(*first)
+    assert start_child(second) == "IN_PROGRESS"
+
+
+def test_histories_stop_growing_while_the_quota_is_exceeded(team: Compared) -> None:
+    """The oldest changes are dropped."""
+    [job_id] = team.enqueue("mail", payload=b"1" * 9_600, queue="a")
+    for _ in range(9):
+        team.dequeue(queues=("a",))
+        team.release(job_id)
+    assert len(team.details(job_id).changes) == limits.QUOTA_CHANGES_KEPT_MAX
 
 
 def test_whatever_else_adds_to_a_full_quota_is_refused(team: Compared) -> None:

@@ -53,6 +53,7 @@ def prometheus(node: Node, start_command: StartCommand, ports: Ports, tmp_path: 
 def test_every_panel_of_the_dashboard_has_data(node: Node, prometheus: Client) -> None:
     """Once jobs are done, except for panels that only show problems."""
     node.ask("PATCH", "/queues/default", {"max_depth": 1_000})
+    node.ask("PUT", "/quotas/*", {"max_bytes": 100_000_000})
     filled_in = [
         each.replace("$job", "cqueue").replace("$queue", ".*").replace("$__rate_interval", "10s")
         for each in EXPRESSIONS
@@ -62,7 +63,7 @@ def test_every_panel_of_the_dashboard_has_data(node: Node, prometheus: Client) -
     def without_figures() -> list[str]:
         """The expressions without data yet; rates need changes between two scrapes."""
         node.ask("PUT", "/jobs/enqueue")
-        node.ask("POST", f"/jobs/{node.ask('POST', '/jobs/dequeue').body['id']}/conclude")
+        node.ask("POST", f"/jobs/{node.ask('POST', '/jobs/dequeue').body['id']}/conclude", {"run_seconds": 0})
         answers = {each: prometheus.ask("GET", f"/api/v1/query?query={quote(each)}").body for each in filled_in}
         return [each for each, answer in answers.items() if not answer["data"]["result"]]
 

@@ -30,7 +30,8 @@ class Compared(Driver):
     def compare(self) -> None:
         """Compare all jobs and queues."""
         ids = [job["id"] for job in self.model.jobs]
-        for query in (ListQueues(), *(kind(job_id) for job_id in ids for kind in (GetJob, GetHistory, Explain))):
+        # Jobs come first: a difference in one of them says more than the bytes of its queue, which differ as well.
+        for query in (*(kind(job_id) for job_id in ids for kind in (GetJob, GetHistory, Explain)), ListQueues()):
             fail_if(differences(show(self.machine.query(query)), answer(self.model, query), f"{query}"))
 
 

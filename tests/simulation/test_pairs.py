@@ -288,9 +288,9 @@ def test_the_model_finds_an_old_rule(monkeypatch: pytest.MonkeyPatch, fault: str
 
 
 def test_the_model_finds_unique_seconds_that_end_with_a_dead_letter(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next request would run at once."""
+    """The key no longer counts for its queue, and the next request would run at once."""
     monkeypatch.setattr(UniqueKeys, "follow", lambda keys, job, _queue, _now_ms, **_: keys.release(job, in_window=True))
-    with pytest.raises(AssertionError, match="duplicates"):
+    with pytest.raises(AssertionError, match=r"bytes|duplicates"):
         meet("unique_seconds", "dead letter")
 
 

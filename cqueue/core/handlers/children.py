@@ -50,6 +50,7 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
     if action != "cancel" and origin.is_kept:
         child = state.writable(state.jobs[child.id])
         child.with_details().origin = replace(origin, is_kept=False)
+        state.account_of(child).kept_children -= 1
         retention.apply_to(state, child)
 
 

@@ -31,7 +31,7 @@ def enqueue(
     *,
     origin: Origin | None = None,
     ignores_depth: bool = False,
-    percent: int = room.FULL,
+    share: room.Share = room.NEW_WORK,
 ) -> Enqueued | Refusal:
     """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds the key.
 
@@ -42,7 +42,7 @@ def enqueue(
     queue's depth if it waits, are available to the new jobs.
     origin: makes the new jobs children of this parent.
     ignores_depth: the queue's `max_depth` does not apply; see `check_capacity`.
-    percent: how much of their quotas the jobs may fill.
+    share: how much of their quotas the jobs may fill.
     """
     requested = _with_default_times(state, operation.jobs) if state.default_times else operation.jobs
     options = [new.options for new in requested if new.options is not None]
@@ -58,9 +58,7 @@ def enqueue(
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
         are_children = origin is not None
-        refusal = room.check_memory(
-            state, stored, has_options=bool(options), are_children=are_children, percent=percent
-        )
+        refusal = room.check_memory(state, stored, has_options=bool(options), are_children=are_children, share=share)
     if refusal is not None:
         return refusal
     depend = bool(options) and any(each.depends_on is not None for each in options)
@@ -77,7 +75,7 @@ def enqueue(
         register_parents(state, parents)
     enqueued = Enqueued(ids, list(known), _debounce(state, requested, ids, debounced)) if known else Enqueued(ids)
     if stored and (state.accounts.overfull or state.taken_bytes > state.max_bytes):
-        room.trim(state, {new.queue for new in stored}, percent)
+        room.trim(state, {new.queue for new in stored}, share)
     return enqueued
 
 

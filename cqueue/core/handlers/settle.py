@@ -115,7 +115,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
     needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None
-    if needs and (refusal := room.check_quotas(state, needs, limits.QUOTA_MARGIN_PERCENT)):
+    if needs and (refusal := room.check_quotas(state, needs, room.MARGIN)):
         return _end_at_quota(state, job, refusal)
     if isinstance(item, ops.Spawning):
         outcome = refusal or _spawn(state, job, item, reach)
@@ -123,7 +123,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
         outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
     if needs and isinstance(outcome, Done):
-        room.trim_quotas(state, needs, limits.QUOTA_MARGIN_PERCENT)
+        room.trim_quotas(state, needs, room.MARGIN)
     return outcome
 
 
@@ -140,7 +140,10 @@ def _needs_of(job: Job, item: Any) -> room.Needs:
     elif isinstance(item, ops.Report):
         stored = {(name, step.value) for name, step in steps_of(job).items()}
         steps = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
-        added_bytes = sum([STEP_BYTES + len(value) for name, value in steps if value and (name, value) not in stored])
+        sizes = [len(value) for name, value in steps if value and (name, value) not in stored]
+        are_few = len(stored) + len(sizes) <= limits.SMALL_STEPS_MAX
+        are_small = are_few and max(sizes, default=0) <= limits.SMALL_RESULT_BYTES_MAX
+        added_bytes = 0 if are_small else len(sizes) * STEP_BYTES + sum(sizes)
     elif isinstance(item, ops.Held):
         running = {wait.names for wait in (job.details.waits if job.details else ())}
         added_bytes = STEP_BYTES * sum([len(wait.names) for wait in wanted_waits(item) if wait.names not in running])
@@ -309,7 +312,7 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
     can_move = name in state.queues or len(state.queues) < limits.QUEUES_MAX
-    can_move = can_move and not check_moved_memory(state, job, name, limits.QUOTA_MARGIN_PERCENT)
+    can_move = can_move and not check_moved_memory(state, job, name, room.MARGIN)
     if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
         transitions.finish(state, job, event, error)
         return
@@ -353,9 +356,7 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
         state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and state.rules >= V0_3:
         state.account_of(job).grow(size=shorten_errors(job))
-    if state.accounts.quotas:
-        item = _within_margin(state, job, item)
-    if item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True):
+    if item.error and state.rules >= V0_6 and not _has_room_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
@@ -370,19 +371,9 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
         expire_when_due(state, job, job.due_ms)
 
 
-def _within_margin(state: State, job: Job, item: ops.FailedAttempt) -> ops.FailedAttempt:
-    """Make room for a failure in the job's quotas: shorten its error, and beyond the margin give up the job.
-
-    Each retry adds to the job's history, so a backlog whose jobs all fail would grow to many times its quota.
-    """
-    percent = limits.QUOTA_MARGIN_PERCENT
-    room.trim_quotas(state, [job.queue], percent, is_forced=True)
-    if item.error and room.check_quotas(state, {job.queue: len(item.error)}, percent):
-        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
-    if item.retryable and (refusal := room.check_quotas(state, {job.queue: 0}, percent)):
-        why = f"it is not retried: {refusal.detail}, and so is its margin"
-        item = replace(item, retryable=False, error=f"{item.error}\n{why}" if item.error else why)
-    return item
+def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:
+    is_at_quota = room.check_quotas(state, {job.queue: error_bytes}, room.MARGIN) is not None
+    return not is_at_quota and room.make_room(state, error_bytes, only_concluded=True)
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
@@ -443,7 +434,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     details.progress_ms = state.now_ms
     if item.percent is not None:
         details.percent = item.percent
-    if item.note is not None and not room.check_quotas(state, {job.queue: len(item.note)}):
+    if item.note is not None and not room.check_quotas(state, {job.queue: len(item.note)}, room.FULL):
         state.account_of(job).grow(size=len(item.note) - len(details.note or ""))
         details.note = item.note
     if item.log:
@@ -457,12 +448,12 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
 def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
     """Add lines to the log of a job, or drop them if its quota or the cluster has no room."""
     added_bytes = log_bytes(lines)
-    is_at_quota = room.check_quotas(state, {job.queue: added_bytes}) is not None
+    is_at_quota = room.check_quotas(state, {job.queue: added_bytes}, room.FULL) is not None
     if is_at_quota or (state.rules >= V0_4 and not room.make_room(state, added_bytes)):
         forget_log(job, len(lines))
     else:
         add_log(job, lines, state.now_ms, state.account_of(job))
-        room.trim_quotas(state, [job.queue])
+        room.trim_quotas(state, [job.queue], room.FULL)
 
 
 def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
@@ -481,7 +472,7 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     if is_woken:
         wake(state, job)
     if job.status not in FINISHED:
-        room.trim_quotas(state, [job.queue], limits.QUOTA_MARGIN_PERCENT)
+        room.trim_quotas(state, [job.queue], room.MARGIN)
     return None
 
 

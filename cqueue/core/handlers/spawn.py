@@ -29,8 +29,7 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
     passes_key_on = item.conclusion is not None and not (unique and unique.scope == "window")
     replaced, is_child = job if passes_key_on else None, job.origin is not None
     refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(job, item, [])
-    percent = limits.QUOTA_MARGIN_PERCENT
-    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child, percent=percent)
+    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child, share=room.MARGIN)
     return enqueued if isinstance(enqueued, Refusal) else enqueued.ids
 
 
@@ -51,9 +50,8 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     value = msgspec.json.encode(ranges)
     refusal = _check_children(item.jobs, end) or _check_steps(job, item, [value])
     origin = Origin(job.id, ranges[0][0])
-    # Otherwise parents that fill a quota themselves would wait for room for ever.
-    percent = limits.QUOTA_PARENTS_PERCENT if job.created_ms + limits.PARENT_WAIT_MS <= state.now_ms else room.FULL
-    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, percent=percent)
+    share = room.share_of_children(state, job, item.jobs)
+    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=share)
     if isinstance(enqueued, Refusal):
         return enqueued
     steps = {**steps_of(job), item.step: Step(value, state.now_ms, job.attempt, "children")}

@@ -167,8 +167,8 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
         return step_exists(job, answer.name)
     if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
         return refusal
-    percent = limits.QUOTA_MARGIN_PERCENT if ended else room.FULL
-    if refusal := room.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, percent):
+    share = room.MARGIN if ended else room.FULL
+    if refusal := room.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share):
         return refusal
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
     if not room.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:

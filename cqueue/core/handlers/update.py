@@ -107,15 +107,15 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     unique = job.details and job.details.unique
     holder = state.uniques.holder(name, unique.key, state.now_ms) if unique else None
     refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job, ignores_depth=job.origin is not None)
-    refusal = refusal or check_moved_memory(state, job, name, room.FULL)
+    refusal = refusal or check_moved_memory(state, job, name, room.NEW_WORK)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
     return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)
 
 
-def check_moved_memory(state: State, job: Job, name: str, percent: int) -> Refusal | None:
-    """Refuse to move a job into the queue `name` if that would fill more than `percent` of another quota."""
-    return room.check_quotas(state, {name: memory_of([job])}, percent, job.queue) if state.accounts.quotas else None
+def check_moved_memory(state: State, job: Job, name: str, share: room.Share) -> Refusal | None:
+    """Refuse to move a job into the queue `name` if that would fill more than `share` of another quota."""
+    return room.check_quotas(state, {name: memory_of([job])}, share, job.queue) if state.accounts.quotas else None
 
 
 def check_newest(state: State, job: Job) -> Refusal | None:

@@ -11,6 +11,7 @@ from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.jobs import NEVER, TEXTS, Options, Origin, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
+from cqueue.core.room import NEW_WORK, Share
 from cqueue.simulation.model import children, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
@@ -46,7 +47,7 @@ def enqueue(
     origin: Origin | None = None,
     *,
     ignores_depth: bool = False,
-    percent: int = 100,
+    share: Share = NEW_WORK,
 ) -> Record:
     """Add the jobs whose unique key is free. The key of `replaced`, a job about to be replaced, counts as free."""
     ids: list[int] = []
@@ -72,7 +73,7 @@ def enqueue(
     if code:
         return {"code": code}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
-    if stored and not room.admits(state, stored, CHILD_BYTES if origin else 0, percent):
+    if stored and not room.admits(state, stored, CHILD_BYTES if origin else 0, share):
         return {"code": "queue_full"}
     parents = [find_parents(state, new, ids[:position], reach) for position, new in added.items()]
     if None in parents:
@@ -86,7 +87,7 @@ def enqueue(
             statuses = {parent_id: state.outcome(parent_id) for parent_id in parents_of(job)}
             update_child(state, job, {parent_id: each for parent_id, each in statuses.items() if each in FINISHED})
     replaced_now = [position for position in duplicates if debounce(state, news[position], state.find(ids[position]))]
-    room.trim(state, [new.queue for new in stored], percent)
+    room.trim(state, [new.queue for new in stored], share)
     return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now}
 
 

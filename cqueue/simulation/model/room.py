@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_7
+from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
+from cqueue.core.room import FULL, NEW_WORK, PARENTS, UNLIMITED, Share
 from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes
 from cqueue.simulation.model.state import State
 
@@ -27,29 +29,43 @@ def can_fit(state: State, added_bytes: int, *, only_concluded: bool = False) -> 
     return over <= 0 or over <= state.deletable_bytes(only_concluded=only_concluded)
 
 
-def admits(state: State, news: list[NewJob], extra_bytes: int = 0, percent: int = 100) -> bool:
+def admits(state: State, news: list[NewJob], extra_bytes: int = 0, share: Share = NEW_WORK) -> bool:
     """Whether new jobs fit into their quotas and the cluster. Below level 7, this deletes finished jobs for them."""
     sizes = [limits.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news]
     needs = [(new.queue, size + extra_bytes) for new, size in zip(news, sizes, strict=True)]
     added_bytes = sum(size for _, size in needs)
     if state.rules < V0_7:
         return make_room(state, added_bytes)
-    return not state.full_quota(needs, percent) and can_fit(state, added_bytes)
+    return not state.full_quota(needs, share) and can_fit(state, added_bytes)
 
 
-def trim(state: State, queues: list[str], percent: int = 100) -> None:
+def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share:
+    """How much of their quotas children may fill: more for an old parent, and any amount if it is the only one."""
+    if state.now_ms - parent["created_ms"] < limits.PARENT_WAIT_MS:
+        return FULL
+    needs = [(new.queue, needed_bytes(new) + CHILD_BYTES) for new in news]
+    patterns = tuple({pattern for queue, _ in needs for pattern in state.quotas_of(queue)})
+    others = [
+        job for job in state.jobs if job["origin"] and job["origin"].is_kept and is_within(job["queue"], patterns)
+    ]
+    extra = [state.quotas[pattern] * (PARENTS.percent - 100) // 100 for pattern in patterns]
+    is_alone = state.full_quota(needs, PARENTS) and not others and sum(size for _, size in needs) <= min(extra)
+    return UNLIMITED if is_alone else PARENTS
+
+
+def trim(state: State, queues: list[str], share: Share = NEW_WORK) -> None:
     """From level 7 on, make room after queues have grown: first in their quotas, then in the cluster."""
     if queues and state.rules >= V0_7:
-        trim_quotas(state, queues, percent)
+        trim_quotas(state, queues, share)
         make_room(state, 0)
 
 
-def trim_quotas(state: State, queues: Iterable[str], percent: int = 100, *, is_forced: bool = False) -> None:
-    """Delete finished jobs until the quotas of these queues are at `percent`, if that can be reached or is forced."""
+def trim_quotas(state: State, queues: Iterable[str], share: Share = NEW_WORK) -> None:
+    """Delete finished jobs until the quotas of these queues are within `share`, if that can be reached."""
     for pattern in [pattern for queue in sorted(set(queues)) for pattern in state.quotas_of(queue)]:
-        most = state.quotas[pattern] * percent // 100
-        if is_forced or state.quota_bytes(pattern) - state.deletable_bytes(pattern) <= most:
-            trim_quota(state, pattern, most, only_concluded=False)
+        most = state.quotas[pattern] * share.percent // 100
+        if state.quota_bytes(pattern) - state.deletable_bytes(pattern, only_concluded=share != NEW_WORK) <= most:
+            trim_quota(state, pattern, most, only_concluded=share != NEW_WORK)
 
 
 def trim_quota(state: State, pattern: str, most_bytes: int, *, only_concluded: bool) -> None:
@@ -61,6 +77,7 @@ def trim_results(state: State) -> None:
     """Delete concluded jobs while a quota is beyond its margin, or the cluster beyond its limit."""
     for pattern, most in sorted(state.quotas.items()):
         trim_quota(state, pattern, most * limits.QUOTA_MARGIN_PERCENT // 100, only_concluded=True)
+        state.exceeded = state.exceeded | {pattern} if state.quota_bytes(pattern) > most else state.exceeded - {pattern}
     if state.bytes_max < limits.BYTES_MAX_DEFAULT:
         delete(state, "*", lambda: state.taken_bytes() > state.bytes_max, only_concluded=True)
 
@@ -89,6 +106,7 @@ def set_quota(state: State, operation: SetQuota, _reach: Reach | None) -> Record
     if operation.pattern not in state.quotas and len(state.quotas) >= limits.QUOTAS_MAX:
         return {"code": "too_many_limits"}
     state.quotas = {**state.quotas, operation.pattern: operation.max_bytes}
+    state.exceeded = state.exceeded - {operation.pattern}
     return {}
 
 

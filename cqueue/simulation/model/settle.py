@@ -36,6 +36,7 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
+from cqueue.core.room import FULL, MARGIN
 from cqueue.simulation.model import children, jobs, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
@@ -113,19 +114,19 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
 def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
     """Apply an operation that the caller may apply to the job, unless its data exceeds the margin of a quota."""
     needs, code = [] if is_done else needs_of(job, item), None
-    if full := state.full_quota(needs, limits.QUOTA_MARGIN_PERCENT):
+    if full := state.full_quota(needs, MARGIN):
         why = f"its result, steps or next jobs do not fit: {full}, and so is its margin"
         if job["status"] == "IN_PROGRESS":
             fail(state, job, FailedAttempt(job["id"], error=why, retryable=False))
         return {"code": "lease_lost"}
     if isinstance(operation, Spawn):
         outcome = spawn(state, job, item, reach)
-        room.trim_quotas(state, [] if "code" in outcome else dict(needs), limits.QUOTA_MARGIN_PERCENT)
+        room.trim_quotas(state, [] if "code" in outcome else dict(needs), MARGIN)
         return outcome
     if not is_done:
         code = OPERATIONS[type(operation)](state, job, item)
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
-    room.trim_quotas(state, [] if code else dict(needs), limits.QUOTA_MARGIN_PERCENT)
+    room.trim_quotas(state, [] if code else dict(needs), MARGIN)
     return {"code": code} if code else done(job["status"], is_cancelling=is_cancelling)
 
 
@@ -140,6 +141,11 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
         stored = [(name, step.value) for name, step in job["steps"]]
         sent = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
         sizes = [STEP_BYTES + len(value) for name, value in sent if value and (name, value) not in stored]
+        if (
+            len(stored) + len(sizes) <= limits.SMALL_STEPS_MAX
+            and max([0, *sizes]) <= STEP_BYTES + limits.SMALL_RESULT_BYTES_MAX
+        ):
+            sizes = []
     if isinstance(item, Held):
         running = [wait.names for wait in job["waits"]]
         sizes = [STEP_BYTES * len(wait.names) for wait in waits_of(item) if wait.names not in running]
@@ -217,13 +223,10 @@ def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
     if item.error and state.rules >= V0_3:
         shorten_errors(job)
-    room.trim_quotas(state, [job["queue"]], limits.QUOTA_MARGIN_PERCENT, is_forced=True)
-    if item.error and state.full_quota([(job["queue"], len(item.error))], limits.QUOTA_MARGIN_PERCENT):
-        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
-    if item.retryable and (full := state.full_quota([(job["queue"], 0)], limits.QUOTA_MARGIN_PERCENT)):
-        lines = [item.error, f"it is not retried: {full}, and so is its margin"]
-        item = replace(item, retryable=False, error="\n".join(filter(None, lines)))
-    if item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True):
+    is_at_quota = item.error and state.full_quota([(job["queue"], len(item.error))], MARGIN)
+    if is_at_quota or (
+        item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True)
+    ):
         item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
     wait_ms = item.retry_in_ms
     if wait_ms is None:
@@ -324,7 +327,7 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
         reach,
         job if passes_key_on else None,
         ignores_depth=bool(job["origin"]),
-        percent=limits.QUOTA_MARGIN_PERCENT,
+        share=MARGIN,
     )
 
 
@@ -342,8 +345,8 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
         return {"code": "invalid_field"}
     if end > limits.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
         return {"code": "steps_full"}
-    percent = limits.QUOTA_PARENTS_PERCENT if state.now_ms - job["created_ms"] >= limits.PARENT_WAIT_MS else 100
-    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), percent=percent)
+    share = room.share_of_children(state, job, item.jobs)
+    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=share)
     if "ids" in added:
         step = Step(children.value_of(ids), state.now_ms, job["attempt"], "children")
         steps.put_in_place(job, item.step, item.step, step)
@@ -420,20 +423,20 @@ def progress(state: State, job: Record, item: Any) -> str | None:
     if code := store_steps(state, job, item):
         return code
     job["percent"] = job["percent"] if item.percent is None else item.percent
-    if item.note is not None and not state.full_quota([(job["queue"], len(item.note))]):
+    if item.note is not None and not state.full_quota([(job["queue"], len(item.note))], FULL):
         job["note"] = item.note
     job["progress_ms"] = state.now_ms
     if item.log:
         log = job["log"] or JobLog()
         size = jobs.log_bytes(item.log)
-        if state.full_quota([(job["queue"], size)]) or (state.rules >= V0_4 and not room.make_room(state, size)):
+        if state.full_quota([(job["queue"], size)], FULL) or (state.rules >= V0_4 and not room.make_room(state, size)):
             job["log"] = JobLog(log.lines, log.forgotten + len(item.log))
             item = replace(item, log=())
     if item.log:
         lines = [*log.lines, *(LogLine(state.now_ms, job["attempt"], text) for text in item.log)]
         dropped = max(len(lines) - limits.LOG_LINES_MAX, 0)
         job["log"] = JobLog(tuple(lines[dropped:]), log.forgotten + dropped)
-        room.trim_quotas(state, [job["queue"]])
+        room.trim_quotas(state, [job["queue"]], FULL)
     return None
 
 
@@ -503,8 +506,8 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
         return "step_exists"
     if steps.are_too_many([*(step.value for known, step in job["steps"] if known != name), operation.value]):
         return "steps_full"
-    percent = limits.QUOTA_MARGIN_PERCENT if awaited else 100
-    if state.full_quota([(job["queue"], STEP_BYTES + len(operation.value))], percent) or not (
+    share = MARGIN if awaited else FULL
+    if state.full_quota([(job["queue"], STEP_BYTES + len(operation.value))], share) or not (
         room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED) or awaited
     ):
         return "queue_full"
@@ -517,7 +520,7 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
         if job["status"] in WAITING:
             change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")
     if job["status"] not in FINISHED:
-        room.trim_quotas(state, [job["queue"]], limits.QUOTA_MARGIN_PERCENT)
+        room.trim_quotas(state, [job["queue"]], MARGIN)
     return None
 
 

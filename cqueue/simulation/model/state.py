@@ -11,6 +11,7 @@ from cqueue.core import limits
 from cqueue.core.accounts import CHANGE_BYTES
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
 from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
+from cqueue.core.room import MARGIN, NEW_WORK, Share
 from cqueue.core.settings import QueueSettings
 from cqueue.simulation.model import children, jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
@@ -50,6 +51,7 @@ class State:
     outages: (end, length) of each time in which the cluster served no requests, in ms.
     down_ms: when the last of these outages began.
     quotas: {pattern: the most bytes of the queues that match it}.
+    exceeded: the patterns of the quotas that were exceeded when the last entry began.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
     """
@@ -73,6 +75,7 @@ class State:
         self.bytes_max = limits.BYTES_MAX_DEFAULT
         self.memory_bytes = 0
         self.quotas: dict[str, int] = {}
+        self.exceeded: set[str] = set()
         self.outages: list[tuple[int, int]] = []
         self.down_ms = 0
 
@@ -191,13 +194,15 @@ class State:
         """The patterns of the quotas that cover a queue."""
         return [pattern for pattern in sorted(self.quotas) if is_within(queue, (pattern,))]
 
-    def full_quota(self, needs: list[tuple[str, int]], percent: int = 100, source: str | None = None) -> str | None:
+    def full_quota(
+        self, needs: list[tuple[str, int]], share: Share = NEW_WORK, source: str | None = None
+    ) -> str | None:
         """Names the first quota that lacks room for `needs`, (queue, bytes), unless it covers the queue `source`."""
         for pattern in [pattern for queue, _ in needs for pattern in self.quotas_of(queue)]:
-            kept_bytes = self.quota_bytes(pattern) - self.deletable_bytes(pattern)
+            kept_bytes = self.quota_bytes(pattern) - self.deletable_bytes(pattern, only_concluded=share != NEW_WORK)
             added_bytes = sum(size for queue, size in needs if is_within(queue, (pattern,)))
             is_counted = source is not None and is_within(source, (pattern,))
-            if not is_counted and kept_bytes + added_bytes > self.quotas[pattern] * percent // 100:
+            if not is_counted and kept_bytes + added_bytes > self.quotas[pattern] * share.percent // 100:
                 return f"the quota {pattern!r} of {self.quotas[pattern]} bytes is used up"
         return None
 
@@ -229,7 +234,8 @@ class State:
         job["history"].append({**change, "event": event, "at_ms": self.now_ms, "index": self.index, "error": error})
         for new in extra_changes(job)[len(job["kept"]) + job["forgotten"] :]:
             job["kept"] = kept = [*job["kept"], new]
-            if len(kept) > limits.CHANGES_KEPT_MAX:
+            is_at_quota = not self.exceeded.isdisjoint(self.quotas_of(job["queue"]))
+            if len(kept) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
                 errors = [each for each in kept if is_error(each)]
                 others = [each for each in kept if not is_error(each)]
                 least = errors[1] if len(errors) > len(others) else others[0]
@@ -315,9 +321,7 @@ class State:
         source = job["queue"]
         target = self.settings(source)["dead_letter_queue"]
         has_room = self.has_queue(target) or len(self.queues) < limits.QUEUES_MAX
-        has_room = has_room and not self.full_quota(
-            [(target, jobs.own_bytes(job))], limits.QUOTA_MARGIN_PERCENT, source
-        )
+        has_room = has_room and not self.full_quota([(target, jobs.own_bytes(job))], MARGIN, source)
         if target in {"", source} or not has_room or (self.rules >= V0_5 and source in self.way_of_dead(target)):
             self.finish(job, event, "DEAD", error)
             return
