@@ -157,7 +157,7 @@ def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: C
 
 
 def test_parents_beyond_the_margin_start_their_children_one_at_a_time(team: Compared) -> None:
-    """They can store their first small steps, too."""
+    """They can store their first small steps, and wait for their children."""
     first, second, _ = held(team), held(team), held(team, 8_000)
     team.perform(SetQuota("a*", 6_000))
     team.pass_time(limits.PARENT_WAIT_MS)
@@ -167,7 +167,9 @@ def test_parents_beyond_the_margin_start_their_children_one_at_a_time(team: Comp
 
     assert team.progress(*first, charge=b"1") == "IN_PROGRESS"
     assert (start_child(first), start_child(second)) == ("IN_PROGRESS", "queue_full")
-    team.conclude(*first)
+    assert team.settle(ops.Release([ops.Held(*first, 9_000, "parts")])) == "SCHEDULED"
+    team.settle(ops.Cancel([first[0]]))
+    team.settle(ops.Purge([first[0]]))
     assert start_child(second) == "IN_PROGRESS"
 
 

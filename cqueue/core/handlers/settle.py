@@ -146,7 +146,8 @@ def _needs_of(job: Job, item: Any) -> room.Needs:
         added_bytes = 0 if are_small else len(sizes) * STEP_BYTES + sum(sizes)
     elif isinstance(item, ops.Held):
         running = {wait.names for wait in (job.details.waits if job.details else ())}
-        added_bytes = STEP_BYTES * sum([len(wait.names) for wait in wanted_waits(item) if wait.names not in running])
+        count = sum([len(wait.names) for wait in wanted_waits(item) if wait.names not in running])
+        added_bytes = 0 if len(steps_of(job)) + count <= limits.SMALL_STEPS_MAX else count * STEP_BYTES
     return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes else needs
 
 

@@ -149,6 +149,8 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
     if isinstance(item, Held):
         running = [wait.names for wait in job["waits"]]
         sizes = [STEP_BYTES * len(wait.names) for wait in waits_of(item) if wait.names not in running]
+        if len(job["steps"]) + sum(sizes) // STEP_BYTES <= limits.SMALL_STEPS_MAX:
+            sizes = []
     return needs + [(job["queue"], size) for size in sizes]
 
 
