@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from msgspec.structs import replace
 
 from cqueue.core import log_entry, state
 from cqueue.core.feature_level import LEVEL
@@ -28,7 +29,8 @@ from cqueue.core.operations import (
     SetQueue,
 )
 from cqueue.core.queries import Explain, GetGraph, GetStats
-from cqueue.core.state_machine import StateMachine
+from cqueue.core.results import QueueState
+from cqueue.core.state_machine import Applied, StateMachine
 from cqueue.core.structures import containers
 from cqueue.core.structures import containers as shards
 from cqueue.core.structures.containers import NEVER_MS, Jobs, Sharded, SortedList, TimerWheel
@@ -158,6 +160,11 @@ def some_operation(random: Random, machine: StateMachine) -> Operation:
     )
 
 
+def without_bytes(applied: Applied) -> bytes:
+    """Encode the results of an entry without the memory of queues, in which a large set does count for more."""
+    return encode([replace(each, bytes=0) if isinstance(each, QueueState) else each for each in applied.results])
+
+
 @settings(max_examples=15)
 @given(random=st.randoms(use_true_random=False), sizes=st.sampled_from([(1, 0), (2, 1), (3, 0)]))
 def test_small_and_large_sets_give_the_same_results(random: Random, sizes: tuple[int, int]) -> None:
@@ -169,13 +176,16 @@ def test_small_and_large_sets_give_the_same_results(random: Random, sizes: tuple
         data = log_entry.stamp(batch(index, some_operation(random, usual)), now_ms, LEVEL)
         queries = (GetStats(), Explain(random.randint(1, 40)), GetGraph(random.randint(1, 40)))
         asked = [Dequeue(1, types=types, tags=tags) for types in (None, ("a", "b")) for tags in (None, {"to": "ann"})]
-        answers = encode(usual.apply(index, data)), [encode(usual.query(query)) for query in queries]
+        answers = without_bytes(usual.apply(index, data)), [encode(usual.query(query)) for query in queries]
         available = [usual.available(operation, 99) > 0 for operation in asked]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(containers, "FEW_MAX", sizes[0])
             patch.setattr(containers, "OWN_MAX", sizes[1])
             patch.setattr(state, "_TYPE_NAMES_MAX", 2)
-            assert (encode(other.apply(index, data)), [encode(other.query(query)) for query in queries]) == answers
+            assert (
+                without_bytes(other.apply(index, data)),
+                [encode(other.query(query)) for query in queries],
+            ) == answers
             assert [other.available(operation, 99) > 0 for operation in asked] == available
             assert check(other) == []
         assert other.snapshot() == usual.snapshot()
