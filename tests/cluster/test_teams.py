@@ -1,6 +1,6 @@
 """On three nodes, one team floods its quota in every way, and another team notices nothing.
 
-`FLOOD_SECONDS=300 .venv/bin/pytest -s tests/cluster/test_teams.py` lets the flood go on for five minutes.
+`FLOOD_SECONDS=300 .venv/bin/pytest -s --timeout 400 tests/cluster/test_teams.py` lets the flood go on for five minutes.
 """
 
 from __future__ import annotations
