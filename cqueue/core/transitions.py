@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.children import groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import BASE_BYTES, BEYOND_SIZE_BYTES, add_lease, carried, memory_of
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -353,9 +353,7 @@ def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
     """Book the results of concluded jobs without details, and the memory of these jobs as deletable."""
     if result_bytes := sum([len(job.result) for job in jobs if job.result is not None]):
         queue.account.grow(size=result_bytes)
-    plain_bytes = len(jobs) * BASE_BYTES + sum([len(job.payload) for job in jobs]) + result_bytes
-    may_have_keys = isinstance(queue.ready, FairQueue)
-    queue.account.grow_finished(0, memory_of(jobs) if may_have_keys else plain_bytes)
+    queue.account.grow_finished(0, memory_of(jobs))
 
 
 def note_runs(state: State, items: list[Conclusion]) -> None:
