@@ -51,8 +51,29 @@ def gathered_name(name: str) -> str:
     return f"{name}#gathered"[-limits.STEP_CHARS_MAX :]
 
 
-Action = Literal["cancel", "redrive", "let_go", "drop"]
-"""What a change of a parent does to its children. `let_go` lets retention delete them; `drop` also cancels them."""
+def timeout_name(name: str) -> str:
+    """The name of the wait whose timeout cancels the unfinished children under `name`."""
+    return f"{name}#timeout"[-limits.STEP_CHARS_MAX :]
+
+
+def open_groups(job: Job) -> dict[str, Ranges]:
+    """The children of a job by the name of their step, without the groups whose outcomes the job has already used."""
+    steps = (job.details and job.details.steps) or {}
+    return {name: ranges for name, ranges in groups_of(job).items() if gathered_name(name) not in steps}
+
+
+def has_passed_failures(job: Job) -> bool:
+    """Whether the job has gone on in spite of failed children."""
+    steps = (job.details and job.details.has_step_errors and job.details.steps) or {}
+    gathered = [steps.get(gathered_name(name)) for name, step in steps.items() if step.kind == "children"]
+    return any(step is not None and step.is_error for step in gathered)
+
+
+Action = Literal["cancel", "redrive", "let_go", "drop", "retire"]
+"""What a change of a parent does to its children. `let_go` lets retention delete them; `drop` also cancels them.
+
+`retire` names the concluded parent itself. It follows `let_go`, so that retention deletes the children first.
+"""
 
 
 class Sweep(Struct, array_like=True, frozen=True, gc=False):
@@ -83,16 +104,18 @@ class Children:
 
     sweeps: the pending actions, in the order in which they were caused.
     parents_to_wake: the jobs with a group that may have finished during this log entry.
+    retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
     _redrives: how many sweeps of each group are redrives.
     """
 
-    __slots__ = ("_groups", "_redrives", "parents_to_wake", "sweeps")
+    __slots__ = ("_groups", "_redrives", "parents_to_wake", "retiring", "sweeps")
 
     def __init__(self) -> None:
         self._groups: dict[int, _Group] = {}
         self._redrives: Counter[int] = Counter()
         self.sweeps: deque[Sweep] = deque()
         self.parents_to_wake: set[int] = set()
+        self.retiring: set[int] = set()
 
     def note(self, job: Job, *, is_deleted: bool = False) -> None:
         """Record whether a child job is now unfinished, concluded, failed or deleted. Other jobs are ignored."""
@@ -117,11 +140,11 @@ class Children:
         group = self._groups.get(name, _NO_GROUP)
         return len(group.unfinished) + (len(group.failed) if self._redrives[name] else 0)
 
-    def tally(self, job: Job) -> Tally | None:
-        """Count all children of a job by outcome; None if the job has no children."""
+    def tally(self, groups: Iterable[Ranges]) -> Tally | None:
+        """Count the children of these groups by outcome; None if there are no groups."""
         total = concluded = unfinished = 0
         failed: list[set[int]] = []
-        for ranges in groups_of(job).values():
+        for ranges in groups:
             group = self._groups.get(ranges[0][0], _NO_GROUP)
             total += count_in(ranges)
             concluded += len(group.concluded)
@@ -141,6 +164,8 @@ class Children:
         self.sweeps.append(sweep)
         if sweep.action == "redrive":
             self._redrives[sweep.group] += 1
+        elif sweep.action == "retire":
+            self.retiring.add(sweep.first)
 
     def advance(self) -> None:
         """Record that the oldest pending action was applied to one more child; drop it after its last child."""
@@ -152,8 +177,3 @@ class Children:
             if not self._redrives[sweep.group]:
                 del self._redrives[sweep.group]
             self.parents_to_wake.add(self._groups.get(sweep.group, _NO_GROUP).parent_id)
-
-    def plan_redrive(self, job: Job) -> None:
-        """Queue a redrive of a job's failed children, except in groups whose outcomes the job has already used."""
-        steps = (job.details and job.details.steps) or {}
-        self.plan("redrive", [ranges for name, ranges in groups_of(job).items() if gathered_name(name) not in steps])

@@ -62,13 +62,15 @@ _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
 }
 """How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it.
 
-Level 5 reads all but `_ADDED_BY_6`.
+Level 5 reads all but `_ADDED_BY_6` and `_ADDED_BY_7`.
 """
 _ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
     **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Report, ops.Update)},
     ops.Held: fields(ops.Held)[-2:],
 }
 """The fields that level 6 has added at the end of these operations and parts."""
+_ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {ops.Purge: fields(ops.Purge)[-1:]}
+"""The same for level 7."""
 _LATER: Final = [
     {
         kind: [(field.name, field.default) for field in fields(kind)[counts[at] :]]
@@ -103,11 +105,13 @@ def level_of(operation: ops.Operation) -> int:
             for part in (operation, *parts)
         ):
             return level
-    return V0_6 if any(map(_needs_level_6, (operation, *parts))) else V0_5
+    if any(_sets_any(part, _ADDED_BY_7) for part in (operation, *parts)):
+        return V0_7
+    return V0_6 if any(_sets_any(part, _ADDED_BY_6) for part in (operation, *parts)) else V0_5
 
 
-def _needs_level_6(part: object) -> bool:
-    return any(getattr(part, field.name) != field.default for field in _ADDED_BY_6.get(type(part), ()))
+def _sets_any(part: object, added: dict[type, tuple[FieldInfo, ...]]) -> bool:
+    return any(getattr(part, field.name) != field.default for field in added.get(type(part), ()))
 
 
 _IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
@@ -115,6 +119,7 @@ _IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
     ops.Dequeue: ((V0_4, "key", None), (V0_6, "knows_step_errors", False)),
     SetQueue: ((V0_4, "reach", None),),
     ops.Update: ((V0_6, "which_wait", None),),
+    ops.Purge: ((V0_7, "by_filter", False),),
 }
 """Fields that a cluster can ignore until all nodes know them: (the level that knows it, name, default value)."""
 
@@ -196,5 +201,8 @@ def _first_fields(part: Struct) -> tuple[Any, ...]:
         return values[:-1]  # A worker repeats its report without `run_ms` if an older node refuses that field.
     if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
         return values[:count]
-    added = _ADDED_BY_6.get(type(part))
-    return values[: -len(added)] if added and not _needs_level_6(part) else values
+    for added in (_ADDED_BY_7, _ADDED_BY_6):
+        if _sets_any(part, added):
+            break
+        values = values[: len(values) - len(added.get(type(part), ()))]
+    return values

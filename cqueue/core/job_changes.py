@@ -16,7 +16,7 @@ from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import size
 from cqueue.core.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
 from cqueue.core.queues import Finished, Queue
-from cqueue.core.retention import load_finished, spare_parents
+from cqueue.core.retention import load_finished, rank_again
 from cqueue.core.settings import QueueSettings
 from cqueue.core.state import State
 from cqueue.core.structures.containers import TimeCounts
@@ -274,8 +274,8 @@ def change_rules(state: State, rules: int) -> None:
     """
     if state.rules >= V0_5:
         before, state.rules = state.rules, max(state.rules, rules)
-        if before < V0_6 <= rules:
-            spare_parents(state)
+        if before < rules:
+            rank_again(state)
         return
     state.rules = rules
     if rules >= V0_5:

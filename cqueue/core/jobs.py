@@ -291,11 +291,13 @@ class Origin(Struct, array_like=True, frozen=True, gc=False):
 
     group: the id of the first child that the parent started under the same step.
     is_kept: the parent may still read the child's outcome, so retention must not delete the child.
+    is_updated: a client has replaced the child's payload, so the parent cannot recognize the child by that payload.
     """
 
     parent_id: int
     group: int
     is_kept: bool = True
+    is_updated: bool = False
 
 
 WITH_ERRORS: Final = "\0"

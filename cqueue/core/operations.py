@@ -429,10 +429,14 @@ class Redrive(Struct, array_like=True, frozen=True, tag=10):
 
 
 class Purge(Struct, array_like=True, frozen=True, tag=11):
-    """Delete jobs. Unknown ids are refused as `gone` or `not_found`, leased jobs as `in_progress` unless `force`."""
+    """Delete jobs. Unknown ids are refused as `gone` or `not_found`, leased jobs as `in_progress` unless `force`.
+
+    by_filter: a filter has chosen the ids, so children that their parent still needs are refused as `needed_by_parent`.
+    """
 
     ids: list[int]
     force: bool = False
+    by_filter: bool = False
 
 
 class EarlyEnd(Struct, array_like=True, frozen=True, gc=False):

@@ -121,10 +121,6 @@ class Dependencies:
         children = self._children.get(job_id)
         return 0 if children is None else children.redrivable
 
-    def with_redrivable(self) -> set[int]:
-        """The ids of all jobs that have a dependent which ended without success and can be redriven."""
-        return {job_id for job_id, children in self._children if children.redrivable}
-
     def children(self, job_id: int) -> list[int]:
         """The ids of the jobs that depend on it, ascending."""
         children = self._children.get(job_id)

@@ -139,6 +139,8 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     unset_limit: the shared limit that the job names, if that limit does not exist.
     attended_ms: for a QUEUED job, the latest time at which a consumer may have held jobs of its queue.
     children: the job's children by outcome; None if it has no children.
+    gathers: the same for each step with children, by the name of the step.
+    paused_queues: the paused queues in which the children wait that the job waits for.
     """
 
     status: Status
@@ -149,6 +151,8 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     unset_limit: str = ""
     attended_ms: int = 0
     children: Tally | None = None
+    gathers: dict[str, Tally] = {}
+    paused_queues: tuple[str, ...] = ()
 
 
 class QueueState(Struct, array_like=True, frozen=True, tag=10):

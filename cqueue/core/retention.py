@@ -2,7 +2,7 @@
 
 A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
 because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
-children of a job are kept for the same reason, until the job is concluded or deleted.
+children of a job are kept for the same reason, until the job is concluded or deleted, and are then deleted before it.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from cqueue.core import limits
-from cqueue.core.children import groups_of
-from cqueue.core.feature_level import V0_4, V0_5, V0_6
+from cqueue.core.children import groups_of, has_passed_failures
+from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import (
     BEYOND_SIZE_BYTES,
     carried,
@@ -38,6 +38,8 @@ def _rank_of(state: State, job: Job) -> int:
     """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
     if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
         return 1 if job.status == CONCLUDED else 4
+    if job.details is not None and job.status == CONCLUDED and state.rules >= V0_7 and has_passed_failures(job):
+        return _RANKS[_LINES[DEAD]]  # Otherwise its failed children would push its result out.
     return _RANKS[_LINES[job.status]] if state.rules >= V0_5 else 0
 
 
@@ -152,12 +154,12 @@ def _stop_sparing(state: State, parents: Parents) -> None:
         plan_check(state, state.queues[parent.queue])
 
 
-def spare_parents(state: State) -> None:
-    """On the upgrade to feature level 6, exempt the parents of redrivable jobs from deletion by age and number."""
-    parents = state.dependencies.with_redrivable()
-    for queue in state.queues.values() if parents else ():
+def rank_again(state: State) -> None:
+    """After a change of the feature level, move each finished job to the retention list that the new rules give it."""
+    for queue in state.queues.values():
         for rank, line in zip(_RANKS, queue.finished, strict=True):
-            for job in state.jobs.some([job_id for job_id in line if job_id in parents]):
+            others = [job for job in state.jobs.some(list(line)) if job.details and _rank_of(state, job) != rank]
+            for job in others:
                 line.discard(job.id)
                 queue.account.grow_finished(rank, -memory_of([job]))
                 make_deletable(state, job)
@@ -168,7 +170,8 @@ def is_listed(state: State, job: Job) -> bool:
     details = job.details
     if details is None or job.status not in FINISHED:
         return job.status in FINISHED
-    return not (details.origin is not None and details.origin.is_kept) and not state.dependencies.is_needed(job.id)
+    is_kept = (details.origin is not None and details.origin.is_kept) or job.id in state.children.retiring
+    return not is_kept and not state.dependencies.is_needed(job.id)
 
 
 def delete_job(state: State, job: Job) -> None:

@@ -11,7 +11,8 @@ from itertools import count, takewhile
 from typing import Final
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_6
+from cqueue.core.children import ranges_of, timeout_name
+from cqueue.core.feature_level import V0_6, V0_7
 from cqueue.core.job_history import size
 from cqueue.core.jobs import Details, Job, Step, Wait
 from cqueue.core.state import State
@@ -88,7 +89,8 @@ def end_waits(state: State, job: Job) -> None:
     """Store a timeout for each wait whose time is over, as the job becomes ready.
 
     The wait before the retry of a step leaves no timeout, because that step is about to run again. Neither does the
-    wait for children, which the next consumer begins anew.
+    wait for children, which the next consumer begins anew. If that wait also has the name `NAME#timeout`, the timeout
+    under that name is stored, and the unfinished children are cancelled.
     """
     steps, left = steps_of(job), []
     timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules >= V0_6 else "")
@@ -99,5 +101,7 @@ def end_waits(state: State, job: Job) -> None:
         for name in wait.names:
             if name not in steps or steps[name].kind not in {"retry", "children"}:
                 steps = with_step(steps, next_outcome(steps, name), timeout)
+            elif timeout_name(name) in wait.names and state.rules >= V0_7:
+                state.children.plan("cancel", [ranges_of(steps[name])])
     job.with_details().waits_for = ""
     replace_steps(state, job, steps, tuple(left))

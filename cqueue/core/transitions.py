@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
-from cqueue.core.children import groups_of
+from cqueue.core.children import Sweep, groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
 from cqueue.core.jobs import (
@@ -310,7 +310,10 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
         job.result = result
         queue.account.grow(size=len(result))
     if job.details is not None and job.details.steps and job.status != DEAD:
-        state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups_of(job).values())
+        groups = groups_of(job).values()
+        state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups)
+        if groups and job.status == CONCLUDED and state.rules >= V0_7:
+            state.children.add(Sweep("retire", job.id, job.id, job.id))
     _count_finished(state, job)
     retention.apply_to(state, job)
 

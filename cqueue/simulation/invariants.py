@@ -331,7 +331,8 @@ def _finished_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
         for line in queue.finished:
             ended = [job for job_id in line if (job := machine.state.jobs.get(job_id)) is not None]
             # A parent is listed from the time at which no unfinished job depended on it any more, and a child from
-            # when it was no longer kept.
+            # when it was no longer kept. The parent of such children is listed after them.
+            ended = [job for job in ended if not groups_of(job)]
             ended = [job for job in ended if not (job.details and (job.details.is_parent or job.details.origin))]
             for before, after in pairwise(ended):
                 if before.finished_index > after.finished_index or before.finished_ms > after.finished_ms:
@@ -608,7 +609,8 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
         for what in found_by:
             yield f"job {job.id} ready in {job.queue} at {job.priority} by {_index_name(what, job.group_keys)}"
     elif job.status in FINISHED:
-        if not state.dependencies.is_needed(job.id) and not (job.origin and job.origin.is_kept):
+        is_retiring = any(sweep.action == "retire" and sweep.first == job.id for sweep in state.children.sweeps)
+        if not (state.dependencies.is_needed(job.id) or (job.origin and job.origin.is_kept) or is_retiring):
             children = state.jobs.some(state.dependencies.children(job.id)) if state.rules >= V0_6 else []
             is_spared = any(child.status != CONCLUDED for child in children)
             yield f"job {job.id} {'spared' if is_spared else 'finished'} in {job.queue}"

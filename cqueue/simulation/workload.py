@@ -428,6 +428,8 @@ class OperationGenerator:
         draw = rng.random()
         if draw < 0.5:  # noqa: PLR2004
             held = ops.Held(job_id, token, rng.choice((400, 3_000, 60_000)), step)
+            if step and self._chance(0.5):
+                held = ops.Held(job_id, token, waits=(ops.NewWait((step, f"{step}#timeout"), held.delay_ms),))
             return ops.Spawn([replace(item, held=held if self._chance(0.8) else self._released(job_id, token))])
         self._held.append((job_id, token))
         return ops.Spawn([replace(item, conclusion=ops.Conclusion(job_id, token) if draw < 0.7 else None)])  # noqa: PLR2004
@@ -435,8 +437,11 @@ class OperationGenerator:
     def _change_parent(self) -> Operation:
         """An operator's change of a job that may have children."""
         ids, step = [self._rng.choice(self._parents)], self._rng.choice(STEPS)
-        again = (ops.Redrive(ids, step), ops.Update(ids, ops.Changes(from_step=step)))
-        return self._rng.choice((*(ops.Cancel(ids), ops.Redrive(self._parents)) * 3, ops.Purge(ids), *again))
+        step += self._rng.choice(("", "#gathered"))
+        again = (ops.Redrive(ids, step), ops.Update(ids, ops.Changes(from_step=step)), ops.AnswerStep(ids, step, b"0"))
+        family = list(range(ids[0] + self._rng.randint(0, 1), ids[0] + 9))
+        others = (ops.Purge(ids), ops.Purge(family, by_filter=True), ops.Update(family, ops.Changes(payload=b"1")))
+        return self._rng.choice((*(ops.Cancel(ids), ops.Redrive(self._parents)) * 3, *others, *again))
 
     def _released(self, job_id: int, token: int | None) -> ops.Held:
         rng, delays_ms = self._rng, (0, 0, 400, 3_000)

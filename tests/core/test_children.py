@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from hashlib import sha256
 from typing import Any
 
+import msgspec
 import pytest
 
 from cqueue.core import limits
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_5, V0_6, level_of
-from cqueue.core.jobs import DependsOn, GroupKeys, Options, Unique
-from cqueue.core.queries import GetChildren, GetGraph
+from cqueue.core.feature_level import V0_5, V0_6, V0_7, fingerprint, level_of
+from cqueue.core.jobs import DependsOn, GroupKeys, Options, Origin, Unique
+from cqueue.core.queries import GetChildren, GetGraph, ListJobs
 from cqueue.core.results import Refusal, Tally
 from cqueue.simulation import invariants
 from tests.core.driver import word
@@ -376,3 +378,172 @@ def test_a_waiting_parent_holds_its_order_key_and_no_place_in_a_limit(family: Fa
     for _ in children:
         family.work()
     assert family.statuses(first, second, *children) == ["QUEUED", "BLOCKED", *["CONCLUDED"] * 3]
+
+
+# -- timeouts, repairs and retention ---------------------------------------------------------------
+
+
+def wait_with_timeout(family: Family, timeout_ms: int = 1_000) -> None:
+    """Let the leased parent wait for its children under the step `s`, for a limited time."""
+    wait = ops.NewWait(("s", "s#timeout"), timeout_ms)
+    family.perform(ops.Release([ops.Held(PARENT, family.job(PARENT).lease_token, waits=(wait,))]))
+
+
+def go_on_despite_failures(family: Family) -> None:
+    """Hand out the parent, which stores that it has seen failed children."""
+    [job] = family.dequeue(queues=("default",))
+    family.perform(
+        ops.Progress([ops.Report(job.id, job.lease_token, step_errors=(ops.StepError("s#gathered", b"1"),))])
+    )
+
+
+def outcome_of(family: Family, operation: ops.PerJob) -> list[str]:
+    """The status or the code of the refusal for each job of an operation."""
+    return [word(outcome) for outcome in family.perform(operation)[0].outcomes]
+
+
+def test_a_timeout_cancels_the_unfinished_children_and_a_redrive_forgets_it(family: Family) -> None:
+    """The parent can then wait for the same children again."""
+    family.bring(then="go on")
+    wait_with_timeout(family)
+    assert family.explain(PARENT).until_ms == family.job(PARENT).due_ms
+    family.work(count=1)
+    family.pass_time(1_000)
+    assert [family.status(job_id) for job_id in (1, 2, 3, 4)] == ["QUEUED", "CONCLUDED", "CANCELLED", "CANCELLED"]
+    assert list(family.steps(PARENT)) == ["s", "s#timeout"]
+    assert outcome_of(family, ops.Redrive([PARENT])) == ["QUEUED"]
+    assert (list(family.steps(PARENT)), family.stats("parts")) == (["s"], {"CONCLUDED": 1, "QUEUED": 2})
+
+
+def test_children_that_beat_their_timeout_leave_no_wait(family: Family) -> None:
+    """So the parent cannot fall asleep again."""
+    family.bring(then="go on")
+    wait_with_timeout(family)
+    family.work()
+    assert (family.status(PARENT), family.job(PARENT).with_details().waits) == ("QUEUED", ())
+
+
+@pytest.mark.parametrize("name", ["s", "s#2", "s#gathered", "s#timeout"])
+def test_a_step_with_children_takes_no_answer(family: Family, name: str) -> None:
+    """An early answer under another name is stored."""
+    family.bring()
+    assert outcome_of(family, ops.AnswerStep([PARENT], name, b"true")) == ["step_exists"]
+    assert outcome_of(family, ops.AnswerStep([PARENT], "review", b"true")) == ["SCHEDULED"]
+
+
+def test_an_answer_that_came_before_the_children_does_not_end_the_wait_for_them(family: Family) -> None:
+    """Otherwise the parent would be handed out again and again."""
+    family.perform(ops.AnswerStep([PARENT], "s#2", b"true"))
+    family.bring()
+    assert family.status(PARENT) == "SCHEDULED"
+
+
+def test_a_redrive_of_a_waiting_parent_runs_its_failed_children(family: Family) -> None:
+    """Without failed children, there is nothing to redrive."""
+    family.bring()
+    assert outcome_of(family, ops.Redrive([PARENT, 2])) == ["not_dead", "not_dead"]
+    family.work(2, count=1)
+    assert outcome_of(family, ops.Redrive([PARENT])) == ["SCHEDULED"]
+    assert family.stats("parts") == {"QUEUED": 3}
+
+
+@pytest.mark.parametrize("has_gone_on", [False, True])
+@pytest.mark.parametrize(
+    "repair", [ops.Redrive([PARENT], "s#gathered"), ops.Update([PARENT], ops.Changes(from_step="s#gathered"))]
+)
+def test_a_waiting_parent_runs_its_children_again(family: Family, repair: ops.PerJob, *, has_gone_on: bool) -> None:
+    """The failed child runs again, whether or not the parent has seen it."""
+    family.bring()
+    family.work(3)
+    if has_gone_on:
+        go_on_despite_failures(family)
+        family.perform(ops.Release([ops.Held(PARENT, family.job(PARENT).lease_token, YEAR_MS, "review")]))
+    assert outcome_of(family, repair) == ["QUEUED"]
+    assert (list(family.steps(PARENT)), family.status(3)) == (["s"], "QUEUED")
+
+
+def test_a_child_remembers_that_its_payload_was_updated(family: Family) -> None:
+    """Other changes leave the payload for the parent to compare."""
+    family.bring()
+    family.perform(ops.Update([2], ops.Changes(payload=b"5")), ops.Update([3], ops.Changes(priority=1)))
+    assert [family.job(job_id).origin for job_id in (2, 3)] == [Origin(PARENT, 2, is_updated=True), Origin(PARENT, 2)]
+
+
+def test_a_purge_by_filter_leaves_children_while_their_parent_is_there(family: Family) -> None:
+    """A purge by id takes them, and so does a filter that takes the parent, too."""
+    family.bring()
+    assert level_of(ops.Purge([2], by_filter=True)) == V0_7
+    assert outcome_of(family, ops.Purge([2], by_filter=True)) == ["needed_by_parent"]
+    family.perform(ops.Purge([2]))
+    family.perform(ops.Purge([PARENT, 3, 4], by_filter=True))
+    assert len(family.machine.state.jobs) == 0
+
+
+@pytest.mark.parametrize("status", ["CONCLUDED", "DEAD"])
+def test_retention_deletes_children_before_their_parent(family: Family, status: str) -> None:
+    """Also if the children have failed, and if the node restarts while it lets them go."""
+    family.set_queue(retention_jobs=2)
+    children = family.bring(5, queue="default")
+    for job in family.dequeue(len(children)):
+        family.conclude(job.id) if status == "CONCLUDED" else family.fail(job.id, retryable=False)
+    family.dequeue() if status == "CONCLUDED" else go_on_despite_failures(family)
+    family.conclude(PARENT)
+    family.restart()
+    family.catch_up()
+    assert [job.id for job in family.machine.state.jobs] == [PARENT, children[-1]]
+
+
+def test_a_parent_can_be_purged_while_its_children_are_let_go(family: Family) -> None:
+    """Nothing is left of the parent."""
+    family.bring(then="go on")
+    family.perform(ops.Conclude([ops.Conclusion(PARENT, family.job(PARENT).lease_token)]), ops.Purge([PARENT]))
+    family.catch_up()
+    assert not family.machine.state.children.retiring
+
+
+def test_the_upgrade_moves_a_parent_behind_its_failed_children() -> None:
+    """Feature level 6 has listed the parent among the concluded jobs."""
+    family = Family()
+    family.level = V0_6
+    family.enqueue("whole")
+    family.dequeue()
+    family.bring(1, queue="default")
+    family.fail(family.dequeue()[0].id, retryable=False)
+    go_on_despite_failures(family)
+    family.conclude(PARENT)
+    family.level = V0_7
+    family.set_queue(retention_jobs=1)
+    family.pass_time(0)
+    assert ([job.id for job in family.machine.state.jobs], invariants.check(family.machine)) == ([PARENT], [])
+
+
+def test_an_explanation_has_each_step_and_the_paused_queues(family: Family) -> None:
+    """A list can select the children of a job, or of one of its steps."""
+    family.bring(2, "t", then="go on", queue="other")
+    family.bring()
+    family.set_queue("parts", paused=True)
+    explanation = family.explain(PARENT)
+    assert explanation.gathers == {"t": Tally(2, 0, 0, 2, []), "s": Tally(3, 0, 0, 3, [])}
+    assert explanation.paused_queues == ("parts",)
+    pages = [family.machine.query(ListJobs(parent_id=PARENT, gather=name)) for name in ("", "t", "none")]
+    assert [[job.id for job in page.jobs] for page in pages] == [[2, 3, 4, 5, 6], [2, 3], []]
+
+
+def test_up_to_level_6_an_update_does_not_run_children_again() -> None:
+    """Old logs have to give the same state."""
+    family = Family()
+    family.level = V0_6
+    family.enqueue("whole")
+    family.dequeue()
+    family.bring()
+    family.work(3)
+    go_on_despite_failures(family)
+    family.release(PARENT)
+    assert outcome_of(family, ops.Update([PARENT], ops.Changes(from_step="s#gathered"))) == ["QUEUED"]
+    assert family.status(3) == "DEAD"
+
+
+def test_a_purge_by_id_has_the_fingerprint_of_version_0_6() -> None:
+    """A client may repeat it with the same key at a node of that version."""
+    assert fingerprint(ops.Purge([1], force=True)) == sha256(msgspec.msgpack.encode([11, [1], True])).digest()
+    assert fingerprint(ops.Purge([1], force=True, by_filter=True)) != fingerprint(ops.Purge([1], force=True))

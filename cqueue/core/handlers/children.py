@@ -3,7 +3,8 @@
     the parent                                  its children
     is cancelled, or expires                    are cancelled, if they are unfinished
     is redriven, or leaves a dead-letter queue  run again if they have failed, and are no longer asked to stop
-    is concluded                                are no longer kept for it
+    reaches the timeout of its wait for them    are cancelled, if they are unfinished
+    is concluded                                are no longer kept for it, and retention deletes them before the parent
     is deleted, or forgets their step           are cancelled, and no longer kept for it
 
 An entry updates at most `State.due_max` children. The next entries update the remaining children.
@@ -31,7 +32,11 @@ def sweep_children(state: State) -> None:
             break
         sweep = state.children.sweeps[0]
         child = state.jobs.get(sweep.first)
-        if child is not None and child.origin is not None:
+        if sweep.action == "retire":
+            state.children.retiring.discard(sweep.first)
+            if child is not None:
+                retention.apply_to(state, child)
+        elif child is not None and child.origin is not None:
             _apply(state, child, child.origin, sweep.action)
         state.children.advance()
 

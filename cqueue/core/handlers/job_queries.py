@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.children import groups_of, ids_in
+from cqueue.core.children import groups_of, ids_in, timeout_name
 from cqueue.core.expiry import as_answer, expires_ms
 from cqueue.core.figures import MINUTE_MS
 from cqueue.core.job_history import carried, change_of, errors_of, is_backing_off
@@ -67,6 +67,7 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
     while run := list(islice(ids, min(_RUN_IDS, limits.LOOK_JOBS_MAX - read))):
         read += len(run)
         found = _matching(state.jobs.find(run), query, reach)
+        found = _children_among(state, found, query) if query.parent_id else found
         for job in [job for job in found if _has_failed_parent(state, job)] if query.has_failed_parent else found:
             if search is None or search.finds(job):
                 if query.show == "count":
@@ -118,6 +119,15 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
     if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.has_failed:
         found = [job for job in found if job.details is not None]
     return [job for job in found if _fits(job, query) and reaches(reach, job.queue)]
+
+
+def _children_among(state: State, jobs: list[Job], query: ListJobs) -> list[Job]:
+    """The jobs that are children of the query's parent, and of its step if the query names one."""
+    parent = state.jobs.get(query.parent_id)
+    ranges = groups_of(parent).get(query.gather) if parent is not None else None
+    group = ranges[0][0] if ranges else 0
+    origins = [(job, job.origin) for job in jobs if job.origin and job.origin.parent_id == query.parent_id]
+    return [job for job, origin in origins if not query.gather or origin.group == group]
 
 
 def _fits(job: Job, query: ListJobs) -> bool:
@@ -198,7 +208,8 @@ def explain(state: State, job: Job) -> Explanation:
             reasons.append("cancel_requested")
     elif job.status == SCHEDULED:
         reasons.append(_why_later(job))
-        until_ms = 0 if reasons == ["children"] else job.due_ms
+        has_no_end = reasons == ["children"] and timeout_name(job.with_details().waits_for) not in awaited_names(job)
+        until_ms = 0 if has_no_end else job.due_ms
     elif job.status == BLOCKED:
         reasons, until_ms, waits_for = _why_blocked(state, job)
     else:
@@ -215,7 +226,19 @@ def explain(state: State, job: Job) -> Explanation:
         reasons.append("queue_paused")
     shared = job.group_keys.shared if job.group_keys is not None and job.status not in FINISHED else ""
     unset = "" if shared in state.shared_limits.defined else shared
-    return Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms, state.children.tally(job))
+    explanation = Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
+    return _with_children(state, job, explanation) if job.has_steps else explanation
+
+
+def _with_children(state: State, job: Job, explanation: Explanation) -> Explanation:
+    """Add to an explanation how far the children of the job are, and which paused queues hold them up."""
+    groups = groups_of(job)
+    gathers = {name: tally for name, ranges in groups.items() if (tally := state.children.tally([ranges]))}
+    awaited = [groups[name] for name in sorted(groups.keys() & awaited_names(job)) if job.status in WAITING]
+    children = state.jobs.find(list(islice(ids_in(chain(*awaited)), limits.LOOK_JOBS_MAX)))
+    queues = {child.queue for child in children if child and child.status in WAITING and not child.is_dead_letter}
+    paused = tuple(sorted([name for name in queues if state.queues[name].settings.paused]))
+    return replace(explanation, children=state.children.tally(groups.values()), gathers=gathers, paused_queues=paused)
 
 
 def _attended_ms(state: State, queue: Queue) -> int:
@@ -313,7 +336,7 @@ def graph_of(state: State, job: Job, reach: Reach | None) -> Graph:
     while pending:
         job = pending.popleft()
         depends_on, parent_id = _parent_ids(job), job.origin.parent_id if job.origin else 0
-        tally = state.children.tally(job) if job.has_steps else None
+        tally = state.children.tally(groups_of(job).values()) if job.has_steps else None
         dependents, ranges = state.dependencies.children(job.id), [*chain(*groups_of(job).values())] if tally else []
         room -= 1 + len(depends_on) + bool(parent_id)
         if room < 0:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits, room, transitions
 from cqueue.core import operations as ops
+from cqueue.core.children import open_groups
 from cqueue.core.expiry import as_answer, left
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
@@ -21,9 +22,11 @@ from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.spawn import bring
 from cqueue.core.handlers.steps import (
     begin_waits,
+    check_answerable,
     check_step,
     forget_steps,
     is_repeated,
+    redrive_children,
     store_answer,
     store_report,
     wanted_waits,
@@ -459,6 +462,8 @@ def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
 
 def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
     """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer."""
+    if state.rules >= V0_7 and (refusal := check_answerable(job, operation.name)):
+        return refusal
     if is_repeated(state, job, operation):
         return None
     may_go_on = store_answer(state, job, operation)
@@ -498,7 +503,9 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if _returns_to_source(state, job):
         changes = ops.Changes(queue=job.with_details().dead_letter_source, from_step=operation.from_step)
         return update(state, job, ops.Update([job.id], changes))
-    if refusal := _check_restart(state, job) or check_step(job, operation.from_step):
+    if state.rules >= V0_7 and job.status in WAITING and not may_restart(state, job):
+        return _redrive_waiting(state, job, operation.from_step)
+    if refusal := _check_restart(state, job) or check_step(state, job, operation.from_step):
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)
@@ -506,7 +513,18 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
         redrive(state, job, "redrive")
     else:
         restart(state, job)
-        state.children.plan_redrive(job)
+        redrive_children(state, job)
+    return None
+
+
+def _redrive_waiting(state: State, job: Job, from_step: str) -> Refusal | None:
+    """Let a job that has not failed itself start again from a step, or else run its failed children again."""
+    if from_step:
+        return update(state, job, ops.Update([job.id], ops.Changes(from_step=from_step)))
+    tally = state.children.tally(open_groups(job).values())
+    if tally is None or not tally.failed:
+        return _check_restart(state, job)
+    redrive_children(state, job)
     return None
 
 
@@ -529,6 +547,9 @@ def _returns_to_source(state: State, job: Job) -> bool:
 def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
     if job.status == IN_PROGRESS and not operation.force:
         return Refusal("in_progress", f"job {job.id} is held by a consumer: cancel it instead")
+    parent = state.jobs.get(job.origin.parent_id) if operation.by_filter and job.origin and job.origin.is_kept else None
+    if parent is not None and parent.status != CONCLUDED:
+        return Refusal("needed_by_parent", f"job {parent.id} still needs the outcome of its child, job {job.id}")
     transitions.purge(state, job)
     return None
 

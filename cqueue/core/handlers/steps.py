@@ -19,8 +19,8 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core import limits, room
-from cqueue.core.children import groups_of, ranges_of
-from cqueue.core.feature_level import V0_6
+from cqueue.core.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
+from cqueue.core.feature_level import V0_6, V0_7
 from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import STEP_BYTES, add_step
 from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
@@ -34,6 +34,7 @@ from cqueue.core.steps import (
     awaited_names,
     errors_name,
     next_outcome,
+    numbered,
     outcomes_of,
     replace_steps,
     set_steps,
@@ -124,7 +125,8 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
     waits = {wait.names: wait for wait in details.waits}
     is_answered = False
     for wait in wanted:
-        outcomes = [steps[each] for name in wait.names for each in outcomes_of(steps, name)]
+        names = [name for name in wait.names if state.rules < V0_7 or not ranges_of(steps.get(name))]
+        outcomes = [steps[each] for name in names for each in outcomes_of(steps, name)]
         answers = [each for each in outcomes if each.kind != "children" and (state.rules < V0_6 or not each.is_timeout)]
         if len(answers) > wait.answers_seen or has_gathered(state, job, wait.names):
             is_answered = True
@@ -143,6 +145,14 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
 
 
 # -- by other clients ------------------------------------------------------------------------------
+
+
+def check_answerable(job: Job, name: str) -> Refusal | None:
+    """Refuse an answer under one of the names that belong to a step with children: only the children end that wait."""
+    for group in groups_of(job):
+        if name in {group, numbered(group, 2), gathered_name(group), timeout_name(group)}:
+            return Refusal("step_exists", f"the step {group} of job {job.id} has children, and takes no answer")
+    return None
 
 
 def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
@@ -179,9 +189,11 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     return bool(ended) or name in steps
 
 
-def check_step(job: Job, name: str) -> Refusal | None:
+def check_step(state: State, job: Job, name: str) -> Refusal | None:
     """Return a refusal if a job neither has the step `name` nor waits for it. An empty name is always accepted."""
     if not name or name in steps_of(job) or name in awaited_names(job):
+        return None
+    if state.rules >= V0_7 and name in map(gathered_name, groups_of(job)):
         return None
     return Refusal("step_not_found", f"job {job.id} has no step {name}")
 
@@ -205,6 +217,15 @@ def forget_steps(state: State, job: Job, first: str) -> None:
     kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""
+
+
+def redrive_children(state: State, job: Job) -> None:
+    """Let the failed children of a job run again, with a new timeout, unless the job has used their outcomes."""
+    groups, steps = open_groups(job), steps_of(job)
+    state.children.plan("redrive", groups.values())
+    if state.rules >= V0_7 and (timeouts := steps.keys() & map(timeout_name, groups)):
+        kept = {name: step for name, step in steps.items() if name not in timeouts}
+        change_steps(state, job, kept, job.with_details().waits)
 
 
 def end_waits_of_dead_letter(state: State, job: Job) -> None:

@@ -7,9 +7,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, room
-from cqueue.core.feature_level import V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import join_line, unblock
-from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait
+from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
 from cqueue.core.job_changes import (
     RULES_OF,
     JobChange,
@@ -64,7 +64,9 @@ def update(state: State, job: Job, operation: Update) -> Refusal | None:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
     may_grow = len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
     refusal = (
-        refusal or check_step(job, changes.from_step) or (_check_memory(state, job, changes) if may_grow else None)
+        refusal
+        or check_step(state, job, changes.from_step)
+        or (_check_memory(state, job, changes) if may_grow else None)
     )
     if refusal is not None:
         return refusal
@@ -92,7 +94,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
     _change(state, job, changes, which_wait)
     if was_dead_letter:
         state.children.note(job)
-        state.children.plan_redrive(job)
+        redrive_children(state, job)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back
@@ -147,6 +149,10 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
         if details.waits_for and run_at_ms is None:
             run_at_ms = state.now_ms
         forget_steps(state, job, changes.from_step)
+        if state.rules >= V0_7:
+            redrive_children(state, job)
+    if changes.payload is not None and details.origin is not None and state.rules >= V0_7:
+        details.origin = replace(details.origin, is_updated=True)
     if run_at_ms is not None:
         run_at_ms = max(move_wait(job, which_wait, run_at_ms), state.now_ms)
     if details.own is not None and state.rules < V0_5:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from cqueue.core import limits
+from cqueue.core.feature_level import V0_7
 from cqueue.core.results import Tally
-from cqueue.simulation.model.jobs import REDRIVABLE, Record
+from cqueue.simulation.model.jobs import REDRIVABLE, Record, has_step_errors
 
 if TYPE_CHECKING:
     from cqueue.simulation.model.state import State
@@ -53,21 +55,43 @@ def has_gathered(state: State, job: Record, names: tuple[str, ...]) -> bool:
     return any(name in names and not unfinished(state, ids) for name, ids in groups_of(job).items())
 
 
-def tally(state: State, job: Record) -> Tally | None:
-    """Count a job's children by outcome. Returns None if the job has no children."""
-    by_id = {each: standing(state, ids, each) for ids in groups_of(job).values() for each in ids}
+def tally(state: State, job: Record, names: Collection[str] | None = None) -> Tally | None:
+    """Count a job's children by outcome: those under the steps `names`, or all. Returns None if there are none."""
+    groups = [ids for name, ids in groups_of(job).items() if names is None or name in names]
+    by_id = {each: standing(state, ids, each) for ids in groups for each in ids}
     counts = [[*by_id.values()].count(kind) for kind in ("concluded", "failed", "unfinished")]
     failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: limits.FAILED_CHILDREN_SHOWN]
     return Tally(len(by_id), counts[0], counts[1], counts[2], failed) if by_id else None
 
 
 def plan(state: State, action: str, ids: list[int]) -> None:
-    """Queue an action ("cancel", "drop", "let_go" or "redrive") for these children, behind earlier actions."""
+    """Queue an action ("cancel", "drop", "let_go", "redrive" or "retire") for these jobs, behind earlier actions."""
     state.planned = [*state.planned, *((action, child_id) for child_id in ids)]
 
 
+def unused(job: Record) -> list[str]:
+    """The names of the steps with children whose outcome the job has not stored."""
+    return [name for name in groups_of(job) if f"{name}#gathered" not in dict(job["steps"])]
+
+
+def has_passed_failures(job: Record) -> bool:
+    """Whether the job has stored an error as the outcome of a step with children."""
+    errors = [name for name, step in job["steps"] if step.is_error]
+    return any(f"{name}#gathered" in errors for name in groups_of(job))
+
+
 def plan_redrive(state: State, job: Record) -> None:
-    """Plan a redrive of the job's failed children, except under steps whose outcome the job has already stored."""
-    for name, ids in groups_of(job).items():
-        if f"{name}#gathered" not in dict(job["steps"]):
-            plan(state, "redrive", ids)
+    """Plan a redrive of the failed children whose outcome the job has not stored, and forget their timeout."""
+    for name in unused(job):
+        plan(state, "redrive", groups_of(job)[name])
+        if state.rules >= V0_7 and f"{name}#timeout" in dict(job["steps"]):
+            if job["status"] == "QUEUED" and has_step_errors(job):
+                state.set_late(job)  # Such a job is indexed anew when its steps change.
+            job["steps"] = [each for each in job["steps"] if each[0] != f"{name}#timeout"]
+
+
+def plan_timeouts(state: State, job: Record) -> None:
+    """Plan to cancel the children for which the job has waited with a timeout that is over."""
+    for wait in [wait for wait in job["waits"] if wait.ends_ms <= state.now_ms and state.rules >= V0_7]:
+        for name in [name for name in wait.names if f"{name}#timeout" in wait.names]:
+            plan(state, "cancel", groups_of(job).get(name, []))

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.jobs import NEVER, TEXTS, Options, Origin, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
@@ -307,7 +307,7 @@ def may_grow(job: Record, changes: Changes) -> bool:
 
 def why_unchangeable(state: State, job: Record, changes: Changes) -> str | None:
     """The error code if `from_step` is unknown, or if the job grows and no memory can be freed; otherwise None."""
-    if not steps.has_step(job, changes.from_step):
+    if not steps.has_step(job, changes.from_step, state.rules):
         return "step_not_found"
     if not may_grow(job, changes):
         return None
@@ -368,12 +368,22 @@ def enter_again(state: State, job: Record) -> None:
         state.set_late(job)
 
 
-def change(state: State, job: Record, changes: Changes, which_wait: str | None = None, event: str = "update") -> None:
-    """Change a waiting job. Its new delay decides whether it is ready."""
+def change_family(state: State, job: Record, changes: Changes) -> Changes:
+    """Apply what a change means for a job's steps, children and parent. Returns the change with its delay."""
     if changes.from_step:
         changes = ending_sleep(job, changes)
         enter_again(state, job)
         state.forget_steps(job, changes.from_step)
+        if state.rules >= V0_7:
+            children.plan_redrive(state, job)
+    if changes.payload is not None and job["origin"] and state.rules >= V0_7:
+        job["origin"] = replace(job["origin"], is_updated=True)
+    return changes
+
+
+def change(state: State, job: Record, changes: Changes, which_wait: str | None = None, event: str = "update") -> None:
+    """Change a waiting job. Its new delay decides whether it is ready."""
+    changes = change_family(state, job, changes)
     job.update({name: value for name in OPTIONS if (value := getattr(changes, name)) is not None})
     job.update({name: None if name == "backoff" else 0 for name in OPTIONS if name in changes.of_queue})
     run_at_ms = max(state.now_ms + (changes.delay_ms or 0), changes.run_at_ms or 0)

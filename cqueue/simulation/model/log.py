@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from cqueue.core import limits, log_entry, receipts
 from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, without_ignorable
+from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
 from cqueue.core.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.operations import (
     Dequeue,
@@ -29,6 +29,7 @@ from cqueue.core.operations import (
     SetQueue,
 )
 from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers
+from cqueue.simulation.model.children import has_passed_failures
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.dequeue import dequeue
 from cqueue.simulation.model.enqueue import enqueue
@@ -74,6 +75,8 @@ class Model(State):
         stamp_ms, session, number, done_below, operations = log_entry.decode(data)
         rules = log_entry.RULES[data[0] - 1]
         was_converted = self.rules >= V0_5
+        if self.rules < V0_7 <= rules:
+            self.rank_again()
         # A new leader may write a few entries of the old level.
         self.rules = max(self.rules, rules) if was_converted else rules
         if rules >= V0_5 and not was_converted:
@@ -100,6 +103,13 @@ class Model(State):
             follow_up(self)
         settle.wake_parents(self)
         return responses
+
+    def rank_again(self) -> None:
+        """For feature level 7, move the parents that went on in spite of failed children behind the DEAD jobs."""
+        for job in self.unneeded(None):
+            if job["status"] == "CONCLUDED" and has_passed_failures(job) and job["id"] not in self.spared_ids():
+                self.last_finish_number += 1
+                job["finish_number"] = self.last_finish_number
 
     def is_new(self, session: int, number: int, done_below: int) -> bool:
         """Whether this batch of the session is applied for the first time."""

@@ -148,7 +148,9 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
             reasons.append("cancel_requested")
     elif status == "SCHEDULED":
         reasons = [_why_later(job)]
-        until_ms = 0 if reasons == ["children"] else job["due_ms"]
+        until_ms = (
+            0 if reasons == ["children"] and f"{job['waits_for']}#timeout" not in steps.awaited(job) else job["due_ms"]
+        )
     elif status == "BLOCKED":
         reasons, waits_for = _why_blocked(state, job)
         until_ms = job["run_at_ms"] if job["run_at_ms"] > state.now_ms else 0
@@ -160,7 +162,19 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
         reasons.append("queue_paused")
     unset = min(rate_limits.unset_limits(state, [job] if status not in FINISHED else []), default="")
     where = {"ahead": ahead, "waits_for": waits_for, "unset_limit": unset, "children": children.tally(state, job)}
-    return {"status": status, "reasons": reasons, "until_ms": until_ms, **where}
+    return {"status": status, "reasons": reasons, "until_ms": until_ms, **where, **_gathers(state, job)}
+
+
+def _gathers(state: State, job: Record) -> Record:
+    """How far the children under each step are, and the paused queues of the children that the job waits for."""
+    groups = children.groups_of(job)
+    awaited = [
+        each for name in sorted({*steps.awaited(job)}) for each in groups.get(name, ()) if job["status"] in WAITING
+    ]
+    waiting = [child for child in state.jobs_of(None, *WAITING) if child["id"] in awaited[: limits.LOOK_JOBS_MAX]]
+    queues = {child["queue"] for child in waiting if not child["dead_letter_source"]}
+    paused = tuple(sorted(name for name in queues if state.settings(name)["paused"]))
+    return {"gathers": {name: children.tally(state, job, [name]) for name in groups}, "paused_queues": paused}
 
 
 def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]:

@@ -294,7 +294,8 @@ def waits_of(held: Held) -> list[NewWait]:
 
 def answers_to(state: State, job: Record, wait: NewWait) -> int:
     """How many answers the job has stored under the names of a wait. Below feature level 6, timeouts count too."""
-    found = [step for name in wait.names for _, step in steps.outcomes(job, name)[0] if step.kind != "children"]
+    names = [name for name in wait.names if state.rules < V0_7 or name not in children.groups_of(job)]
+    found = [step for name in names for _, step in steps.outcomes(job, name)[0] if step.kind != "children"]
     return len([step for step in found if not step.is_timeout or state.rules < V0_6])
 
 
@@ -368,9 +369,12 @@ def sweep_children(state: State) -> None:
     """Apply the next batch of planned actions, such as cancel or redrive, that parent jobs pass to their children."""
     for _ in range(state.due_max):
         for action, child_id in state.planned[:1]:
-            if child := state.find(child_id):
-                follow_parent(state, child, action)
+            job = state.find(child_id)
+            if job and action != "retire":
+                follow_parent(state, job, action)
             state.planned = state.planned[1:]
+            if job and action == "retire":
+                state.make_deletable(job)
 
 
 def follow_parent(state: State, child: Record, action: str) -> None:
@@ -494,6 +498,13 @@ def store_error(state: State, job: Record, trial: Record, error: StepError) -> S
 
 
 def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
+    """Store an external answer, unless its name belongs to a step with children."""
+    of_children = [name + end for name in children.groups_of(job) for end in ("", "#2", "#gathered", "#timeout")]
+    is_refused = operation.name in of_children and state.rules >= V0_7
+    return "step_exists" if is_refused else store_answer(state, job, operation)
+
+
+def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None:
     """Store an external answer under a step name of the job. A job that sleeps for this answer becomes ready."""
     earlier, name = steps.outcomes(job, operation.name)
     earlier = earlier if state.rules >= V0_6 else earlier[:1]
@@ -550,10 +561,11 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     ended = [parent_id for parent_id in waits_for if state.outcome(parent_id) in {None, *FINISHED}]
     may_return = job["status"] in {"DEAD", "CANCELLED", "EXPIRED"} or (job["status"] == "BLOCKED" and ended)
     if not may_return or (job["status"] != "DEAD" and state.rules < V0_5):
-        return "not_dead"
+        may_repair = job["status"] in WAITING and state.rules >= V0_7
+        return redrive_waiting(state, job, operation.from_step) if may_repair else "not_dead"
     if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
-    if not steps.has_step(job, operation.from_step):
+    if not steps.has_step(job, operation.from_step, state.rules):
         return "step_not_found"
     if operation.from_step:
         state.forget_steps(job, operation.from_step)
@@ -568,6 +580,17 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     return None
 
 
+def redrive_waiting(state: State, job: Record, from_step: str) -> str | None:
+    """Restart a waiting job from a step, or else run its failed children again."""
+    if from_step:
+        return update(state, job, Changes(from_step=from_step))
+    tally = children.tally(state, job, children.unused(job))
+    if not (tally and tally.failed):
+        return "not_dead"
+    children.plan_redrive(state, job)
+    return None
+
+
 def returns_to_source(state: State, job: Record) -> bool:
     """Whether the job is a waiting dead letter, which a redrive moves back to the queue in which it failed."""
     return state.rules >= V0_5 and job["status"] in WAITING and bool(job["dead_letter_source"])
@@ -577,6 +600,10 @@ def purge(state: State, job: Record, operation: Purge | None = None) -> str | No
     """Delete a job, and free its unique key, including its time window."""
     if job["status"] == "IN_PROGRESS" and not (operation and operation.force):
         return "in_progress"
+    if operation and operation.by_filter and job["origin"] and job["origin"].is_kept:
+        parent = state.find(job["origin"].parent_id)
+        if parent and parent["status"] != "CONCLUDED":
+            return "needed_by_parent"
     if state.rules >= V0_3:
         mine = (job["id"], job["queue"])
         state.unique_keys = [key for key in state.unique_keys if (key["job_id"], key["queue"]) != mine]

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from cqueue.core import limits
 from cqueue.core.accounts import CHANGE_BYTES
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.room import MARGIN, NEW_WORK, Share
 from cqueue.core.settings import QueueSettings
@@ -129,6 +129,8 @@ class State:
 
     def importance(self, job: Record) -> int:
         """The deletion rank of a finished job: 0 (deleted first) if concluded, 1 if cancelled or expired, 2 if dead."""
+        if self.rules >= V0_7 and job["status"] == "CONCLUDED" and children.has_passed_failures(job):
+            return 2  # behind its failed children
         return [job["status"] in kind for kind in DELETED_FIRST].index(True) if self.rules >= V0_5 else 0
 
     def first_of_each_kind(self, finished: list[Record]) -> list[Record]:
@@ -141,7 +143,10 @@ class State:
 
     def kept_ids(self) -> set[int]:
         """The ids that retention must keep: dependencies of unfinished jobs, and children that a parent may read."""
-        return self.needed_ids() | {job["id"] for job in self.jobs if job["origin"] and job["origin"].is_kept}
+        retiring = {job_id for action, job_id in self.planned if action == "retire"}
+        return (
+            self.needed_ids() | retiring | {job["id"] for job in self.jobs if job["origin"] and job["origin"].is_kept}
+        )
 
     def spared_ids(self) -> set[int]:
         """The ids of jobs that retention spares because a dead, cancelled or expired job depends on them."""
@@ -220,6 +225,7 @@ class State:
         if event not in {"answer", "request_cancel", "update"}:
             self.queue(job["queue"])["events"].append((self.now_ms, event))
             if status == "QUEUED":
+                children.plan_timeouts(self, job)
                 steps.time_out(job, self.now_ms, self.rules)
                 job["ready_ms"] = self.now_ms if since_ms is None else since_ms
                 self.set_late(job)
@@ -355,6 +361,8 @@ class State:
         self.release_key(job)
         if status != "DEAD":
             children.plan(self, "let_go" if status == "CONCLUDED" else "cancel", children.ids_of(job))
+        if status == "CONCLUDED" and children.ids_of(job) and self.rules >= V0_7:
+            children.plan(self, "retire", [job["id"]])
         if was_unfinished:
             self.leave_order(job)
         if was_unfinished or self.rules >= V0_4:  # a late conclusion replaces the earlier end

@@ -7,7 +7,7 @@ import re
 from msgspec.structs import replace
 
 from cqueue.core import limits
-from cqueue.core.feature_level import V0_6
+from cqueue.core.feature_level import V0_6, V0_7
 from cqueue.core.jobs import Step, Wait
 from cqueue.simulation.model.jobs import Record
 
@@ -73,9 +73,10 @@ def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
     return ends_ms
 
 
-def has_step(job: Record, name: str) -> bool:
+def has_step(job: Record, name: str, rules: int) -> bool:
     """Whether the job has or awaits the step `name`, so that it can restart there. An empty name is always valid."""
-    return name in {"", *awaited(job), *(known for known, _ in job["steps"])}
+    gathered = [f"{known}#gathered" for known, step in job["steps"] if step.kind == "children" and rules >= V0_7]
+    return name in {"", *gathered, *awaited(job), *(known for known, _ in job["steps"])}
 
 
 def forget_steps(job: Record, first: str, rules: int) -> None:
