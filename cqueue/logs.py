@@ -103,6 +103,13 @@ def configure(level: str, form: str) -> None:
     logging.getLogger("pysyncobj").setLevel(logging.CRITICAL)
 
 
+def enable() -> None:
+    """Enable cqueue's loggers again: by default, `logging.config.dictConfig` disables all loggers that exist."""
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.startswith("cqueue.") and isinstance(logger, logging.Logger):
+            logger.disabled = False
+
+
 def configured() -> tuple[str, str] | None:
     """Return the arguments for `configure` that reproduce this process's logging, or None if it was not called."""
     root = logging.getLogger()

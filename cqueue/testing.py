@@ -20,7 +20,7 @@ import math
 import socket
 import tempfile
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Token
@@ -39,6 +39,7 @@ from gunicorn.workers.base_async import ALREADY_HANDLED
 
 from cqueue import ipc
 from cqueue.client.job_fields import Job, Step
+from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.sync_client import Client
 from cqueue.client.values import encode
 from cqueue.config import Settings
@@ -48,12 +49,12 @@ from cqueue.replica import event_loop
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.sockets import socket_directory
 from cqueue.tasks.app import App
-from cqueue.tasks.contexts import TaskContext, current, made_up_job
+from cqueue.tasks.contexts import TaskContext, current
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
 from cqueue.worker.children import Gathering
-from cqueue.worker.context import NoWorker, done
-from cqueue.worker.settings import Connection
+from cqueue.worker.context import NoWorker, done, made_up_job
+from cqueue.worker.settings import QUEUES_MAX, Connection
 from cqueue.worker.stored_steps import NewStep
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
 
+ADVANCE_S_MAX: Final = 100 * 366 * 86_400
 _HOST: Final = "127.0.0.1"
 _CONNECT_S: Final = 0.005
 _READABLE: Final = 1
@@ -87,13 +89,13 @@ class LocalQueue(Client):
         """The current time of the queue."""
         return self._replica.clock.now()
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Seconds) -> None:
         """Advance the queue's clock, and return once everything due by then has happened.
 
         Raises:
-            ValueError: `seconds` is negative.
+            ValueError: `seconds` is negative, not a number, or more than 100 years.
         """
-        self._replica.advance(seconds)
+        self._replica.advance(seconds_of(seconds))
 
     def run_due(self, target: App | Worker) -> None:
         """Run all due jobs of an app or a worker in this process, including the jobs that those jobs enqueue.
@@ -102,7 +104,26 @@ class LocalQueue(Client):
         """
         worker = target.worker() if isinstance(target, App) else target
         worker.configure(Connection((self.address,)), processes=1, max_jobs=None, max_memory_mib=None)
-        worker.run(until_empty=True)
+        if not isinstance(target, App):
+            worker.run(until_empty=True)
+            return
+        own = list(worker.settings["queues"])
+        others = self._other_queues(target, own)
+        while True:
+            worker.configure(queues=dict.fromkeys([*others, *own][:QUEUES_MAX], 1))
+            worker.run(until_empty=True)
+            if not (others := self._other_queues(target, ())):
+                return
+
+    def _other_queues(self, app: App, own: Container[str]) -> list[str]:
+        """The queues beside `own` in which calls of the app's tasks are ready. Dead letters are not run again."""
+        names = [queue.name for queue in self.iter_queues() if queue.jobs["QUEUED"] and queue.name not in own]
+        return [
+            name
+            for name in names
+            if self.count_left(queue=name, types=list(app.tasks)).ready
+            and any(job.dead_letter_source is None for job in self.iter_jobs(queue=name, status="QUEUED"))
+        ]
 
 
 @contextmanager
@@ -240,6 +261,8 @@ class _Replica:
         """Move the clock forward, and wait until the replica has processed everything that is due by then."""
         if seconds < 0:
             raise ValueError("seconds: the clock cannot run backwards")
+        if not seconds <= ADVANCE_S_MAX:
+            raise ValueError(f"seconds: expected a number of at most {ADVANCE_S_MAX:,}, which is 100 years")
         caught_up = threading.Event()
         self._advances.put((seconds, caught_up))
         self._writer.send(b".")

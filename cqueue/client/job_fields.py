@@ -98,7 +98,7 @@ class RunOptions(TypedDict, total=False):
     """Key that groups jobs for the queue's per-key limits on concurrency and rate."""
     order_key: str
     """Key for strict order: jobs with the same key run one at a time."""
-    attributes: Mapping[str, AttributeOptions | Attribute]
+    attributes: Mapping[str, str | AttributeOptions | Attribute]
     """Attributes for the consumer beside the payload, up to 50."""
 
 

@@ -69,7 +69,7 @@ _NOTHING: Final = Swept(0, done=False)
 
 def enqueue(payload: Any = None, *, key: str | None = None, **options: Unpack[JobOptions]) -> Request[Enqueued]:
     """Enqueue one job. `payload` is any JSON value, or an object that msgspec can encode."""
-    body = encode_fields({"payload": payload, **options})
+    body = encode_fields({"payload": payload, **without_none(options)})
     return Request("PUT", "/jobs/enqueue", _read_enqueued, body, RetryMode.WITH_KEY, key)
 
 

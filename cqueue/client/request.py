@@ -88,19 +88,22 @@ def seconds_of(time: Seconds) -> float:
 
 
 def encode_fields(fields: Any) -> bytes:
-    """Encode a request body, with durations (`timedelta`) as seconds. Payloads and results stay unchanged."""
+    """Encode a request body, with a `timedelta` as seconds, and a text as an attribute. Payloads stay unchanged."""
     body = encode(fields)
     # msgspec encodes a duration as text. Searching the body for that is cheaper than checking each field.
-    return encode(_in_seconds(fields)) if b'seconds":"' in body or b'"wait":"' in body else body
+    needs_more = b'seconds":"' in body or b'"wait":"' in body or b'"attributes":{' in body
+    return encode(_as_sent(fields)) if needs_more else body
 
 
-def _in_seconds(value: Any) -> Any:
+def _as_sent(value: Any, name: str | None = None) -> Any:
+    """Convert a request's body, or the value of its field `name`, to the form that the API takes."""
+    if name == "attributes" and isinstance(value, Mapping):
+        return {key: {"data_type": "String", "value": it} if isinstance(it, str) else it for key, it in value.items()}
+    if name is not None and name not in _WITH_SECONDS and not name.endswith("seconds"):
+        return value
     if isinstance(value, Mapping):
-        return {
-            name: _in_seconds(each) if name in _WITH_SECONDS or name.endswith("seconds") else each
-            for name, each in value.items()
-        }
-    return [_in_seconds(each) for each in value] if isinstance(value, list) else seconds_of(value)
+        return {field: _as_sent(each, field) for field, each in value.items()}
+    return [_as_sent(each) for each in value] if isinstance(value, list) else seconds_of(value)
 
 
 def path(*steps: str | int) -> str:

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import os
 import reprlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import datetime
+from enum import Enum
 from functools import lru_cache, partial
 from inspect import signature
 from pathlib import PurePath
 from types import UnionType
-from typing import Annotated, Any, Final, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
+from msgspec.inspect import CustomType, type_info
 
 T = TypeVar("T")
 
@@ -28,7 +30,13 @@ _SCALARS: Final = frozenset((str, int, float, bool, type(None)))
 
 
 def _encodable(value: Any) -> Any:
-    """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths."""
+    """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths, and texts."""
+    if _is_text(value):
+        return str.__str__(str(value) if not isinstance(value, str) else value)  # `str` may return the subclass
+    if isinstance(value, int | float):
+        return int(value) if isinstance(value, int) else float(value)
+    if isinstance(value, Mapping):
+        return dict(value)
     if hasattr(value, "model_dump"):
         return value.model_dump(mode="json")
     if hasattr(value, "tolist"):
@@ -38,16 +46,23 @@ def _encodable(value: Any) -> Any:
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
+def _is_text(value: Any) -> bool:
+    """Whether a value is a `str`, of a subclass such as a rendered template, or one of Django's lazy translations."""
+    if hasattr(type(value), "_proxy____cast"):
+        value = value._proxy____cast()
+    return isinstance(value, str) and not isinstance(value, Enum)
+
+
 encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
 
 
 def is_plain(value: Any) -> bool:
     """Whether a value survives a round trip through JSON without a type annotation. A tuple may become a list."""
     if isinstance(value, dict):
-        return all(type(name) is str and is_plain(each) for name, each in value.items())
+        return all(_is_text(name) and is_plain(each) for name, each in value.items())
     if isinstance(value, list) or type(value) is tuple:
         return all(map(is_plain, value))
-    return type(value) in _SCALARS
+    return type(value) in _SCALARS or _is_text(value)
 
 
 def encode_repeatably(value: Any) -> bytes:
@@ -145,19 +160,43 @@ _known_decoder: Final = lru_cache(1_000)(_decoder)
 
 def _decodable(kind: Any, value: Any) -> Any:
     """Convert to types that msgspec cannot decode."""
+    return _maker_of(kind)(value)
+
+
+def _maker_of(kind: Any) -> Callable[[Any], Any]:
+    """The function that makes values of a type that msgspec does not know. Raises `TypeError` if there is none."""
     if isinstance(kind, _OwnType):
-        return kind.convert(value)
+        return kind.convert
     if hasattr(kind, "model_validate_json"):
         # Models are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
         by_name = {"by_name": True} if _accepts_names(kind) else {}
-        return kind.model_validate_json(encode(value), **by_name)
-    if get_origin(kind) is Iterable:
+        return lambda value: kind.model_validate_json(encode(value), **by_name)
+    if (get_origin(kind) or kind) is Iterable:
         raise TypeError("an `Iterable` cannot be made from JSON: annotate it as a `list` or a `Sequence`")
-    if isinstance(kind, type) and issubclass(kind, PurePath):
-        return kind(value)
     if kind is object:
-        return value
+        return lambda value: value
+    if isinstance(kind, type) and issubclass(kind, PurePath | str | int | float):
+        plain = next((base for base in (int, float) if issubclass(kind, base)), str)
+        return partial(_of_subclass, kind, plain)
     raise TypeError(f"{kind.__name__} cannot be made from JSON")
+
+
+def _of_subclass(kind: Any, plain: type, value: Any) -> Any:
+    return kind(msgspec.convert(value, plain))
+
+
+def check_decodable(kind: Any) -> None:
+    """Raise `TypeError` if `kind` is a class that JSON cannot describe, such as a model of an ORM, or a list of such.
+
+    Classes with fields, and unions with one good member apart from None, pass: some of their values may be fine.
+    """
+    origin, parts = get_origin(kind), [part for part in get_args(kind) if part not in (..., type(None))]
+    if origin is Annotated or (origin in {Union, UnionType, list, set, frozenset, tuple, Sequence} and len(parts) == 1):
+        check_decodable(parts[0])
+    elif origin is None or origin is Iterable:
+        found = type_info(_for_msgspec(kind))
+        if isinstance(found, CustomType):
+            _maker_of(found.cls)
 
 
 @lru_cache(1_000)
@@ -177,7 +216,7 @@ class _OwnType(type):
         return True
 
 
-def _for_msgspec(kind: Any) -> Any:
+def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
     """Return the type `kind`, with each union that msgspec cannot decode replaced by an `_OwnType` converter."""
     try:
         msgspec.json.Decoder(kind)
@@ -187,6 +226,8 @@ def _for_msgspec(kind: Any) -> Any:
             if bytes in parts and str in parts:
                 raise TypeError("bytes and str cannot be told apart in JSON, which has bytes as Base64") from None
             return _OwnType("Union", (), {"convert": partial(_one_of, parts)})
+        if origin is Literal:  # with members of an enum
+            return _OwnType("Literal", (), {"convert": partial(_literal_of, parts)})
         if origin is Annotated:
             return Annotated[_for_msgspec(parts[0]), *parts[1:]]
         if origin is not None:
@@ -197,6 +238,14 @@ def _for_msgspec(kind: Any) -> Any:
             return _OwnType("Record", (), {"convert": partial(_record_of, kind)})
         raise
     return kind
+
+
+def _literal_of(members: tuple[Any, ...], value: Any) -> Any:
+    """The member of a `Literal` that has this JSON value."""
+    for member in members:
+        if encode(member) == encode(value):
+            return member
+    raise ValueError(f"Expected one of {', '.join(map(repr, members))}")
 
 
 def _one_of(members: tuple[Any, ...], value: Any) -> Any:

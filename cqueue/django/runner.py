@@ -17,7 +17,7 @@ from functools import cache, partial
 from types import MethodType
 from typing import Any, Final, TypeVar
 
-from django.db import close_old_connections, connections, reset_queries
+from django.db import connections
 from django.utils import timezone
 
 from cqueue import logs
@@ -84,24 +84,6 @@ def _call_with(context: Context | None, function: Callable[[], T]) -> T:
         _context.reset(token)
 
 
-def _atomic_blocks() -> int:
-    """How many `transaction.atomic` blocks are open in this thread."""
-    return sum(len(connection.atomic_blocks) for connection in connections.all(initialized_only=True))
-
-
-def _why_no_wait(blocks_before: int) -> str | None:
-    """Return an error text if the task has an open transaction, so that it must not sleep or wait; otherwise None.
-
-    blocks_before: how many atomic blocks were open before the task began, as in a `TestCase`.
-    """
-    if _atomic_blocks() <= blocks_before:
-        return None
-    return (
-        "a wait leaves the task by an exception, so transaction.atomic would roll back what stored steps have written. "
-        "Open the transaction within each step, and redrive the job from the first step of this transaction"
-    )
-
-
 class TaskRunner:
     """Runs the tasks of a backend, as a handler of `Worker`."""
 
@@ -115,15 +97,6 @@ class TaskRunner:
     def entry(self) -> Entry:
         """The handler, for `Worker.register`."""
         return Entry(self, is_async=False, timeout_s=None, may_retry=self.may_retry, on_timeout=self.timed_out)
-
-    def __call__(self, job: Job, context: Context) -> Any:
-        """Run the task of a job, and return its result."""
-        reset_queries()
-        close_old_connections()
-        try:
-            return self._run(job, context)
-        finally:
-            close_old_connections()
 
     def may_retry(self, job: Job) -> bool:
         """Whether the task was enqueued with `max_attempts`, and so is retried after an exception or a timeout."""
@@ -148,7 +121,8 @@ class TaskRunner:
         finally:
             connections.close_all()
 
-    def _run(self, job: Job, context: Context) -> Any:
+    def __call__(self, job: Job, context: Context) -> Any:
+        """Run the task of a job, and return its result."""
         _context.set(context)
         try:
             result = tasks.result_of(job, self._attempts(job), self._backend)
@@ -161,7 +135,6 @@ class TaskRunner:
         self._running[job.id] = result, context
         if not self.may_retry(job):
             context.forbid_retries()
-        context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
         try:
             try:
                 value = base.normalize_json(result.task.call(*args, **result.kwargs))

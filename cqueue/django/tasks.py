@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from typing import Any, Final, TypeVar, Unpack
+from typing import Any, Final, TypeVar, Unpack, cast
 
 import msgspec
 from django.conf import settings
@@ -20,6 +20,7 @@ from django.utils.module_loading import import_string
 
 from cqueue.client.job_fields import RunOptions
 from cqueue.client.models import Change, History, Job
+from cqueue.client.request import without_none
 
 try:
     from django.tasks import base, checks, exceptions, signals, task_backends
@@ -65,13 +66,15 @@ def job_options(**options: Unpack[RunOptions]) -> Callable[[T], T]:
     if unknown:
         raise TypeError(f"there is no option {min(unknown)}")
 
+    given = cast("RunOptions", without_none(options))
+
     def add(task: T) -> T:
         if not isinstance(task, base.Task):
             raise TypeError("job_options takes a task: write it above @task")
         if type(task) is base.Task:
             # It was defined for another backend, and may still be enqueued on this one.
             task = Task(**{each.name: getattr(task, each.name) for each in fields(task)})
-        return replace(task, job_options={**task.job_options, **options}) if isinstance(task, Task) else task
+        return replace(task, job_options={**task.job_options, **given}) if isinstance(task, Task) else task
 
     return add
 

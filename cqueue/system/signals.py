@@ -9,9 +9,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -35,6 +37,17 @@ CHECK_S: Final = 0.05
 
 _taken_by_threads: Final[set[int]] = set()
 """Held signals that reached a thread other than the main one, and that `wait` has not returned yet."""
+
+
+def interrupter_of_main_thread(handle: Callable[[], None]) -> Callable[[], object]:
+    """Return a function with which another thread makes the main thread call `handle`. Call this in the main thread.
+
+    It sends SIGUSR1, so an exception of `handle` also ends a sleep or a wait for a socket. Windows has no such signal.
+    """
+    if sys.platform == "win32":
+        raise OSError("Windows cannot send a signal to a thread")
+    signal.signal(signal.SIGUSR1, lambda _number, _frame: handle())
+    return partial(signal.pthread_kill, threading.get_ident(), signal.SIGUSR1)
 
 
 def block(numbers: Iterable[int]) -> Collection[int]:

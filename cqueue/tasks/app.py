@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from inspect import isasyncgenfunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from cqueue.client.job_fields import JobOptions
-from cqueue.client.request import Seconds
+from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.retry import TIMEOUT_S_DEFAULT
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
-from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, check_options
+from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
 from cqueue.worker.context import Lifespan, Middleware, is_async
-from cqueue.worker.settings import Connection, WorkerSettings, absolute, check_timeout
+from cqueue.worker.settings import Connection, WorkerSettings, absolute, time_limit_of
 
 if TYPE_CHECKING:
     from cqueue.tasks.app_worker import AppWorker
@@ -37,8 +37,10 @@ class TaskOptions(JobOptions, total=False):
 
     name: str
     """The name of the task, which is the `type` of its jobs. The default is the name of the function."""
-    timeout_s: float
+    timeout_s: Seconds | None
     """The time limit of one attempt, in seconds. By default, the worker's `timeout_s` applies."""
+    interrupt: bool
+    """Whether the time limit raises `Cancelled` inside a plain function. By default, the worker's setting applies."""
     final: type[Exception] | tuple[type[Exception], ...]
     """Exceptions that make the job DEAD at once, without a retry."""
     cron: str
@@ -47,6 +49,8 @@ class TaskOptions(JobOptions, total=False):
     """Time zone of `cron`, such as Europe/Berlin; default: UTC."""
     every_seconds: Seconds
     """Run the task at this interval, instead of `cron`."""
+    arguments: Mapping[str, Any]
+    """The arguments, by name, with which the schedule calls the task."""
     missed: Literal["skip", "once", "all"]
     """What to do about scheduled times that were missed: skip them, run once for all (the default), or run for each."""
     missed_max: int
@@ -89,17 +93,18 @@ class App(Clients):
     def __init__(
         self,
         *nodes: str,
-        name: str = NAME_DEFAULT,
-        queue: str = "default",
-        timeout_s: Seconds = TIMEOUT_S_DEFAULT,
+        name: str | None = NAME_DEFAULT,
+        queue: str | None = "default",
+        timeout_s: Seconds | None = TIMEOUT_S_DEFAULT,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
     ) -> None:
+        timeout_s = TIMEOUT_S_DEFAULT if timeout_s is None else timeout_s
         super().__init__(Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file)), timeout_s)
-        self.name, self._queue = name, queue
+        self.name, self._queue = name or NAME_DEFAULT, "default" if queue is None else queue
         self.tasks: dict[str, BaseTask[..., Any]] = {}
         """The tasks by name."""
         self._middleware: list[Middleware] = []
@@ -110,7 +115,7 @@ class App(Clients):
     @overload
     def task(self, function: Callable[P, T], /) -> Task[P, T]: ...
     @overload
-    def task(self, /, *, batch: int, wait_s: float = ..., **options: Unpack[TaskOptions]) -> _BatchDecorator: ...
+    def task(self, /, *, batch: int, wait_s: Seconds = ..., **options: Unpack[TaskOptions]) -> _BatchDecorator: ...
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
@@ -123,7 +128,7 @@ class App(Clients):
             TypeError: an option is not known.
             ValueError: an option is invalid, or the app has a task of this name already.
         """
-        check_options(options, TaskOptions.__optional_keys__ - {"type"} | {"batch", "wait_s"})
+        options = checked_options(options, TaskOptions.__optional_keys__ - {"type"} | {"batch", "wait_s"})
         if function is None:
             return partial(self.task, **options)
         if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
@@ -134,7 +139,7 @@ class App(Clients):
             raise ValueError(f"two tasks have the name {name}: {places}; give one of them another with name=")
         of_jobs = cast("JobOptions", {"queue": self._queue} | {k: v for k, v in options.items() if k in JOB_OPTIONS})
         rule = {option: value for option, value in options.items() if option in SCHEDULE_OPTIONS}
-        running = Running(*_checked(options), timetable_of(rule, self.name, name, of_jobs))
+        running = Running(*_checked(options), options.get("interrupt"), timetable_of(rule, self.name, name, of_jobs))
         kind = BatchTask if running.batch else AsyncTask if is_async(function) else Task
         self.tasks[name] = kind(self, function, name, of_jobs, running)
         return self.tasks[name]
@@ -182,12 +187,12 @@ class App(Clients):
 def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exception], ...], int, float]:
     """Validate the task options `timeout_s`, `final`, `batch` and `wait_s`, and return them in this order."""
     final, batch, wait_s = options.get("final", ()), options.get("batch", 0), options.get("wait_s", WAIT_S_DEFAULT)
+    wait_s = seconds_of(wait_s)
     final = final if isinstance(final, tuple) else (final,)
-    check_timeout(options.get("timeout_s"))
     if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in final):
         raise ValueError("final: expected a class of exceptions, or a tuple of such classes")
     if options.keys() & {"batch", "wait_s"} and not (type(batch) is int and 1 <= batch <= BATCH_MAX):
         raise ValueError(f"batch: expected a whole number from 1 to {BATCH_MAX:,}")
     if not 0 <= wait_s <= WAIT_S_MAX:
         raise ValueError(f"wait_s: expected 0 to {WAIT_S_MAX:,}")
-    return options.get("timeout_s"), final, batch, wait_s
+    return time_limit_of(options.get("timeout_s")), final, batch, wait_s

@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any, Final, Unpack
 
 from cqueue import logs
+from cqueue.client.queues import Timetable
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, Refused
 from cqueue.system import signals
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
 from cqueue.tasks.task import BaseTask
-from cqueue.worker.outcomes import Dead
 from cqueue.worker.processes import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
@@ -39,13 +39,15 @@ class AppWorker(Worker):
         queues = {task.options["queue"]: 1 for task in self._tasks}
         self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
         self.configure(**settings)
+        self._schedules: dict[str, Timetable] = {}
+        prefix = "" if name == NAME_DEFAULT else f"{name}."
         for task in self._tasks:
             self.register(task.name, task.entry())
             if task.running.schedule is not None:
-                try:
-                    task.signature().arguments_of(None)
-                except Dead:
-                    raise TypeError(f"{task.name}(): a schedule gives no arguments, so all need defaults") from None
+                # This checks the arguments. Their JSON replaces them only in this copy, as each worker checks again.
+                job = task.running.schedule["job"]
+                job = job | {"payload": task.signature().payload_of_schedule(job["payload"])}
+                self._schedules[prefix + task.name] = task.running.schedule | {"job": job}
 
     def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
         """Change the connection or settings before `run`. The app gets the connection, too, as tasks may enqueue."""
@@ -68,6 +70,10 @@ class AppWorker(Worker):
     def run(self, *, until_empty: bool = False) -> None:
         """Set the app's schedules, and then run jobs; see `Worker.run`."""
         self.check()
+        logs.enable()
+        for task in self._tasks:
+            if (why := task.signature().why_unusable) is not None:
+                log.error("task_unusable", type=task.name, error=why)
         has_ended = threading.Event()
         if self.sets_schedules and not self._set_schedules(self._stop_asked, waits_for_room=False):
             # The jobs that this worker runs make the room. The thread must not take the worker's signals.
@@ -81,12 +87,10 @@ class AppWorker(Worker):
 
     def _set_schedules(self, stop: threading.Event, *, waits_for_room: bool) -> bool:
         """Set the app's schedules, and retry until `stop`. Returns False if it gives up because a quota is full."""
-        prefix = "" if self._name == NAME_DEFAULT else f"{self._name}."
-        schedules = {prefix + task.name: task.running.schedule for task in self._tasks if task.running.schedule}
         with Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S) as client:
             while not stop.is_set():
                 try:
-                    set_schedules(client, self._name, schedules)
+                    set_schedules(client, self._name, self._schedules)
                     break
                 except CqueueError as error:
                     if isinstance(error, Refused) and not waits_for_room:

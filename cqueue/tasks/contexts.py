@@ -1,10 +1,9 @@
-"""`context()`: the context of the running task. It is a `Context` that also has the job, and whose steps have types."""
+"""`context()`: the context of the running task. It is a `Context` whose steps and children have types."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from datetime import UTC, datetime
 from functools import partial
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeVar, cast, get_origin, overload
@@ -86,11 +85,6 @@ class TaskContext(TypedSteps, Context):
     __slots__ = ()
 
     @property
-    def job(self) -> Job:
-        """The running job. If the task is called directly, outside of a worker, this is a dummy job with the id 0."""
-        return self._job or made_up_job()
-
-    @property
     def jobs(self) -> Sequence[Job]:
         """The jobs of a batch task, in the order of the list that its function got; otherwise just the running job."""
         return [self.job]
@@ -157,13 +151,6 @@ def _job_of(call: Call[Any] | NewJob) -> NewJob:
     if not isinstance(job, Mapping):
         raise Dead(f"expected calls, which `task.call(…)` makes, but got a {type(call).__name__}")
     return cast("NewJob", job)
-
-
-def made_up_job(**fields: Any) -> Job:
-    """Make a dummy job in its first attempt, for a task that runs without a queue. `fields` override the defaults."""
-    defaults = {"id": 0, "type": "", "status": "IN_PROGRESS", "queue": "default", "priority": 500, "payload": None}
-    attempt = {"created_at": datetime.now(UTC), "attempt": 1, "max_attempts": 5, "lease_token": 1}
-    return Job(**{**defaults, **attempt, **fields})
 
 
 current: Final[ContextVar[TaskContext]] = ContextVar("cqueue_task_context")

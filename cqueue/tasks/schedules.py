@@ -19,7 +19,7 @@ NAME_DEFAULT: Final = "default"
 """The name of an app that was given none. The names of its schedules have no prefix."""
 APP_TAG: Final = "app"
 """The tag of a schedule's job that names the app which has set the schedule."""
-SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"}
+SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"} | {"arguments"}
 
 
 def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptions) -> Timetable | None:
@@ -33,7 +33,8 @@ def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptio
     if ("cron" in rule) == ("every_seconds" in rule):
         raise TypeError(f"{task}: a schedule needs either cron or every_seconds")
     job = {name: value for name, value in options.items() if name in Template.__optional_keys__}
-    job |= {"type": task, "payload": {}, "tags": {**options.get("tags", {}), APP_TAG: app}}
+    rule = dict(rule)
+    job |= {"type": task, "payload": dict(rule.pop("arguments", {})), "tags": {**options.get("tags", {}), APP_TAG: app}}
     return cast("Timetable", {**rule, "job": job})
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue.client.values import Decode, check_arrival, decoder_of, encode, encode_repeatably
+from cqueue.client.values import Decode, check_arrival, check_decodable, decoder_of, encode, encode_repeatably
 from cqueue.worker.outcomes import Dead
 
 _EMPTY: Final = inspect.Parameter.empty
@@ -25,6 +25,9 @@ _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 class Signature:
     """Converts the arguments and the result of a task to and from JSON, by the annotations of its function.
 
+    A decorator around the function may supply arguments. So a call of such a function may leave out any argument, and
+    does not count the parameters that JSON cannot fill, such as a database session.
+
     is_batch: whether the function takes a list, of which each job has one item.
 
     Raises:
@@ -34,12 +37,15 @@ class Signature:
     def __init__(self, name: str, function: Callable[..., Any], *, is_batch: bool) -> None:
         self._name, self._signature = name, _signature_of(function)
         self._positions = lru_cache(self._bind)
-        parameters = self._signature.parameters.values()
+        parameters = list(self._signature.parameters.values())
+        self._is_decorated = hasattr(function, "__wrapped__") and not hasattr(function, "__signature__")
+        self.why_unusable: str | None = None
+        """Why no call can be enqueued: JSON cannot describe a required argument. Other tasks of the app still run."""
         self._decoders: dict[str, Decode | None] = {}
         """The function that decodes each parameter from JSON, or None if the parameter has no annotation."""
         self._rest: str | None = None
         """The name of the parameter `**kwargs`."""
-        for parameter in parameters:
+        for parameter in list(parameters):
             what = f"{name}(): the parameter {parameter.name}"
             if parameter.kind in {parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY}:
                 raise TypeError(f"{what} cannot be given by name, but a job stores the arguments of a task by name")
@@ -48,7 +54,14 @@ class Signature:
             kind = _resolve(parameter.annotation, function, what)
             if parameter.default is None and kind is not _EMPTY:
                 kind = Union[kind, None]  # noqa: UP007 - not every annotation has the operator `|`
-            self._decoders[parameter.name] = _decoder(_item_of(kind, what) if is_batch else kind, what)
+            if parameter.default is _EMPTY and self._is_decorated and not is_batch and _why_unusable(kind, what):
+                parameters.remove(parameter)
+                continue
+            kind = _item_of(kind, what) if is_batch else kind
+            self._decoders[parameter.name] = _decoder(kind, what)
+            if parameter.default is _EMPTY and parameter.name != self._rest:
+                self.why_unusable = self.why_unusable or _why_unusable(kind, what)
+        self._signature = self._signature.replace(parameters=parameters)
         self._required = frozenset(each.name for each in parameters if each.default is _EMPTY) - {self._rest}
         if is_batch and (len(parameters) != 1 or self._rest):
             raise TypeError(f"{name}(): the function of a batch takes one parameter, the list of its calls")
@@ -72,11 +85,20 @@ class Signature:
             payload[name] = Raw(data)
         return payload
 
+    def payload_of_schedule(self, arguments: Mapping[str, Any]) -> dict[str, Raw]:
+        """Encode the option `arguments` as the payload of a schedule's jobs. It raises the errors of `payload_of`."""
+        if not self._is_decorated and (missing := self._required - arguments.keys()):
+            raise TypeError(f"{self._name}(): a schedule needs a default for {min(missing)}, or a value in arguments=")
+        return self.payload_of((), arguments)
+
     def _bind(self, count: int, /, *keywords: str) -> dict[str, int]:
         """The position of each argument by its name, in a call with `count` positional arguments and these keywords."""
+        if self.why_unusable is not None:
+            raise TypeError(self.why_unusable)
+        bind = self._signature.bind_partial if self._is_decorated else self._signature.bind
         try:
             by_keyword = {keyword: position for position, keyword in enumerate(keywords, count)}
-            positions = self._signature.bind(*range(count), **by_keyword).arguments
+            positions = bind(*range(count), **by_keyword).arguments
         except TypeError as error:
             raise TypeError(f"{self._name}(): {error}") from None
         positions |= positions.pop(self._rest or "", {})
@@ -92,7 +114,7 @@ class Signature:
             if payload is not None:
                 raise Dead(f"{self._name}(): expected a payload that is an object with the arguments by name")
             payload = {}
-        if not payload.keys() >= self._required:
+        if not payload.keys() >= self._required and not self._is_decorated:
             raise Dead(f"{self._name}(): the payload lacks the argument {min(self._required - payload.keys())}")
         arguments = {}
         for name, value in payload.items():
@@ -175,6 +197,15 @@ def _decoder(kind: Any, what: str) -> Decode | None:
         return None if kind is _EMPTY else decoder_of(kind)
     except (TypeError, NameError) as error:
         raise TypeError(f"{what} has a type that cannot be made from JSON: {error}") from None
+
+
+def _why_unusable(kind: Any, what: str) -> str | None:
+    try:
+        if kind is not _EMPTY:
+            check_decodable(kind)
+    except TypeError as error:
+        return f"{what} has a type that cannot be made from JSON: {error}. Pass an id or a dataclass instead"
+    return None
 
 
 def _item_of(kind: Any, what: str) -> Any:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
-from functools import cache, update_wrapper
+from functools import cache, partial, update_wrapper
 from types import CoroutineType
 from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from cqueue.client.job_fields import Job, JobOptions, NewJob
 from cqueue.client.queues import Timetable
+from cqueue.client.request import without_none
 from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
 from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
 from cqueue.tasks.clients import Clients
@@ -28,11 +29,44 @@ JOB_OPTIONS: Final = JobOptions.__optional_keys__ - {"type"}
 """The options of a task's jobs. Their `type` is always the name of the task."""
 
 
-def check_options(options: Mapping[str, Any], known: frozenset[str]) -> None:
-    """Raise `TypeError` if an option is not known, so that a mistyped name is found before a job is sent."""
-    for name in options.keys() - known:
-        similar = ["name"] if name == "type" else get_close_matches(name, known, 1)
-        raise TypeError(f"there is no option {name}" + (f"; did you mean {similar[0]}?" if similar else ""))
+_OURS: Final = {
+    "type": "name",
+    "time_limit": "timeout_s",
+    "soft_time_limit": "timeout_s with interrupt=True",
+    "max_retries": "max_attempts, which counts the first attempt, too",
+    "autoretry_for": "final, which names the exceptions that are not retried",
+    "dont_autoretry_for": "final",
+    "throws": "final",
+    "retry_kwargs": "max_attempts and backoff",
+    **dict.fromkeys(("default_retry_delay", "retry_backoff", "retry_backoff_max", "retry_jitter"), "backoff"),
+    "countdown": "delay_seconds",
+    "eta": "run_at",
+    "expires": "expires_in_seconds",
+    "headers": "attributes",
+    "task_id": "unique_key",
+    "link": "depends_on",
+    "link_error": "on_failure",
+    **dict.fromkeys(("routing_key", "exchange", "queue_name"), "queue"),
+}
+"""Our names for the options of Celery, and for others that are easily mixed up."""
+_NO_OPTIONS: Final = {
+    "bind": "`context().job` is the running job",
+    "base": "code around tasks goes into `@app.middleware`",
+    "rate_limit": "set rate_per_second for the queue, or give the task a shared_limit",
+    **dict.fromkeys(("acks_late", "reject_on_worker_lost"), "a job always runs again if its worker dies"),
+    **dict.fromkeys(("ignore_result", "track_started"), "a job always has its status and its result"),
+    **dict.fromkeys(("serializer", "pydantic"), "arguments are converted by their annotations"),
+}
+"""What replaces those options of Celery that have no counterpart."""
+
+
+def checked_options(options: Mapping[str, Any], known: frozenset[str]) -> dict[str, Any]:
+    """Return the options that are not None, which means the default. Raises `TypeError` if an option is not known."""
+    for name in sorted(options.keys() - known):
+        similar = [_OURS[name]] if name in _OURS else get_close_matches(name, known, 1)
+        hint = f": {_NO_OPTIONS[name]}" if name in _NO_OPTIONS else f"; did you mean {similar[0]}?" if similar else ""
+        raise TypeError(f"there is no option {name}{hint}")
+    return without_none(options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +77,7 @@ class Running:
     final: tuple[type[Exception], ...]
     batch: int
     wait_s: float
+    interrupt: bool | None
     schedule: Timetable | None
 
 
@@ -66,9 +101,9 @@ class BaseTask(Generic[P, T]):
 
     def using(self, *, key: str | None = None, **options: Unpack[JobOptions]) -> Self:
         """Return a copy of the task with other job options. `key` is the idempotency key for its `enqueue`."""
-        check_options(options, JOB_OPTIONS)
+        given = checked_options(options, JOB_OPTIONS)
         changed = object.__new__(type(self))
-        vars(changed).update(vars(self), options=self.options | options, _key=key or self._key)
+        vars(changed).update(vars(self), options=self.options | given, _key=key or self._key)
         return changed
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[T]:
@@ -155,10 +190,17 @@ class BaseTask(Generic[P, T]):
             current.set(context)
             return _then(function(items), check_items)
 
+        entry = partial(
+            Entry,
+            timeout_s=running.timeout_s,
+            final=running.final,
+            context_class=TaskContext,
+            interrupt=running.interrupt,
+        )
         if running.batch:
             batching = Batching(run_batch, is_async(function), running.batch, running.wait_s, _BatchTaskContext)
-            return Entry(prepare, True, running.timeout_s, running.final, TaskContext, batching)
-        return Entry(run, is_async(function), running.timeout_s, running.final, TaskContext)
+            return entry(prepare, is_async=True, batching=batching)
+        return entry(run, is_async=is_async(function))
 
 
 def _then(returned: Any, check: Callable[[Any], Any]) -> Any:

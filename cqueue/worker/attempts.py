@@ -73,6 +73,11 @@ class Attempt(Struct, eq=False):
         """Whether the job is neither settled nor lost."""
         return bool(TRANSITIONS[self.phase])
 
+    @property
+    def fails_after_cleanup(self) -> bool:
+        """Whether the attempt fails only when its handler has ended, and not right at its time limit."""
+        return bool(self.job.order_key or self.entry.interrupt)
+
     def line(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
         return {"id": self.job.id, "lease_token": self.job.lease_token, **fields}
@@ -151,7 +156,8 @@ class Attempts:
         attempt.begun_s = now_s
         if limit_s is not None:
             slots.limit_s[slot], attempt.due_s = limit_s, now_s + limit_s
-            slots.due_s[slot] = attempt.due_s + (self._plan.cleanup_s if attempt.job.order_key else 0.0)
+            slots.may_retry[slot] = attempt.entry.may_retry(attempt.job)
+            slots.due_s[slot] = attempt.due_s + (self._plan.cleanup_s if attempt.fails_after_cleanup else 0.0)
         return True
 
     def find(self, slot: int, job: Job | None) -> Attempt | None:

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
@@ -98,6 +99,13 @@ class NoWorker:
         return done([]) if self._read_parents is None else self._read_parents()
 
 
+def made_up_job(**fields: Any) -> Job:
+    """Make a dummy job in its first attempt, for code that runs without a queue. `fields` override the defaults."""
+    defaults = {"id": 0, "type": "", "status": "IN_PROGRESS", "queue": "default", "priority": 500, "payload": None}
+    attempt = {"created_at": datetime.now(UTC), "attempt": 1, "max_attempts": 5, "lease_token": 1}
+    return Job(**{**defaults, **attempt, **fields})
+
+
 def done(result: T) -> Future[T]:
     """A future that has this result already."""
     future: Future[T] = Future()
@@ -114,7 +122,7 @@ class Context(StepAndWaitMethods):
 
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
-        *("_is_in_doubt", "firm_reason", "has_seen_doubt", "next_jobs"),
+        *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result"),
     )
 
     def __init__(
@@ -134,6 +142,10 @@ class Context(StepAndWaitMethods):
         self.has_seen_doubt = self._is_in_doubt = False
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
+        self.result: Any = None
+        """For middleware, after its `yield`: what the handler has returned."""
+        self.at_time_limit: Callable[[], None] | None = None
+        """For the worker: the function that interrupts the handler when its time limit has passed."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
@@ -141,6 +153,11 @@ class Context(StepAndWaitMethods):
         self._steps: Steps | None = None
         self._link: Link = link  # type: ignore[assignment] # a `cast` would cost a call for each job
         self._slot, self._job = slot, job
+
+    @property
+    def job(self) -> Job:
+        """The running job. Outside of a worker, this is a dummy job with the id 0."""
+        return self._job or made_up_job()
 
     @property
     def reason(self) -> Reason | None:
@@ -307,6 +324,9 @@ class Context(StepAndWaitMethods):
             with _creating:
                 self.firm_reason = reason
                 self._update_event()
+        if reason == "timed_out" and (interrupt := self.at_time_limit) is not None:
+            self.at_time_limit = None  # only once, so that the handler can clean up
+            interrupt()
         return is_new
 
     def doubt_lease(self, *, is_in_doubt: bool) -> None:
@@ -340,9 +360,9 @@ _creating: Final = threading.Lock()
 
 Handler = Callable[[Job, Context], Any]
 """A function that runs a job, and returns its result. It may be `async def`."""
-Around = Callable[[Job, Context], AbstractContextManager[Any]]
+Around = Callable[[Job, Context], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 """A middleware: a context manager around the handler, which sees the handler's exception."""
-Middleware = Around | Callable[[Job, Context], Iterator[Any]]
+Middleware = Around | Callable[[Job, Context], Iterator[Any] | AsyncIterator[Any]]
 """Code that runs around each handler: a function that returns a context manager, or has one `yield` for the handler."""
 
 
@@ -380,6 +400,7 @@ class Entry:
     may_retry: says whether a job may be retried after its handler has exceeded the time limit.
     on_timeout: is called with the job and the error when an attempt fails by its time limit. It must not block.
     may_report: whether the handler has the lease token, and may report the outcome to a node itself.
+    interrupt: whether the time limit raises `Cancelled` in a plain function. With None, the worker's setting applies.
     """
 
     handler: Callable[[Job, Any], Any]
@@ -391,6 +412,7 @@ class Entry:
     may_retry: Callable[[Job], bool] = lambda _job: True
     on_timeout: Callable[[Job, str], None] = lambda _job, _error: None
     may_report: bool = False
+    interrupt: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

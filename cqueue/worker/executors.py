@@ -17,22 +17,25 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent import futures
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from inspect import isgeneratorfunction
 from queue import Empty, SimpleQueue
 from types import CoroutineType
 from typing import Any, Final, NoReturn, cast
 
+from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import failures, outcomes, processes
 from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.batches import Collector
-from cqueue.worker.context import Around, Batching, Middleware, Plan, Reason
+from cqueue.worker.context import Around, Batching, Plan, Reason
+from cqueue.worker.middleware import held_in_loop
 from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled
 from cqueue.worker.processes import BlockingCalls
 from cqueue.worker.step_callers import HANDLER_THREADS
+
+log = logs.of(__name__)
 
 _NOTHING: Final = ExitStack()
 """An empty `ExitStack` for all handlers without middleware: making one takes longer than the rest of `run_function`."""
@@ -42,7 +45,6 @@ _probe.run(decimal.getcontext)
 _DECIMALS: Final = next(iter(_probe))
 """The context variable of `decimal`."""
 
-WaitFor = Callable[[Attempt, Coroutine[Any, Any, Any]], Any]
 _INTERRUPTED: Final = outcomes.failed("an exception was raised as the handler ended")
 _current: Final[ContextVar[Attempt]] = ContextVar("cqueue_attempt")
 """The attempt whose code runs in the current asyncio task, also in tasks that the handler has started."""
@@ -58,7 +60,7 @@ class Executors:
         self._plan, self.held, self._on_outcomes = plan, held, on_outcomes
         self._loop = asyncio.get_running_loop()
         self.coroutines = LoopExecutor(plan, self)
-        self._functions = ThreadExecutor(plan, self, self.coroutines.wait_for)
+        self._functions = ThreadExecutor(plan, self)
         self._rooms: dict[Attempt, None] = {}
         """The attempts that count, until their handlers end or are written off."""
         self.limited: dict[Attempt, None] = {}
@@ -151,10 +153,10 @@ class Executors:
 
 
 class ThreadExecutor:
-    """Runs `def` handlers in `plan.concurrency` threads. `wait_for` runs a coroutine that a handler returns."""
+    """Runs `def` handlers in `plan.concurrency` threads."""
 
-    def __init__(self, plan: Plan, owner: Executors, wait_for: WaitFor) -> None:
-        self._plan, self._owner, self._wait_for = plan, owner, wait_for
+    def __init__(self, plan: Plan, owner: Executors) -> None:
+        self._plan, self._owner = plan, owner
         self._waiting: SimpleQueue[Attempt | None] = SimpleQueue()
         self._started = 0
 
@@ -211,7 +213,7 @@ class ThreadExecutor:
         if self._owner.begin(attempt):
             taken.append(_INTERRUPTED)
             # Copy the context variables, so that a handler's settings, such as its language, end with the handler.
-            taken[1] = copy_context().run(run_function, attempt, self._plan.middleware, self._wait_for)
+            taken[1] = copy_context().run(run_function, attempt, self._plan.middleware, self._owner.coroutines)
         else:
             taken.append(UNBEGUN)
 
@@ -288,7 +290,7 @@ class LoopExecutor:
         for batches in self._batches.values():
             self._loop.call_soon_threadsafe(partial(batches.hurry, is_hurried=is_hurried))
 
-    def start(self, coroutine: Coroutine[Any, Any, None]) -> futures.Future[None]:
+    def start(self, coroutine: Coroutine[Any, Any, Any]) -> futures.Future[Any]:
         """Run a coroutine that is no handler in the event loop of the handlers."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
@@ -383,26 +385,23 @@ class LoopExecutor:
             self._loop.stop()
 
 
-def around_of(middleware: Middleware) -> Around:
-    """Turn a middleware that has a `yield` into a function that returns a context manager; leave others unchanged."""
-    return cast("Around", contextmanager(middleware) if isgeneratorfunction(middleware) else middleware)
-
-
-def run_function(attempt: Attempt, middleware: Sequence[Around], wait_for: WaitFor) -> AttemptOutcome:
-    """Run a `def` handler within its middleware, and return the outcome. `wait_for` runs a coroutine it returns."""
+def run_function(attempt: Attempt, middleware: Sequence[Around], loop: LoopExecutor) -> AttemptOutcome:
+    """Run a `def` handler within its middleware, and return the outcome. `loop` runs the asynchronous parts."""
     job, context = attempt.job, attempt.context
     result = None
     with failures.scope_of(job):
         try:
             with ExitStack() if middleware else _NOTHING as stack:
                 for around in middleware:
-                    stack.enter_context(around(job, context))
+                    manager: Any = around(job, context)
+                    stack.enter_context(manager if hasattr(manager, "__enter__") else held_in_loop(manager, loop.start))
                 try:
                     result = attempt.entry.handler(job, context)
                     if processes.is_fork:
                         sys.exit()
                     if type(result) is CoroutineType:
-                        result = wait_for(attempt, result)
+                        result = loop.wait_for(attempt, result)
+                    context.result = result
                 finally:
                     if not processes.is_fork:
                         context.end_steps()
@@ -423,13 +422,18 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
     result = None
     with failures.scope_of(job):
         try:
-            with ExitStack() as stack:
+            async with AsyncExitStack() as stack:
                 for around in middleware:
-                    stack.enter_context(around(job, context))
+                    manager: Any = around(job, context)
+                    if hasattr(manager, "__aenter__"):
+                        await stack.enter_async_context(manager)
+                    else:
+                        stack.enter_context(manager)
                 try:
                     result = await attempt.entry.handler(job, context)
                     if batches is not None:
                         result = await batches.join(attempt, result)
+                    context.result = result
                     if processes.is_fork:
                         sys.exit()
                 finally:
@@ -450,6 +454,10 @@ def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
     """The outcome of a handler that has returned. It is a failure if the result cannot be stored."""
     if attempt.watched.has_seen_doubt:  # It may have returned early, with half of its work done.
         return RELEASED
+    entry, job = attempt.entry, attempt.job
+    if attempt.context.firm_reason == "timed_out" and not entry.interrupt and not (entry.batching or entry).is_async:
+        remedy = "its result is discarded; to stop it at its limit, set interrupt=True or --interrupt"
+        log.warning("handler_finished_late", id=job.id, type=job.type, timeout_s=entry.timeout_s, remedy=remedy)
     ending = outcomes.concluded(result)
     if ending.verb == "fail":
         attempt.log_failure(ending)

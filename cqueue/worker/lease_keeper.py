@@ -269,7 +269,10 @@ class LeaseKeeper:
         ]
 
     def _time_out(self, leases: Sequence[_Lease]) -> None:
-        errors = {lease: {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s"} for lease in leases}
+        errors: dict[_Lease, dict[str, Any]] = {}
+        for lease in leases:
+            final = {} if self._held.may_retry[lease.slot] else {"retryable": False}
+            errors[lease] = {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s", **final}
         self._report_dead(self._send("fail", leases, errors))
 
     def _connect(self) -> Client:
@@ -330,7 +333,7 @@ COLLECTED: Final = 3
 STOPPING: Final = 1
 
 _HEADER_BYTES: Final = 64
-_SLOT_BYTES: Final = 9 * 8
+_SLOT_BYTES: Final = 10 * 8
 
 
 class KeeperNotice(IntEnum):
@@ -367,6 +370,7 @@ class HeldJobs:
     the keeper can extend leases.
     taken_s: when the job was received, or its lease last extended.
     due_s, limit_s: when the time limit of the job's handler is over, or 0 if it has none; and the limit's length.
+    may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
     """
@@ -379,7 +383,7 @@ class HeldJobs:
         size = 8 * self.slots
         arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
         self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
-        self.ids, self.tokens, self.about, self.done, self.states, self.answers = (
+        self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
             array.cast("Q") for array in arrays[3:]
         )
 

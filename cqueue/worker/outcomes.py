@@ -20,6 +20,7 @@ import msgspec
 from cqueue.client import values
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Job
+from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.values import encode
 
 ERROR_CHARS_MAX: Final = 65_536
@@ -48,8 +49,9 @@ class Retry(Exception):
     is_logged = False
     """For frameworks: True in a subclass says that the failure was logged already."""
 
-    def __init__(self, error: str = "", *, in_seconds: float | None = None) -> None:
+    def __init__(self, error: str = "", *, in_seconds: Seconds | None = None) -> None:
         super().__init__(error)
+        in_seconds = None if in_seconds is None else seconds_of(in_seconds)
         if in_seconds is not None and not 0 <= in_seconds <= RETRY_S_MAX:
             raise ValueError(f"in_seconds: expected 0 to {RETRY_S_MAX}")
         # Accepts fractions, decimals and NumPy numbers, too.

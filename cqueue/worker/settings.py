@@ -7,6 +7,10 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypedDict
 
+from cqueue.client.request import Seconds, WholeSeconds, seconds_of
+
+QUEUES_MAX: Final = 64
+"""The maximum number of queues that one worker takes jobs from. Source: docs/api/jobs.md#post-jobsdequeue."""
 RANGES: Final[Mapping[str, tuple[int, float]]] = {
     "concurrency": (1, 1_000),
     "processes": (1, 256),
@@ -27,17 +31,18 @@ _VARIABLES: Final = {
 
 
 class WorkerSettings(TypedDict, total=False):
-    """Which jobs a worker takes, and how it runs them."""
+    """Which jobs a worker takes, and how it runs them. None means the default."""
 
-    queues: str | Sequence[str] | Mapping[str, int]
+    queues: str | Sequence[str] | Mapping[str, int] | None
     tags: Mapping[str, str] | None
-    concurrency: int
-    processes: int
+    concurrency: int | None
+    processes: int | None
     prefetch: int | None
-    lease_seconds: int
-    timeout_s: float | None
-    grace_s: float
-    cleanup_s: float
+    lease_seconds: WholeSeconds | None
+    timeout_s: Seconds | None
+    interrupt: bool | None
+    grace_s: Seconds | None
+    cleanup_s: Seconds | None
     max_jobs: int | None
     max_memory_mib: int | None
     consumer: str | None
@@ -72,7 +77,9 @@ def absolute(path: str | os.PathLike[str] | None) -> str | None:
     return None if path is None else os.path.abspath(path)  # noqa: PTH100 - a token file may be a link that changes
 
 
-def check_timeout(timeout_s: float | None) -> None:
-    """Raise `ValueError` unless the time limit is above 0 seconds, or is None for no limit."""
+def time_limit_of(timeout: Seconds | None) -> float | None:
+    """A time limit in seconds, or None for no limit. Raises `ValueError` unless it is above 0."""
+    timeout_s = None if timeout is None else seconds_of(timeout)
     if timeout_s is not None and not timeout_s > 0:
         raise ValueError("timeout_s: expected more than 0")
+    return timeout_s

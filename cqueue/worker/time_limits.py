@@ -32,7 +32,7 @@ class TimeLimits:
         `cleanup_s` later    a handler that is still running hangs; the attempt of an `async def` fails now
 
     The next job of an order key must not run beside the handler. So an attempt with such a key fails only when its
-    handler has ended, or hangs.
+    handler has ended, or hangs. The same holds with the option `interrupt`, so that no retry begins during a cleanup.
 
     Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
     holds for an event loop that a coroutine blocks. While it is blocked, the limits of other coroutines are paused.
@@ -55,7 +55,7 @@ class TimeLimits:
         """For each running attempt that has a limit: its next deadline, and the method to call then."""
         self._checked_s = 0.0
         self._failing: set[Attempt] = set()
-        """Attempts with an order key that have exceeded their limit, and fail when their handler ends."""
+        """Attempts that have exceeded their limit, and fail when their handler ends."""
 
     def end(self, attempt: Attempt) -> None:
         """Record that a handler has ended."""
@@ -90,7 +90,7 @@ class TimeLimits:
         self._executors.interrupt(attempt, "timed_out")
         if is_coroutine:
             return
-        if attempt.job.order_key:
+        if attempt.fails_after_cleanup:
             self._failing.add(attempt)
             self._executors.write_off(attempt)
         else:

@@ -9,9 +9,8 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
-from functools import partial
 from inspect import signature
 from queue import SimpleQueue
 from types import FunctionType
@@ -19,16 +18,19 @@ from typing import Any, Final, TypeVar, Unpack, overload
 
 from cqueue import logs, system
 from cqueue.client.options import DequeueOptions
+from cqueue.client.request import Seconds, WholeSeconds, seconds_of
 from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.programs import mark_programs
 from cqueue.system.signals import STOP_SIGNALS
+from cqueue.worker import databases
 from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
 from cqueue.worker.engine import Engine
-from cqueue.worker.executors import around_of
 from cqueue.worker.intake import slots_of
+from cqueue.worker.interrupts import interruptible
 from cqueue.worker.keeper_process import KeeperProcess, answer_s_of
 from cqueue.worker.lifespans import opened_if_plain
+from cqueue.worker.middleware import around_of
 from cqueue.worker.process_pool import DONE, RETIRES, Processes
 from cqueue.worker.processes import (
     EXIT_S,
@@ -40,7 +42,7 @@ from cqueue.worker.processes import (
     require_real_threads,
     start,
 )
-from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, check_timeout
+from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, time_limit_of
 from cqueue.worker.watched_client import WatchedClient
 
 log = logs.of(__name__)
@@ -50,6 +52,16 @@ LEASE_S_DEFAULT: Final = 30
 GRACE_S_DEFAULT: Final = 20.0
 """With `CLEANUP_S_DEFAULT` a worker ends within 25 s of SIGTERM; Kubernetes kills it after 30 s."""
 CLEANUP_S_DEFAULT: Final = 2.0
+_DEFAULTS: Final[Mapping[str, Any]] = {
+    "queues": "default",
+    "concurrency": CONCURRENCY_DEFAULT,
+    "processes": 1,
+    "lease_seconds": LEASE_S_DEFAULT,
+    "interrupt": False,
+    "grace_s": GRACE_S_DEFAULT,
+    "cleanup_s": CLEANUP_S_DEFAULT,
+}
+"""What None means for a setting. For the other settings, None is a value of its own."""
 TYPES_MAX: Final = 10_000
 """The maximum number of job types that have their own handlers. Source: docs/api/jobs.md#post-jobsdequeue."""
 SIGNALS_MAX: Final = 4_096
@@ -74,6 +86,7 @@ class Worker:
         prefetch: jobs to lease ahead of the running jobs, 0 to 10,000. By default, as many as finish in 0.25 s.
         lease_seconds: how long a job stays leased if its worker is killed, 1 to 86,400.
         timeout_s: default time limit of a handler, in seconds. With None, handlers have no time limit.
+        interrupt: whether a time limit raises `Cancelled` inside a plain function, which otherwise runs on.
         grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
         cleanup_s: how long handlers may take to end after they were asked to stop, 0 to 86,400 seconds.
         max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
@@ -90,13 +103,14 @@ class Worker:
         queues: str | Sequence[str] | Mapping[str, int] | None = None,
         queue: str | None = None,
         tags: Mapping[str, str] | None = None,
-        concurrency: int = CONCURRENCY_DEFAULT,
-        processes: int = 1,
+        concurrency: int | None = CONCURRENCY_DEFAULT,
+        processes: int | None = 1,
         prefetch: int | None = None,
-        lease_seconds: int = LEASE_S_DEFAULT,
-        timeout_s: float | None = None,
-        grace_s: float = GRACE_S_DEFAULT,
-        cleanup_s: float = CLEANUP_S_DEFAULT,
+        lease_seconds: WholeSeconds | None = LEASE_S_DEFAULT,
+        timeout_s: Seconds | None = None,
+        interrupt: bool | None = False,
+        grace_s: Seconds | None = GRACE_S_DEFAULT,
+        cleanup_s: Seconds | None = CLEANUP_S_DEFAULT,
         max_jobs: int | None = None,
         max_memory_mib: int | None = None,
         token: str | None = None,
@@ -115,7 +129,8 @@ class Worker:
         self._stop_engine: Callable[[], object] = int
         self._has_left_handlers: Callable[[], bool] = bool
         self.connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
-        self.settings: WorkerSettings = {}
+        self.settings: dict[str, Any] = {}
+        """The `WorkerSettings` in force, with all times in seconds."""
         self.configure(
             queues=queues or queue or "default",
             tags=tags,
@@ -124,6 +139,7 @@ class Worker:
             prefetch=prefetch,
             lease_seconds=lease_seconds,
             timeout_s=timeout_s,
+            interrupt=interrupt,
             grace_s=grace_s,
             cleanup_s=cleanup_s,
             max_jobs=max_jobs,
@@ -139,12 +155,15 @@ class Worker:
         """
         if unknown := changes.keys() - WorkerSettings.__optional_keys__:
             raise TypeError(f"{min(unknown)}: a worker has no such setting")
-        settings = self.settings | changes
+        given: Mapping[str, Any] = changes
+        settings = self.settings | {
+            name: _DEFAULTS.get(name) if value is None else seconds_of(value) for name, value in given.items()
+        }
         for name, (least, most) in RANGES.items():
-            value: Any = settings.get(name)
+            value = settings.get(name)
             if value is not None and not least <= value <= most:
                 raise ValueError(f"{name}: expected {least} " + ("or more" if most == math.inf else f"to {most:,}"))
-        check_timeout(settings["timeout_s"])
+        time_limit_of(settings["timeout_s"])
         queues = [settings["queues"]] if isinstance(settings["queues"], str) else settings["queues"]
         settings["queues"] = dict(queues) if isinstance(queues, Mapping) else list(queues)
         self.connection, self.settings = connection or self.connection, settings
@@ -153,13 +172,14 @@ class Worker:
     @overload
     def job(self, handler: H, /) -> H: ...
     @overload
-    def job(self, *types: str, timeout_s: float | None = None) -> Callable[[H], H]: ...
-    def job(self, *types: Any, timeout_s: float | None = None) -> Any:
+    def job(self, *types: str, timeout_s: Seconds | None = None, interrupt: bool | None = None) -> Callable[[H], H]: ...
+    def job(self, *types: Any, timeout_s: Seconds | None = None, interrupt: bool | None = None) -> Any:
         """Register the decorated function as the handler of these job types. It is called with a job and a context.
 
         Without types, the function handles all types that have no handler of their own.
 
         timeout_s: the handler's time limit in seconds. With None, the worker's `timeout_s` applies.
+        interrupt: whether the limit raises `Cancelled` in a plain function. With None, the worker's setting applies.
 
         Raises:
             TypeError: the function cannot be called with a job and a context.
@@ -167,12 +187,12 @@ class Worker:
         """
         if len(types) == 1 and callable(types[0]):
             return self.job()(types[0])
-        check_timeout(timeout_s)
+        limit_s = time_limit_of(timeout_s)
 
         def add(handler: H) -> H:
             _check_handler(handler)
             for name in types or (None,):
-                self.register(name, Entry(handler, is_async(handler), timeout_s))
+                self.register(name, Entry(handler, is_async(handler), limit_s, interrupt=interrupt))
             return handler
 
         return add
@@ -189,7 +209,8 @@ class Worker:
         """Register the decorated function as a middleware, which runs around every call of a handler.
 
         It gets the job and the context, and either has one `yield`, where the handler runs, or returns a context
-        manager. The middleware added first is the outermost.
+        manager. It may be `async def`. After the `yield`, `context.result` is what the handler has returned. The
+        middleware added first is the outermost.
         """
         self._middleware.append(around_of(middleware))
         return middleware
@@ -227,6 +248,7 @@ class Worker:
         """
         self.check()
         raise_low_limit_of_open_files()
+        logs.enable()
         plan, processes = self._plan(until_empty=until_empty), self.settings["processes"]
         if not until_empty:  # such a worker may log nothing else for a long time
             log.announce(
@@ -245,7 +267,13 @@ class Worker:
 
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 
-        code = Processes(processes, partial(self._run_process, plan), plan.grace_s + plan.cleanup_s).run()
+        drop_inherited_connections = databases.prepare_for_forks()
+
+        def run_child(retire: Callable[..., None]) -> None:
+            drop_inherited_connections()
+            self._run_process(plan, retire)
+
+        code = Processes(processes, run_child, plan.grace_s + plan.cleanup_s).run()
         if code:
             sys.exit(code)
 
@@ -301,7 +329,7 @@ class Worker:
             settings["max_jobs"],
             settings["max_memory_mib"],
             until_empty,
-            entries={name: _with_time_limit(entry, settings["timeout_s"]) for name, entry in self._entries.items()},
+            entries={name: _with_time_limit(entry, settings) for name, entry in self._entries.items()},
             middleware=self._middleware,
             has_token_file=self.connection.token_file is not None,
         )
@@ -332,7 +360,16 @@ class Worker:
             if has_to_end or retire is not None:  # otherwise the program goes on after `run`, in its own time
                 leave(0)
 
-        with closing(keeper), opened_if_plain(self._lifespan, plan.cleanup_s, give_up_closing) as lifespan:
+        with ExitStack() as stack:
+            stack.enter_context(closing(keeper))
+            lifespan = stack.enter_context(opened_if_plain(self._lifespan, plan.cleanup_s, give_up_closing))
+            logs.enable()  # the lifespan may have set up logging, or Django
+            # The jobs of a test have to see the rows of its transaction, so they take turns on the test's connections.
+            shared = databases.open_transactions() if plan.until_empty else []
+            for connection in shared:
+                connection.inc_thread_sharing()
+                stack.callback(connection.dec_thread_sharing)
+            plan = databases.with_django(replace(plan, concurrency=1) if shared else plan, shared)
             plan = replace(plan, replace=retire, lifespan=lifespan)
             has_to_end, is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
         if is_worn_out and retire is not None:
@@ -433,7 +470,11 @@ def _check_handler(handler: Handler) -> None:
         raise TypeError(f"{name}: expected a function of (job, context): {error}") from None
 
 
-def _with_time_limit(entry: Entry, default_s: float | None) -> Entry:
+def _with_time_limit(entry: Entry, settings: Mapping[str, Any]) -> Entry:
     """Copy a handler's entry with its own or the default time limit, plus the time its jobs may wait for a batch."""
-    limit_s = entry.timeout_s or default_s
-    return replace(entry, timeout_s=limit_s and limit_s + (entry.batching.wait_s if entry.batching else 0))
+    limit_s = entry.timeout_s or settings["timeout_s"]
+    if limit_s is None:
+        return entry
+    interrupt = settings["interrupt"] if entry.interrupt is None else entry.interrupt
+    entry = replace(entry, timeout_s=limit_s + (entry.batching.wait_s if entry.batching else 0), interrupt=interrupt)
+    return interruptible(entry) if interrupt else entry

@@ -240,7 +240,7 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
         (either, {}, "cannot be told apart"),
         (two, {"batch": 2}, "takes one parameter"),
         (single, {"batch": 2}, "has to be a list"),
-        (single, {"cron": "* * * * *"}, "all need defaults"),
+        (single, {"cron": "* * * * *"}, "needs a default for value, or a value in arguments="),
     ):
         app = App()
         app.task(**options)(function)

@@ -1,0 +1,203 @@
+"""Takes care of the database connections of Django and SQLAlchemy, which programs do not open and close themselves.
+
+    around each job    Django's connections are renewed, as Django does around each web request
+    after a fork       the new process drops the connections of both libraries that it has inherited
+
+Neither library is imported unless the program has imported it.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from dataclasses import replace
+from functools import partial
+from importlib import import_module
+from inspect import isasyncgenfunction, unwrap
+from types import CoroutineType
+from typing import Any, Final
+
+from cqueue.client.models import Job
+from cqueue.worker.context import Around, Context, Entry, Plan
+
+_inherited: Final[list[object]] = []
+"""The connections of the parent process. They are kept, because closing or freeing one would end it there, too."""
+
+
+def django_connections() -> list[Any]:
+    """The objects that Django has made for the database connections of this thread."""
+    database = sys.modules.get("django.db")
+    return database.connections.all(initialized_only=True) if database and _is_django_set_up() else []
+
+
+def open_transactions() -> list[Any]:
+    """Those of this thread's Django connections that are inside `transaction.atomic`, as in a `TestCase`."""
+    return [connection for connection in django_connections() if connection.in_atomic_block]
+
+
+def _is_django_set_up() -> bool:
+    return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
+
+
+# -- around each job -------------------------------------------------------------------------------
+
+
+def with_django(plan: Plan, shared: Sequence[Any]) -> Plan:
+    """Return a plan whose handlers and middleware get working connections; without Django, return the same plan.
+
+    shared: connections that the handlers use instead of their own, so that they see a test's open transaction.
+    """
+    if not _is_django_set_up():
+        return plan
+
+    def around_job(_job: Job, context: Context) -> _Connections:
+        return _Connections(shared, context)
+
+    @asynccontextmanager
+    async def around_async_middleware(_job: Job, _context: Context) -> AsyncIterator[None]:
+        async with _Connections(shared):
+            yield
+
+    async def awaited(coroutine: Coroutine[Any, Any, Any]) -> Any:
+        async with _Connections(shared):
+            return await coroutine
+
+    def call(function: Callable[[Any, Any], Any], work: Any, context: Context, *, is_new_thread: bool) -> Any:
+        with _Connections(shared, is_last_use=True) if is_new_thread else nullcontext():
+            returned = function(work, context)
+        return awaited(returned) if type(returned) is CoroutineType else returned
+
+    def changed(entry: Entry) -> Entry:
+        """Cover the code that runs in another thread than the middleware: a batch, or a returned coroutine."""
+        if (batching := entry.batching) is not None:
+            function = partial(call, batching.function, is_new_thread=not batching.is_async)
+            return replace(entry, batching=batching._replace(function=function))
+        return entry if entry.is_async else replace(entry, handler=partial(call, entry.handler, is_new_thread=False))
+
+    outermost: list[Around] = [around_job]
+    if any(isasyncgenfunction(unwrap(around)) for around in plan.middleware):
+        outermost.append(around_async_middleware)
+    entries = {name: changed(entry) for name, entry in plan.entries.items()}
+    return replace(plan, entries=entries, middleware=[*outermost, *plan.middleware])
+
+
+class _Connections:
+    """A context manager around the use of Django's connections by one job, in a thread or in a coroutine.
+
+    context: the context of the job, which is kept from waiting inside a transaction.
+    is_last_use: whether the thread ends afterwards, so that its connections have to be closed.
+    """
+
+    def __init__(self, shared: Sequence[Any], context: Context | None = None, *, is_last_use: bool = False) -> None:
+        self._shared, self._context, self._is_last_use = shared, context, is_last_use
+
+    def __enter__(self) -> None:
+        for connection in self._shared:
+            import_module("django.db").connections[connection.alias] = connection
+        self._renew()
+        if self._context is not None:
+            self._context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
+
+    def __exit__(self, *_error: object) -> None:
+        self._renew(closes=self._is_last_use)
+
+    async def __aenter__(self) -> None:
+        # As for a request under ASGI, the coroutine's queries get a thread of their own, which starts with the first.
+        sync, self._stack = import_module("asgiref.sync"), AsyncExitStack()
+        await self._stack.enter_async_context(sync.ThreadSensitiveContext())
+        if self._shared:
+            await sync.sync_to_async(_Connections(self._shared).__enter__)()
+
+    async def __aexit__(self, *_error: object) -> None:
+        sync = import_module("asgiref.sync")
+        async with self._stack:
+            if sync.SyncToAsync.thread_sensitive_context.get() in sync.SyncToAsync.context_to_thread_executor:
+                await sync.sync_to_async(self._renew)(closes=True)
+
+    def _renew(self, *, closes: bool = False) -> None:
+        for connection in django_connections():
+            if connection in self._shared:
+                continue
+            connection.queries_log.clear()
+            if closes:
+                connection.close()
+            else:
+                connection.close_if_unusable_or_obsolete()
+                # The database may have dropped a kept connection, so Django is to test it before the next query.
+                connection.health_check_enabled = True
+
+
+def _atomic_blocks() -> int:
+    return sum(len(connection.atomic_blocks) for connection in django_connections())
+
+
+def _why_no_wait(blocks_before: int) -> str | None:
+    """Return an error text if the job has an open transaction, so that it must not sleep or wait; otherwise None.
+
+    blocks_before: how many atomic blocks were open before the job began, as in a `TestCase`.
+    """
+    if _atomic_blocks() <= blocks_before:
+        return None
+    return (
+        "a wait leaves the task by an exception, so transaction.atomic would roll back what stored steps have written. "
+        "Open the transaction within each step, and redrive the job from the first step of this transaction"
+    )
+
+
+# -- after a fork ----------------------------------------------------------------------------------
+
+
+def prepare_for_forks() -> Callable[[], None]:
+    """Return the function with which a fork of this process drops the connections that it has inherited."""
+    if "django.core.cache" in sys.modules and _is_django_set_up():
+        sys.modules["django.core.cache"].caches.close_all()
+    found: list[Any] = []
+    if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
+        # SQLAlchemy keeps no list of its engines. A search in a fork would make the fork copy all shared memory.
+        session = getattr(sys.modules.get("sqlalchemy.orm"), "Session", ())
+        kinds = (sqlalchemy.engine.Engine, sqlalchemy.engine.Connection, session)
+        found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
+
+    def drop_inherited() -> None:
+        _drop_those_of_django()
+        if found:
+            _drop_those_of_sqlalchemy(found)
+
+    return drop_inherited
+
+
+def _drop_those_of_django() -> None:
+    for connection in django_connections():
+        if connection.vendor != "sqlite" or not connection.is_in_memory_db():
+            _inherited.append(connection.connection)
+            connection.connection, connection.in_atomic_block = None, False
+    if (postgresql := sys.modules.get("django.db.backends.postgresql.base")) is not None:
+        pools = getattr(postgresql.DatabaseWrapper, "_connection_pools", {})
+        _inherited.extend(pools.values())
+        pools.clear()
+
+
+def _drop_those_of_sqlalchemy(found: Sequence[Any]) -> None:
+    """Make these engines, and the sessions and connections that use them, connect anew when they are next used."""
+    classes = sys.modules["sqlalchemy"].engine
+    engines = [each for each in found if isinstance(each, classes.Engine) and not _is_in_memory(each.url)]
+    for engine in engines:
+        _inherited.append(engine.pool)
+        # SQLAlchemy has no public way to give up a connection that is in use without closing it.
+        engine.pool._close_connection = lambda connection, **_: _inherited.append(connection)
+        engine.dispose(close=False)
+    in_use = [each for each in found if isinstance(each, classes.Connection) and not each.closed]
+    in_use = [each for each in in_use if each.engine in engines]
+    for connection in in_use:
+        connection.invalidate()
+    for session in (each for each in found if not isinstance(each, classes.Engine | classes.Connection)):
+        if in_use and session.in_transaction():
+            session.rollback()  # sends nothing over an invalid connection
+    for connection in in_use:
+        connection.rollback()
+
+
+def _is_in_memory(url: Any) -> bool:
+    return url.get_backend_name() == "sqlite" and url.database in {None, "", ":memory:"}
