@@ -16,7 +16,7 @@ from cqueue.client import queues as calls
 if TYPE_CHECKING:
     from cqueue.client.models import Quota
 
-COLUMNS: Final = ("quota", "at most", "used", "deletable")
+COLUMNS: Final = ("quota", "at most", "used", "deletable", "reserved")
 _UNITS: Final = {**output.BYTE_UNITS, "": 1, "kB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12}
 
 
@@ -53,7 +53,7 @@ def set_quota(nodes: NodeOptions, pattern: str, max_bytes: int, *, as_json: bool
 @output.header_option
 @read_options
 def list_quotas(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """List the quotas. The deletable part of what is used is in finished jobs."""
+    """List the quotas. Of what is used, one part is in finished jobs, and one is reserved for unfinished jobs."""
     found = ask(nodes, calls.list_quotas(**freshness), as_json=as_json)
     if found is not None:
         output.table(COLUMNS, map(_row_of, found.quotas), wide="quota")
@@ -69,4 +69,4 @@ def delete_quota(nodes: NodeOptions, pattern: str) -> None:
 
 
 def _row_of(found: Quota) -> tuple[object, ...]:
-    return found.pattern, *map(output.size, (found.max_bytes, found.bytes, found.deletable_bytes))
+    return found.pattern, *map(output.size, (found.max_bytes, found.bytes, found.deletable_bytes, found.reserved_bytes))

@@ -283,8 +283,9 @@ class LimitPage(Struct, frozen=True):
 class Quota(Struct, frozen=True):
     """A limit for the memory of all queues that match `pattern`.
 
-    bytes: what these queues and their schedules take.
+    bytes: how much of the quota these queues and their schedules use.
     deletable_bytes: how much of that is in finished jobs, which are deleted when room is needed.
+    reserved_bytes: how much of it is kept free for the histories and first steps of unfinished jobs.
     warnings: after a change, what the admin should know about its effect.
     """
 
@@ -292,6 +293,7 @@ class Quota(Struct, frozen=True):
     max_bytes: int
     bytes: int
     deletable_bytes: int
+    reserved_bytes: int
     warnings: tuple[str, ...] = ()
 
 

@@ -37,17 +37,18 @@ class Usage:
 class Quota:
     """A limit for the memory of all queues that match a pattern.
 
-    bytes: what these queues and their schedules take. finished_bytes: as in `Usage`.
+    bytes: what these queues and their schedules take, and what is reserved for their jobs.
+    finished_bytes: as in `Usage`. reserved: as in `Account`.
     queues: the names of the matching accounts.
     is_exceeded: whether it held more than `max_bytes` when the current log entry began.
     """
 
-    __slots__ = ("bytes", "finished_bytes", "is_exceeded", "margin_bytes", "max_bytes", "pattern", "queues")
+    __slots__ = ("bytes", "finished_bytes", "is_exceeded", "margin_bytes", "max_bytes", "pattern", "queues", "reserved")
 
     def __init__(self, pattern: str, max_bytes: int) -> None:
         self.pattern, self.max_bytes = pattern, max_bytes
         self.margin_bytes = self.limit(limits.QUOTA_MARGIN_PERCENT)
-        self.bytes = 0
+        self.bytes = self.reserved = 0
         self.finished_bytes = [0] * LINES
         self.queues: set[str] = set()
         self.is_exceeded = False
@@ -61,16 +62,17 @@ class Account:
     """The memory of one queue: its jobs, their indexes and keys, and its labels.
 
     finished_bytes: as in `Usage`. kept_children: the number of its jobs that are kept for their parent.
+    reserved: the room that its unfinished jobs have not used yet; see `job_history.reserved`. Only quotas count it.
     """
 
-    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "kept_children", "quotas")
+    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "kept_children", "quotas", "reserved")
 
     def __init__(self, usage: Usage | None = None, overfull: set[str] | None = None) -> None:
         self._usage = usage or Usage()
         self._overfull = set() if overfull is None else overfull
         self.bytes = 0
         self.finished_bytes = [0] * LINES
-        self.kept_children = 0
+        self.kept_children = self.reserved = 0
         self.quotas: tuple[Quota, ...] = ()
 
     def grow(self, beyond: int = 0, *, size: int = 0, later: int = 0, histories: int = 0) -> None:
@@ -84,6 +86,15 @@ class Account:
             grown += later + histories * CHANGE_BYTES
         self.bytes += grown
         for quota in self.quotas:
+            quota.bytes += grown
+            if quota.bytes > quota.max_bytes:
+                self._overfull.add(quota.pattern)
+
+    def reserve(self, grown: int) -> None:
+        """Book a change of the room that is reserved for unfinished jobs."""
+        self.reserved += grown
+        for quota in self.quotas:
+            quota.reserved += grown
             quota.bytes += grown
             if quota.bytes > quota.max_bytes:
                 self._overfull.add(quota.pattern)
@@ -150,7 +161,8 @@ class Accounts:
             if reaches((pattern,), queue):
                 account.quotas = tuple(sorted([*account.quotas, quota], key=lambda each: each.pattern))
                 quota.queues.add(queue)
-                quota.bytes += account.bytes
+                quota.bytes += account.bytes + account.reserved
+                quota.reserved += account.reserved
                 for line, taken in enumerate(account.finished_bytes):
                     quota.finished_bytes[line] += taken
         self.overfull.add(pattern)

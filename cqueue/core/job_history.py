@@ -10,6 +10,7 @@ below were measured with CPython 3.11 on x86-64; docs/performance.md describes t
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -84,6 +85,29 @@ SHARED_LIMIT_BYTES: Final = 800
 """The bytes counted for each distinct pair of shared limit and weight among the ready and leased jobs of a queue."""
 TAG_ROW_BYTES: Final = 290
 """The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
+RESERVED_FOR_NEW_BYTES: Final = 2 * limits.RESERVED_BYTES
+"""What `reserved` returns for a job without a history and steps."""
+
+
+def reserved(job: Job) -> int:
+    """The room that quotas keep free for the history and the first steps of a job, until the job has finished.
+
+    Without this room, the retries of a quota that is full of tiny jobs would take several times the quota.
+    """
+    if job.finished_index:
+        return 0
+    changes = len(job.details.changes) if job.details is not None else 0
+    return max(limits.RESERVED_BYTES - (changes + bool(changes)) * CHANGE_BYTES, 0) + reserved_for_steps(job)
+
+
+def reserved_for_steps(job: Job) -> int:
+    """The part of `reserved` that is left for the steps and waits of an unfinished job."""
+    left, details = limits.RESERVED_BYTES, job.details
+    if details is None or not (details.steps or details.waits):
+        return left
+    for name, step in islice((details.steps or {}).items(), left // STEP_BYTES + 1):
+        left -= STEP_BYTES + len(name) + len(step.value)
+    return max(left - sum([STEP_BYTES + len(name) for wait in details.waits for name in wait.names]), 0)
 
 
 def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
@@ -104,6 +128,8 @@ def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
             beyond += sum([STEP_BYTES + wide_bytes(name) for name in details.steps])
         for wait in details.waits:
             beyond += sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
+        if (details.changes or details.steps or details.waits) and not job.finished_index:
+            account.reserve(sign * (reserved(job) - RESERVED_FOR_NEW_BYTES))
     account.grow(sign * beyond, size=sign * size, later=sign * later, histories=sign * histories)
 
 
@@ -243,7 +269,7 @@ def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
 
     rules: see `State.rules`.
     """
-    details = job.with_details()
+    details, reserved_before = job.with_details(), reserved(job)
     account.grow(CHANGE_BYTES, size=len(change.error or ""), histories=not details.changes)
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     details.changes += (change,)
@@ -253,6 +279,7 @@ def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
         account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
         details.changes = details.changes[:at] + details.changes[at + 1 :]
         details.changes_forgotten += 1
+    account.reserve(reserved(job) - reserved_before)
 
 
 def _least_important(changes: tuple[Change, ...]) -> int:
@@ -345,6 +372,7 @@ def add_log(job: Job, texts: tuple[str, ...], now_ms: int, account: Account) -> 
 
 def add_step(job: Job, name: str, step: Step, account: Account) -> None:
     """Store a result of a step that a job does not have yet."""
-    details = job.with_details()
+    details, reserved_before = job.with_details(), reserved(job)
     details.steps = {**(details.steps or {}), name: step}
+    account.reserve(reserved(job) - reserved_before)
     account.grow(STEP_BYTES + wide_bytes(name), size=len(name) + len(step.value))

@@ -223,12 +223,13 @@ class Limits(Struct, array_like=True, frozen=True, tag=21):
 
 
 class QuotaState(Struct, array_like=True, frozen=True):
-    """A quota, what its queues take, and how much of that is in finished jobs that can be deleted for room."""
+    """A quota and its use; see `cqueue.client.models.Quota`."""
 
     pattern: str
     max_bytes: int
     bytes: int
     deletable_bytes: int
+    reserved_bytes: int
 
 
 class Quotas(Struct, array_like=True, frozen=True, tag=29):

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
 from cqueue.core.feature_level import V0_3, V0_7
-from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed
+from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES, needed_by, options_needed
 from cqueue.core.jobs import Job
 from cqueue.core.operations import NewJob
 from cqueue.core.results import Refusal
@@ -40,7 +40,6 @@ NEW_WORK: Final = Share(100, _ALL)
 FULL: Final = Share(100)
 PARENTS: Final = Share(limits.QUOTA_PARENTS_PERCENT)
 MARGIN: Final = Share(limits.QUOTA_MARGIN_PERCENT)
-UNLIMITED: Final = Share(1 << 62)
 
 Needs = Mapping[str, int]
 """{queue: bytes that a request adds to it}."""
@@ -72,7 +71,8 @@ def check_memory(
     added_bytes = needed(state, news) + len(news) * extra_bytes
     if has_options and state.rules >= V0_3:
         added_bytes += options_needed(news)
-    is_near = state.accounts.quotas and not has_space(state, {new.queue for new in news}, added_bytes)
+    counted_bytes = added_bytes + len(news) * RESERVED_FOR_NEW_BYTES
+    is_near = state.accounts.quotas and not has_space(state, {new.queue for new in news}, counted_bytes)
     if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), share)):
         return refusal
     if state.taken_bytes + added_bytes <= state.max_bytes:
@@ -92,9 +92,9 @@ def needed(state: State, news: list[NewJob]) -> int:
 
 
 def needs_of(news: list[NewJob], extra_bytes: int = 0) -> dict[str, int]:
-    """The memory that new jobs need in each queue, with `extra_bytes` more for each job."""
+    """The room that new jobs need in the quotas of each queue, with `extra_bytes` more for each job."""
     by_queue = grouped([new.queue for new in news], news)
-    return {queue: needed_by(alike) + len(alike) * extra_bytes for queue, alike in by_queue}
+    return {queue: needed_by(alike) + len(alike) * (RESERVED_FOR_NEW_BYTES + extra_bytes) for queue, alike in by_queue}
 
 
 def has_space(state: State, queues: Iterable[str], added_bytes: int) -> bool:
@@ -131,19 +131,15 @@ def _kept_bytes(quota: Quota, share: Share) -> int:
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
     """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
 
-    So an old parent gets extra room. If even that is full, one old parent at a time may start children that take no
-    more than the extra room.
+    So an old parent gets extra room. If even that is full, one old parent at a time may use the margin.
     """
     if not state.accounts.quotas or state.now_ms < parent.created_ms + limits.PARENT_WAIT_MS:
         return FULL
     needs = needs_of(children, CHILD_BYTES)
     if check_quotas(state, needs, PARENTS) is None:
         return PARENTS
-    for quota in {quota for queue in needs for quota in state.accounts.quotas_of(queue)}:
-        has_children = any(state.accounts.by_queue[queue].kept_children for queue in quota.queues)
-        if has_children or sum(needs.values()) > quota.limit(PARENTS.percent - 100):
-            return PARENTS
-    return UNLIMITED
+    queues = {name for queue in needs for quota in state.accounts.quotas_of(queue) for name in quota.queues}
+    return PARENTS if any(state.accounts.by_queue[name].kept_children for name in queues) else MARGIN
 
 
 def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:

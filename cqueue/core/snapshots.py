@@ -21,7 +21,7 @@ from cqueue.core.children import Sweep
 from cqueue.core.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, size
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
 from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, WAITING, Details, GroupKeys, Job
 from cqueue.core.outages import Grace
 from cqueue.core.queue_limits import plan_key_refill, plan_refill
@@ -273,7 +273,9 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     queue.account.grow(BEYOND_SIZE_BYTES, size=size(job))
     if job.details is not None or job.group_keys is not None:
         state.book(job)
-    state.live += job.status not in FINISHED
+    if job.status not in FINISHED:
+        state.live += 1
+        queue.account.reserve(RESERVED_FOR_NEW_BYTES)
     if job.group_keys is not None:
         _load_group_keys(state, queue, job, job.group_keys)
     elif job.status == QUEUED:

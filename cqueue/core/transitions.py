@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.children import Sweep, groups_of
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, add_lease, carried, memory_of
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, add_lease, carried, memory_of, reserved
 from cqueue.core.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -52,7 +52,9 @@ def add_jobs(state: State, ids: list[int], jobs: list[Job]) -> None:
     state.jobs.append(ids, jobs)
     for name, of_queue in grouped([job.queue for job in jobs], jobs):
         size = sum([len(job.payload) for job in of_queue]) + len(of_queue) * limits.JOB_BYTES
-        state.queues[name].account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size)
+        account = state.queues[name].account
+        account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size)
+        account.reserve(len(of_queue) * RESERVED_FOR_NEW_BYTES)
     # Consecutive jobs usually share type, queue and priority: add each such run at once.
     start, run = 0, jobs[0]
     for at, job in enumerate(jobs):
@@ -274,6 +276,7 @@ def reopen(state: State, job: Job) -> None:
     if retention.is_listed(state, job):
         retention.exempt(state, job)
     job.finished_ms = job.finished_index = 0
+    state.account_of(job).reserve(reserved(job))
     if not job.is_dead_letter:
         state.dead_debounced.discard(job)
     if job.cancel_requested:
@@ -303,6 +306,7 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
             state.dead_debounced.add(job)
         if event == "expire" and state.rules >= V0_6:
             queue.expired_ms = state.now_ms
+    queue.account.reserve(-reserved(job))
     job.finished_ms, job.finished_index = state.now_ms, state.index
     if event == "conclude" and state.statistics is not None:
         state.statistics.concluded_one(job, was_leased=was_leased)
@@ -356,6 +360,7 @@ def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
     """Book the results of concluded jobs without details, and the memory of these jobs as deletable."""
     if result_bytes := sum([len(job.result) for job in jobs if job.result is not None]):
         queue.account.grow(size=result_bytes)
+    queue.account.reserve(-len(jobs) * RESERVED_FOR_NEW_BYTES)
     queue.account.grow_finished(0, memory_of(jobs))
 
 
@@ -399,6 +404,7 @@ def purge(state: State, job: Job) -> None:
     state.uniques.release(job, in_window=state.rules >= V0_3)
     if job.status not in FINISHED:
         queue = state.queues[job.queue]
+        queue.account.reserve(-RESERVED_FOR_NEW_BYTES)
         state.due.discard(job.due_ms, job.id)
         if job.status == QUEUED:
             take_out(state, queue, job)

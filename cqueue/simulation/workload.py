@@ -334,7 +334,7 @@ class OperationGenerator:
         draw = self._rng.random()
         if self._with_quotas and self._chance(0.03):
             pattern = self._rng.choice(("a", "b", "*a*", "d*", "*"))
-            quota = ops.SetQuota(pattern, self._rng.choice((4_000, 10_000, 20_000, 30_000)))
+            quota = ops.SetQuota(pattern, self._rng.choice((6_000, 20_000, 40_000, 80_000)))
             return quota if self._chance(0.7) else ops.DropQuota(pattern)
         if self._with_children and self._held and self._chance(0.12):
             return self._spawn() if self._chance(0.7) else self._change_parent()

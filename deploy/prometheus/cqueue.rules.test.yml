@@ -114,7 +114,17 @@ tests:
       - {series: 'cqueue_jobs{job="queue", instance="a", queue="mail", state="QUEUED"}', values: "1x5 6x15"}
       - {series: 'cqueue_jobs{job="queue", instance="a", queue="mail", state="SCHEDULED"}', values: "2x20"}
       - {series: 'cqueue_queue_depth_allowed{job="queue", instance="a", queue="mail"}', values: "10x20"}
+      - {series: 'cqueue_quota_used_bytes{job="queue", instance="a", quota="shop-*"}', values: "70x5 85x15"}
+      - {series: 'cqueue_quota_allowed_bytes{job="queue", instance="a", quota="shop-*"}', values: "100x20"}
     alert_rule_test:
+      - {alertname: CqueueQuotaNear, eval_time: 5m}
+      - alertname: CqueueQuotaNear
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, quota: shop-*}
+            exp_annotations:
+              summary: The quota shop-* of queue is used to 85%.
+              runbook: docs/operations.md#cqueuequotanear
       - {alertname: CqueueLimitNear, eval_time: 5m}
       - {alertname: CqueueDepthNear, eval_time: 5m}
       - alertname: CqueueLimitNear

@@ -93,6 +93,14 @@ groups:
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit for {{ $labels.limit }}."
           runbook: docs/operations.md#cqueuelimitnear
 
+      - alert: CqueueQuotaNear
+        expr: max by (job, quota) (cqueue_quota_used_bytes / cqueue_quota_allowed_bytes) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quota {{ $labels.quota }} of {{ $labels.job }} is used to {{ $value | humanizePercentage }}."
+          runbook: docs/operations.md#cqueuequotanear
+
       - alert: CqueueDepthNear
         expr: >-
           max by (job, queue) (

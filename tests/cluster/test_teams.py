@@ -27,8 +27,8 @@ QUOTA_A, QUOTA_B = 2_000_000, 8_000_000
 ROUNDS_MIN: Final = 4
 JOBS_OF_B_MAX: Final = 5_000
 """So many finished jobs fit into the quota of team B, which therefore deletes none of them itself."""
-HISTORY_BYTES: Final = 20_000
-"""What the histories of a round's jobs, which are always stored, may add beyond the margin."""
+ERROR_BYTES: Final = 5_000
+"""What the shortened errors of a round's jobs, which are always stored, may add beyond the margin."""
 LARGE: Final = "x" * 200_000
 
 
@@ -81,6 +81,11 @@ def flood(team: Team, number: int) -> int:
         "PUT", f"/schedules/a-{number % 20}", {"every_seconds": 1, "job": {"queue": "a-heap", "payload": "x" * 20_000}}
     )
     team.ask("PATCH", f"/queues/a-{number % 5}", {"labels": {"note": "x" * 16_000}})
+    while team.ask("PUT", "/jobs/enqueue", [{"queue": "a-heap", "type": "tiny"}] * 20):
+        pass
+    for _ in range(3):
+        for job in team.ask("POST", "/jobs/dequeue", {"queue": "a-heap", "types": ["tiny"], "count": 20})["jobs"]:
+            team.ask("POST", f"/jobs/{job['id']}/release", {"lease_token": job["lease_token"]})
     taken_bytes: int = team.ask("GET", "/quotas")["quotas"][0]["bytes"]
     for report in filter(None, held):
         report("fail", retryable=False)
@@ -126,6 +131,6 @@ def test_a_flood_of_one_team_costs_another_nothing(start_cluster: StartCluster, 
     kept = b.ask("GET", "/queues/b-invoices")["jobs"]
     print(f"A: {dict(a.responses)}, at most {flooding.result()} bytes; B: {dict(b.responses)}, {dict(finished)}")  # noqa: T201
     assert a.responses["queue_full"] > 0
-    assert QUOTA_A < flooding.result() <= QUOTA_A * 5 // 4 + HISTORY_BYTES
+    assert QUOTA_A < flooding.result() <= QUOTA_A * 5 // 4 + ERROR_BYTES
     assert b.responses.keys() <= {200, 201}
     assert {status: kept[status] for status in finished} == finished

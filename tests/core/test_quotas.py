@@ -10,6 +10,7 @@ import pytest
 from cqueue.core import limits
 from cqueue.core import operations as ops
 from cqueue.core.feature_level import V0_7, level_of
+from cqueue.core.job_history import BASE_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.jobs import DependsOn, Options, Unique
 from cqueue.core.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
 from cqueue.core.queries import ListQuotas
@@ -33,6 +34,13 @@ def team() -> Iterator[Compared]:
 def new(size: int, queue: str = "a") -> NewJob:
     """A job with a payload of so many bytes."""
     return NewJob("mail", b"1" * size, queue)
+
+
+def fill(queue: Compared, left: int = 0) -> int:
+    """The id of a new job that leaves only so many bytes of the quota."""
+    size = QUOTA - quotas(queue)[0].bytes - BASE_BYTES - RESERVED_FOR_NEW_BYTES - left
+    [job_id] = queue.enqueue("mail", payload=b"1" * size, queue="a")
+    return job_id
 
 
 def held(queue: Compared, size: int = 1, name: str = "a") -> tuple[int, int]:
@@ -67,12 +75,12 @@ def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: 
     """Successes go first. The refusal names the quota and deletes nothing, and other queues are untouched."""
     ids = dead(team, 2_000), concluded(team, 2_000, "a2"), concluded(team, 2_000, "b")
     [refusal] = team.perform(Enqueue([new(QUOTA)]))
-    assert refusal.detail == "the quota 'a*' of 10000 bytes is smaller than the 10305 bytes of this request"
+    assert refusal.detail == "the quota 'a*' of 10000 bytes is smaller than the 12353 bytes of this request"
     assert team.statuses(*ids) == ["DEAD", "CONCLUDED", "CONCLUDED"]
 
-    team.perform(Enqueue([new(2_500)]), Enqueue([new(2_500)]))
+    team.perform(Enqueue([new(500)]), Enqueue([new(500)]))
     assert team.statuses(*ids) == ["DEAD", "gone", "CONCLUDED"]
-    team.perform(Enqueue([new(2_500)]))
+    team.perform(Enqueue([new(500)]))
     assert team.statuses(*ids) == ["gone", "gone", "CONCLUDED"]
 
 
@@ -102,7 +110,7 @@ REPORTS: Final[dict[str, Callable[[int, int, int], Any]]] = {
         [ops.Held(job, token, waits=(ops.NewWait(tuple(map(str, range(size // 250))), 9_000),))]
     ),
     "next job": lambda job, token, size: ops.Spawn(
-        [ops.Spawning(job, token, [new(size)], conclusion=ops.Conclusion(job, token))]
+        [ops.Spawning(job, token, [new(size - RESERVED_FOR_NEW_BYTES)], conclusion=ops.Conclusion(job, token))]
     ),
 }
 
@@ -111,12 +119,12 @@ REPORTS: Final[dict[str, Callable[[int, int, int], Any]]] = {
 def test_a_report_may_use_the_margin_and_beyond_it_kills_its_job(team: Compared, kind: str) -> None:
     """The job's error names the quota. Later reports delete no DEAD job, and a repeated report needs no room."""
     first, second = held(team), held(team)
-    team.perform(Enqueue([new(9_000)]))
+    fill(team)
 
-    assert team.settle(REPORTS[kind](*first, 3_000)) == "lease_lost"
+    assert team.settle(REPORTS[kind](*first, 5_000)) == "lease_lost"
     assert (team.job(first[0]).status, "'a*'" in (team.details(first[0]).changes[-1].error or "")) == ("DEAD", True)
-    assert team.settle(REPORTS[kind](*second, 1_500)) != "lease_lost"
-    team.settle(REPORTS[kind](*second, 1_500))
+    assert team.settle(REPORTS[kind](*second, 2_100)) != "lease_lost"
+    team.settle(REPORTS[kind](*second, 2_100))
     assert [team.job(job_id).status == "DEAD" for job_id, _ in (first, second)] == [True, False]
 
 
@@ -130,7 +138,7 @@ def test_a_late_result_beyond_the_margin_leaves_its_job_alone(team: Compared) ->
 
 def test_beyond_the_margin_small_results_are_stored_and_failures_are_retried(team: Compared) -> None:
     """The quota was lowered. Successes are then deleted with the next entry, so that the backlog drains."""
-    first, second, _ = held(team), held(team), held(team, 5_000)
+    first, second, _ = held(team), held(team), fill(team)
     team.perform(SetQuota("a*", 1_000))
 
     assert team.conclude(*first, b"true") == "CONCLUDED"
@@ -142,7 +150,7 @@ def test_beyond_the_margin_small_results_are_stored_and_failures_are_retried(tea
 
 def test_log_lines_and_notes_are_dropped_at_the_quota(team: Compared) -> None:
     """The job goes on."""
-    job = held(team, 9_600)
+    job, _ = held(team), fill(team)
     assert team.progress(*job, note="n" * 200, log=("line",)) == "IN_PROGRESS"
     log = team.details(job[0]).log
     assert (team.details(job[0]).note, log and (log.lines, log.forgotten)) == (None, ((), 1))
@@ -150,16 +158,16 @@ def test_log_lines_and_notes_are_dropped_at_the_quota(team: Compared) -> None:
 
 def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: Compared) -> None:
     """So parents that fill the quota themselves get out."""
-    spawn = ops.Spawn([ops.Spawning(*held(team, 9_600), [new(1)], "parts")])
+    spawn = ops.Spawn([ops.Spawning(*held(team, 5_900), [new(1)], "parts")])
     assert team.settle(spawn) == "queue_full"
     team.pass_time(limits.PARENT_WAIT_MS)
     assert team.settle(spawn) == "IN_PROGRESS"
 
 
-def test_parents_beyond_the_margin_start_their_children_one_at_a_time(team: Compared) -> None:
-    """They can store their first small steps, and wait for their children."""
-    first, second, _ = held(team), held(team), held(team, 8_000)
-    team.perform(SetQuota("a*", 6_000))
+def test_parents_start_their_children_in_the_margin_one_at_a_time(team: Compared) -> None:
+    """The next parent goes on when the children of the first are no longer kept."""
+    first, second, _ = held(team), held(team), held(team, 1_000)
+    team.perform(SetQuota("a*", 9_000))
     team.pass_time(limits.PARENT_WAIT_MS)
 
     def start_child(parent: tuple[int, int]) -> str:
@@ -173,9 +181,23 @@ def test_parents_beyond_the_margin_start_their_children_one_at_a_time(team: Comp
     assert start_child(second) == "IN_PROGRESS"
 
 
+def test_tiny_jobs_stay_within_their_quota_when_they_store_steps_and_are_released(team: Compared) -> None:
+    """They use the room that was reserved at their enqueue, also after the quota was lowered."""
+    jobs = [held(team) for _ in range(QUOTA // (BASE_BYTES + RESERVED_FOR_NEW_BYTES))]
+    [before] = quotas(team)
+    team.perform(SetQuota("a*", 1_000))
+    for job in jobs:
+        assert team.progress(*job, charge=b"1") == "IN_PROGRESS"
+        assert team.settle(ops.Release([ops.Held(*job, 9_000, "approval")])) == "SCHEDULED"
+
+    [after] = quotas(team)
+    assert (after.bytes, after.reserved_bytes < before.reserved_bytes) == (before.bytes, True)
+
+
 def test_histories_stop_growing_while_the_quota_is_exceeded(team: Compared) -> None:
     """The oldest changes are dropped."""
-    [job_id] = team.enqueue("mail", payload=b"1" * 9_600, queue="a")
+    job_id = fill(team)
+    team.perform(SetQuota("a*", QUOTA - 1))
     for _ in range(9):
         team.dequeue(queues=("a",))
         team.release(job_id)
@@ -184,7 +206,7 @@ def test_histories_stop_growing_while_the_quota_is_exceeded(team: Compared) -> N
 
 def test_whatever_else_adds_to_a_full_quota_is_refused(team: Compared) -> None:
     """A move within the quota adds nothing. A dead letter from outside that exceeds the margin stays in its queue."""
-    [inside], [outside] = team.enqueue("mail", payload=b"1" * 9_600, queue="a"), team.enqueue("mail", queue="b")
+    inside, [outside] = fill(team), team.enqueue("mail", queue="b")
     team.set_queue("c", dead_letter_queue="a")
     schedule = ops.ScheduleSettings(ops.Rule(every_ms=60_000), new(1))
     refusals = team.perform(ops.SetQueue("a", labels={"team": "ada"}), ops.SetSchedule("s", schedule))
@@ -206,7 +228,7 @@ def test_the_counts_follow_schedules_keys_and_snapshots(team: Compared) -> None:
     team.restart()
 
     assert quotas(team) == before
-    assert [each.bytes for each in before] == [team.machine.state.taken_bytes + 400] * 2 + [0]
+    assert [each.bytes for each in before] == [team.machine.state.taken_bytes + 400 + 2_048] * 2 + [0]
     assert [each.pattern for each in quotas(team, ("a*", "c"))] == ["a*"]
     team.update(1, queue="c")
     team.perform(ops.ChangeSchedule("s", "drop"))

@@ -346,7 +346,7 @@ LIMITS: Final[dict[str, Fact]] = {
     "SLOT_AGAIN_MS": (SCHEDULE, "503", limits.SLOT_AGAIN_MS / 1000),
     "SLOTS_PLANNED_MIN": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MIN),
     "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
-    "SMALL_STEPS_MAX": ("api/quotas.md#at-the-quota", limits.SMALL_STEPS_MAX),
+    "RESERVED_BYTES": ("api/quotas.md#at-the-quota", limits.RESERVED_BYTES // 1024),
     "QUOTA_CHANGES_KEPT_MAX": ("api/quotas.md#at-the-quota", limits.QUOTA_CHANGES_KEPT_MAX),
     "QUOTAS_MAX": ("api/quotas.md#put-quotasname", limits.QUOTAS_MAX),
     "QUOTA_MARGIN_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_MARGIN_PERCENT),

@@ -12,7 +12,7 @@ from cqueue.core.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
 from cqueue.core.job_changes import expiry_of
-from cqueue.core.job_history import TIME_BYTES
+from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, TIME_BYTES
 from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Options, OrderKey, Origin
 from cqueue.core.operations import Enqueue, NewJob, Reach
 from cqueue.core.results import Enqueued, Refusal
@@ -86,6 +86,7 @@ def enqueue_each(state: State, operations: list[Enqueue]) -> list[Enqueued] | No
     added_bytes = room.needed(state, news) + len(news) * TIME_BYTES
     if state.taken_bytes + added_bytes > state.max_bytes or [new for new in news if new.options is not None]:
         return None
+    added_bytes += len(news) * RESERVED_FOR_NEW_BYTES
     if state.accounts.quotas and not room.has_space(state, {new.queue for new in news}, added_bytes):
         return None
     if state.default_times and any(new.queue in state.default_times for new in news):

@@ -146,7 +146,7 @@ def _limits(state: State, query: asked.ListLimits) -> results.Limits:
 
 def _quotas(state: State, query: asked.ListQuotas) -> results.Quotas:
     shown = [
-        results.QuotaState(pattern, quota.max_bytes, quota.bytes, sum(quota.finished_bytes[:-1]))
+        results.QuotaState(pattern, quota.max_bytes, quota.bytes, sum(quota.finished_bytes[:-1]), quota.reserved)
         for pattern, quota in state.accounts.quotas.items()
         if reaches(query.reach, pattern)
     ]

@@ -33,7 +33,17 @@ from cqueue.core.handlers.steps import (
 )
 from cqueue.core.handlers.update import change_queue, check_moved_memory, check_newest, update, wake
 from cqueue.core.job_changes import expire_when_due
-from cqueue.core.job_history import STEP_BYTES, add_lease, add_log, forget_log, log_bytes, shorten_errors, tail
+from cqueue.core.job_history import (
+    STEP_BYTES,
+    add_lease,
+    add_log,
+    forget_log,
+    log_bytes,
+    reserved,
+    reserved_for_steps,
+    shorten_errors,
+    tail,
+)
 from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.results import Done, Outcome, Refusal, Settled
@@ -131,7 +141,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
 
 
 def _needs_of(job: Job, item: Any) -> room.Needs:
-    """The memory for the result, steps, waits and next jobs in a report, which may use the margin of a quota."""
+    """The memory for the result, steps, waits and next jobs in a report, beyond what is reserved for the job."""
     needs: dict[str, int] = {}
     if job.status == CONCLUDED:
         return needs
@@ -139,19 +149,17 @@ def _needs_of(job: Job, item: Any) -> room.Needs:
         needs, item = room.needs_of(item.jobs), item.conclusion or item.held
     added_bytes = 0
     if isinstance(item, ops.Conclusion) and len(item.result or b"") > limits.SMALL_RESULT_BYTES_MAX:
-        added_bytes = len(item.result or b"")
+        added_bytes = len(item.result or b"") - reserved(job)
     elif isinstance(item, ops.Report):
         stored = {(name, step.value) for name, step in steps_of(job).items()}
         steps = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
-        sizes = [len(value) for name, value in steps if value and (name, value) not in stored]
-        are_few = len(stored) + len(sizes) <= limits.SMALL_STEPS_MAX
-        are_small = are_few and max(sizes, default=0) <= limits.SMALL_RESULT_BYTES_MAX
-        added_bytes = 0 if are_small else len(sizes) * STEP_BYTES + sum(sizes)
+        sizes = [STEP_BYTES + len(name) + len(value) for name, value in steps if value and (name, value) not in stored]
+        added_bytes = sum(sizes) - reserved_for_steps(job)
     elif isinstance(item, ops.Held):
         running = {wait.names for wait in (job.details.waits if job.details else ())}
-        count = sum([len(wait.names) for wait in wanted_waits(item) if wait.names not in running])
-        added_bytes = 0 if len(steps_of(job)) + count <= limits.SMALL_STEPS_MAX else count * STEP_BYTES
-    return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes else needs
+        names = [name for wait in wanted_waits(item) if wait.names not in running for name in wait.names]
+        added_bytes = sum([STEP_BYTES + len(name) for name in names]) - reserved_for_steps(job)
+    return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes > 0 else needs
 
 
 def _end_at_quota(state: State, job: Job, refusal: Refusal) -> Refusal:

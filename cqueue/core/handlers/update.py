@@ -21,7 +21,7 @@ from cqueue.core.job_changes import (
     unindexed,
     wait_max_ms,
 )
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, is_backing_off, memory_of, size
+from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, is_backing_off, memory_of, reserved, size
 from cqueue.core.jobs import (
     BLOCKED,
     DEAD,
@@ -117,7 +117,9 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
 
 def check_moved_memory(state: State, job: Job, name: str, share: room.Share) -> Refusal | None:
     """Refuse to move a job into the queue `name` if that would fill more than `share` of another quota."""
-    return room.check_quotas(state, {name: memory_of([job])}, share, job.queue) if state.accounts.quotas else None
+    if not state.accounts.quotas:
+        return None
+    return room.check_quotas(state, {name: memory_of([job]) + reserved(job)}, share, job.queue)
 
 
 def check_newest(state: State, job: Job) -> Refusal | None:
@@ -273,4 +275,5 @@ def change_queue(state: State, job: Job, name: str) -> None:
 
 def _book_whole(state: State, job: Job, sign: int) -> None:
     state.account_of(job).grow(sign * BEYOND_SIZE_BYTES)
+    state.account_of(job).reserve(sign * RESERVED_FOR_NEW_BYTES)
     state.book(job, sign, size(job))

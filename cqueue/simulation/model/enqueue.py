@@ -27,6 +27,7 @@ from cqueue.simulation.model.jobs import (
     is_within,
     own_bytes,
     parents_of,
+    reserved_bytes,
 )
 from cqueue.simulation.model.state import State
 
@@ -329,7 +330,7 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
         return code
-    if state.full_quota([(queue, own_bytes(job))], source=job["queue"]):
+    if state.full_quota([(queue, own_bytes(job) + reserved_bytes(job))], source=job["queue"]):
         return "queue_full"
     grows = may_grow(job, changes)
     if job["unique"] and state.key_holder(queue, job["unique"].key) not in {None, job["id"]}:

@@ -218,6 +218,17 @@ def own_bytes(job: Record) -> int:
     return job_bytes({**job, "status": "DEAD"}) + wide + CHANGE_BYTES * bool(job["kept"])
 
 
+def reserved_bytes(job: Record) -> int:
+    """What quotas count for an unfinished job beyond its memory: the unused room for its history and its steps."""
+    history_bytes = CHANGE_BYTES * (len(job["kept"]) + bool(job["kept"]))
+    return max(limits.RESERVED_BYTES - history_bytes, 0) + reserved_for_steps(job) if job["status"] in UNFINISHED else 0
+
+
+def reserved_for_steps(job: Record) -> int:
+    """The unused room for the steps and waits of a job."""
+    return max(limits.RESERVED_BYTES - steps_bytes(job) - job_history.STEP_BYTES * len(step_names(job)), 0)
+
+
 def stored_keys(job: Record) -> GroupKeys | None:
     """The job's group keys as the state machine stores them: with `late_ms`, the time from creation until ready."""
     keys: GroupKeys | None = job["group_keys"]

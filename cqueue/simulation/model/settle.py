@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import STEP_BYTES, tail
+from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
     AnswerStep,
@@ -132,26 +132,24 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
 
 def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
     """The memory for the result, steps, waits and next jobs in a report, as (queue, bytes)."""
-    needs, sizes = [], []
+    needs, size = [], 0
     if isinstance(item, Spawning) and not item.step:
-        needs, item = [(new.queue, jobs.needed_bytes(new)) for new in item.jobs], item.conclusion or item.held
+        needs = [(new.queue, jobs.needed_bytes(new) + RESERVED_FOR_NEW_BYTES) for new in item.jobs]
+        item = item.conclusion or item.held
     if isinstance(item, Conclusion) and item.result and len(item.result) > limits.SMALL_RESULT_BYTES_MAX:
-        sizes = [len(item.result)]
+        size = len(item.result) - jobs.reserved_bytes(job)
     if isinstance(item, Report):
         stored = [(name, step.value) for name, step in job["steps"]]
         sent = [*item.steps, *((error.name, error.value) for error in item.step_errors or ())]
-        sizes = [STEP_BYTES + len(value) for name, value in sent if value and (name, value) not in stored]
-        if (
-            len(stored) + len(sizes) <= limits.SMALL_STEPS_MAX
-            and max([0, *sizes]) <= STEP_BYTES + limits.SMALL_RESULT_BYTES_MAX
-        ):
-            sizes = []
+        size = sum(STEP_BYTES + len(name) + len(value) for name, value in sent if value and (name, value) not in stored)
+        size -= jobs.reserved_for_steps(job)
     if isinstance(item, Held):
         running = [wait.names for wait in job["waits"]]
-        sizes = [STEP_BYTES * len(wait.names) for wait in waits_of(item) if wait.names not in running]
-        if len(job["steps"]) + sum(sizes) // STEP_BYTES <= limits.SMALL_STEPS_MAX:
-            sizes = []
-    return needs + [(job["queue"], size) for size in sizes]
+        size = sum(
+            STEP_BYTES + len(name) for wait in waits_of(item) if wait.names not in running for name in wait.names
+        )
+        size -= jobs.reserved_for_steps(job)
+    return needs + [(job["queue"], size)] * (size > 0)
 
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:

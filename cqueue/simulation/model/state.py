@@ -186,9 +186,10 @@ class State:
         return part
 
     def quota_bytes(self, pattern: str) -> int:
-        """The memory of the queues that match a pattern, and of their schedules."""
+        """The memory of the queues that match a pattern, of their schedules, and what is reserved for their jobs."""
         news = [each["settings"].job for each in self.schedules if is_within(each["settings"].job.queue, (pattern,))]
-        return self.part(lambda name: is_within(name, (pattern,))).taken_bytes() + sum(map(jobs.needed_bytes, news))
+        part = self.part(lambda name: is_within(name, (pattern,)))
+        return part.taken_bytes() + sum(map(jobs.reserved_bytes, part.jobs)) + sum(map(jobs.needed_bytes, news))
 
     def deletable_bytes(self, pattern: str = "*", *, only_concluded: bool = False) -> int:
         """The memory that deleting finished jobs can free in the queues that match a pattern."""
@@ -327,7 +328,9 @@ class State:
         source = job["queue"]
         target = self.settings(source)["dead_letter_queue"]
         has_room = self.has_queue(target) or len(self.queues) < limits.QUEUES_MAX
-        has_room = has_room and not self.full_quota([(target, jobs.own_bytes(job))], MARGIN, source)
+        has_room = has_room and not self.full_quota(
+            [(target, jobs.own_bytes(job) + jobs.reserved_bytes(job))], MARGIN, source
+        )
         if target in {"", source} or not has_room or (self.rules >= V0_5 and source in self.way_of_dead(target)):
             self.finish(job, event, "DEAD", error)
             return

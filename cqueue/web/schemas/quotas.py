@@ -37,9 +37,9 @@ def quotas_json(found: Quotas) -> bytes:
 
 def changed_json(found: Quotas, pattern: str, max_bytes: int) -> bytes:
     """The quota that was just set, with warnings. Another admin may have deleted it since."""
-    quota = next((each for each in found.quotas if each.pattern == pattern), QuotaState(pattern, max_bytes, 0, 0))
+    quota = next((each for each in found.quotas if each.pattern == pattern), QuotaState(pattern, max_bytes, 0, 0, 0))
     warnings = tuple(_warnings(found, quota))
-    return msgspec.json.encode(QuotaAnswer(pattern, quota.max_bytes, quota.bytes, quota.deletable_bytes, warnings))
+    return msgspec.json.encode(QuotaAnswer(*astuple(quota), warnings))
 
 
 def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:

@@ -1213,8 +1213,9 @@ export interface QueuesAnswer {
 /**
  * A limit for the memory of all queues that match `pattern`.
  *
- * bytes: what these queues and their schedules take.
+ * bytes: how much of the quota these queues and their schedules use.
  * deletable_bytes: how much of that is in finished jobs, which are deleted when room is needed.
+ * reserved_bytes: how much of it is kept free for the histories and first steps of unfinished jobs.
  * warnings: after a change, what the admin should know about its effect.
  */
 export interface QuotaAnswer {
@@ -1226,6 +1227,8 @@ export interface QuotaAnswer {
   bytes: number;
   /** how many */
   deletable_bytes: number;
+  /** how many */
+  reserved_bytes: number;
   warnings?: string[];
 }
 

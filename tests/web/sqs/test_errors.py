@@ -41,6 +41,16 @@ def test_an_error_that_a_retry_resolves_has_the_status_503(
     assert failure.value.headers.get("Retry-After") == retry_after_s
 
 
+def test_a_message_at_a_full_quota_is_refused_with_the_name_of_the_quota(sqs: SqsClient, web: Web) -> None:
+    """SDKs try again, as the quota may have room by then."""
+    sqs.given_queue()
+    web.send("PUT", "/quotas/m*", {"max_bytes": 4_000})
+    sqs.call("SendMessage", **SEND)
+    with pytest.raises(SqsFailure, match=r"the quota 'm\*'") as failure:
+        sqs.call("SendMessage", **SEND)
+    assert (failure.value.status, failure.value.type) == (503, "ServiceUnavailable")
+
+
 def test_no_more_queues_is_a_limit(sqs: SqsClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """SDKs do not try again."""
     monkeypatch.setattr("cqueue.core.limits.QUEUES_MAX", 0)

@@ -29,12 +29,12 @@ export function sharedLimits(signal) {
   return element;
 }
 
-const QUOTA_COLUMNS = [{ title: "Queues" }, { title: "Quota", number: true }, { title: "Used", number: true }, { title: "In finished jobs", number: true }];
+const QUOTA_COLUMNS = [{ title: "Queues" }, { title: "Quota", number: true }, { title: "Used", number: true }, { title: "In finished jobs", number: true }, { title: "Reserved", number: true }];
 
 /** An element that keeps itself up to date; it is empty without quotas. */
 export function quotas(signal) {
   const element = h("section", { class: "card", "aria-label": "Quotas", "data-own": true, hidden: true });
-  const rowOf = (one) => ({ key: one.pattern, cells: [h("span", { class: "name" }, one.pattern), size(one.max_bytes), size(one.bytes), size(one.deletable_bytes)] });
+  const rowOf = (one) => ({ key: one.pattern, cells: [h("span", { class: "name" }, one.pattern), size(one.max_bytes), size(one.bytes), size(one.deletable_bytes), size(one.reserved_bytes)] });
 
   async function refresh() {
     try {
