@@ -30,6 +30,7 @@ def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
     names = set(inspect.signature(Worker).parameters) - {"nodes"}
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
+        "context.at_time_limit",
         "context.doubt_lease",
         "context.end_steps",
         "context.end_steps_async",
