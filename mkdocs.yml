@@ -48,7 +48,9 @@ nav:
       - Jobs of several steps: steps.md
       - Python client: client.md
       - Node.js and TypeScript: javascript.md
-      - Django: django.md
+      - Web applications: applications.md
+      - "Web applications: reference": applications-reference.md
+      - Django's tasks: django.md
       - Celery and SQS clients: sqs.md
       - SQS in tests: sqs-testing.md
       - Database transactions: transactions.md

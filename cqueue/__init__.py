@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from cqueue.tasks.app import App
     from cqueue.tasks.calls import Call, Handle
     from cqueue.tasks.contexts import TaskContext, context
+    from cqueue.tasks.unsent import NotSent
     from cqueue.worker.children import ChildFailed, ChildrenFailed
     from cqueue.worker.context import Context
     from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended
@@ -41,6 +42,7 @@ __all__ = [
     "Job",
     "JobFailed",
     "JobNotFinished",
+    "NotSent",
     "OutcomeUnknown",
     "ParentsGone",
     "Refused",
@@ -65,6 +67,7 @@ _NAMES = {
     "cqueue.tasks.app": ("App",),
     "cqueue.tasks.contexts": ("TaskContext", "context"),
     "cqueue.tasks.calls": ("Call", "Handle"),
+    "cqueue.tasks.unsent": ("NotSent",),
     "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),
     "cqueue.worker.context": ("Context",),
     "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended"),

@@ -29,7 +29,7 @@ since it started.
     TALLY     empty                               Tally
     PUSH      encoded revision                    Pushed, once its revision differs
     NEXT      encoded Next (two operations)       an array of both encoded Results
-    WAITS     empty                               which consumers wait for a job: Waits
+    WAITS     empty, or a list of job types       which consumers wait for a job: Waits
 
 If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
 first operation has no result, the reply reports only that operation's failure.

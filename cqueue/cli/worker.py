@@ -5,9 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
-import subprocess
 import sys
-import threading
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,26 +13,20 @@ from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from cqueue import logs
 from cqueue.cli.client import token_and_file
-from cqueue.cli.command import Command, Decorator, Exit
+from cqueue.cli.command import Command, Decorator, Exit, Function, with_options
 from cqueue.cli.job_selection import QUEUE, parse_queues
-from cqueue.client.extras import require
 from cqueue.errors import Unusable
-from cqueue.system import register_at_fork, signals
-from cqueue.system.processes import die_with_parent
+from cqueue.system import register_at_fork
+from cqueue.worker.options import OPTIONS, Option, tags_of
 
 if TYPE_CHECKING:
     from cqueue.worker.worker import Worker
-
-_PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
-"""The environment variable in which the `--reload` file watcher passes its own pid to the worker that it starts."""
-_CHECK_MS: Final = 200
-"""How often the process that watches the files checks whether the worker has ended."""
 
 
 def _setting(flag: str, name: str, text: str, **details: Any) -> Decorator:
@@ -52,12 +44,23 @@ class _Listed(click.Option):
 
 
 def _tags(_ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, str]:
-    if wrong := [text for text in texts if ":" not in text]:
-        raise click.BadParameter(f"{wrong[0]!r} is not NAME:VALUE", param=param)
-    return dict(text.split(":", 1) for text in texts)
+    try:
+        return tags_of(texts)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param=param) from None
 
 
-_SECONDS: Final[dict[str, Any]] = {"type": float, "metavar": "SECONDS"}
+def _shared_options(command: Function) -> Function:
+    """Add the options that `manage.py cqueue_worker` has, too."""
+
+    def option_of(option: Option) -> Decorator:
+        details: dict[str, Any] = {"is_flag": True} if option.kind is bool else {"type": option.kind}
+        if option.kind is list:
+            parsing = {"type": QUEUE, "callback": parse_queues} if option.name == "queues" else {"callback": _tags}
+            details = {"cls": _Listed, "multiple": True, **parsing}
+        return _setting(option.flag, option.name, option.help, metavar=option.metavar, **details)
+
+    return with_options(command, *map(option_of, OPTIONS))
 
 
 @click.command(
@@ -70,37 +73,8 @@ _SECONDS: Final[dict[str, Any]] = {"type": float, "metavar": "SECONDS"}
     ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.INTERRUPTED),
 )
 @click.argument("target", metavar="MODULE:NAME")
-@_setting(
-    "--queue",
-    "queues",
-    "Queue to take jobs from; repeatable, in order of preference or with weights. By default, those of the tasks.",
-    cls=_Listed,
-    type=QUEUE,
-    multiple=True,
-    metavar="NAME[/WEIGHT]",
-    callback=parse_queues,
-)
-@_setting(
-    "--tag",
-    "tags",
-    "Only jobs with this tag; repeatable.",
-    cls=_Listed,
-    multiple=True,
-    metavar="NAME:VALUE",
-    callback=_tags,
-)
-@_setting("--concurrency", "concurrency", "Jobs at a time in each process; by default, 8.", type=int)
-@_setting("--processes", "processes", "Number of processes; by default, 1.", type=int)
-@_setting("--prefetch", "prefetch", "Jobs to hold beside the running ones; by default, as many as end soon.", type=int)
-@_setting("--lease-seconds", "lease_seconds", "Time until others get a killed worker's jobs; by default, 30.", type=int)
-@_setting("--timeout", "timeout_s", "Time limit of a job without its own; by default, none.", **_SECONDS)
-@_setting("--grace", "grace_s", "Time for running jobs to finish when the worker stops; by default, 20.", **_SECONDS)
-@_setting("--cleanup", "cleanup_s", "Time for a job to end after it was asked to stop; by default, 2.", **_SECONDS)
-@_setting("--max-jobs", "max_jobs", "Replace a process after so many jobs.", type=int)
-@_setting("--max-memory-mib", "max_memory_mib", "Replace a process that has so much memory after a job.", type=int)
-@_setting("--consumer", "consumer", "Name of the worker in its jobs; by default, host and process.", metavar="NAME")
+@_shared_options
 @_setting("--no-schedules", "no_schedules", "Do not set the schedules of the tasks.", is_flag=True)
-@_setting("--until-empty", "until_empty", "Exit when no job is ready.", is_flag=True)
 @_setting("--reload", "reload", "Restart when a Python file changes; for development.", is_flag=True)
 @_setting(
     "--log-level",
@@ -117,18 +91,16 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     option or its variable overrides what the code has set.
     """
     from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
-    from cqueue.worker.processes import StopSignals  # noqa: PLC0415
+    from cqueue.worker import reloader  # noqa: PLC0415
 
     module, _, name = target.partition(":")
     if not all(part.isidentifier() for part in (*module.split("."), name or "app")):
         raise click.BadParameter(f"expected a module and a name, such as shop.tasks:app, but got {target}")
     if "" not in sys.path:
         sys.path.insert(0, str(Path.cwd()))
-    if parent := os.environ.pop(_PARENT_VARIABLE, None):
-        die_with_parent(int(parent))
-        StopSignals.has_reloader = True
-    elif reload:
-        sys.exit(_run_and_reload(module))
+    if not reloader.join_reloader() and reload:
+        sys.exit(reloader.run_and_reload([sys.executable, "-m", "cqueue", *sys.argv[1:]], _folders_of(module)))
+    options["interrupt"] = options["interrupt"] or None  # without the flag, the setting of the code stays
     # Handle SIGTERM until the worker installs its own handlers: without a handler, pid 1 of a container ignores it.
     handler = partial(_exit_at_signal, os.getpid())
     signal.signal(signal.SIGTERM, handler)
@@ -176,7 +148,9 @@ def _find_worker(module: str, name: str) -> Worker:
 
     with _showing_traceback(module):
         imported = import_module(module)
-    found = getattr(imported, name, None)
+        found = getattr(imported, name, None)
+        if isinstance(found, App):
+            found.find_tasks()
     if isinstance(found, Worker):
         return found
     if not isinstance(found, App):
@@ -202,7 +176,9 @@ def _showing_traceback(module: str) -> Iterator[None]:
         own = (__file__, "<frozen importlib", str(import_module.__code__.co_filename))
         shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(own)]
         click.echo("".join(shown.format()), err=True, nl=False)
-        raise Unusable(f"{module} cannot be imported", exit_code=Exit.REFUSED) from None
+        is_early = type(error).__name__ == "AppRegistryNotReady"
+        hint = ": create App(django=True) in a module that imports no models, and name that module" if is_early else ""
+        raise Unusable(f"{module} cannot be imported{hint}", exit_code=Exit.REFUSED) from None
 
 
 def _configure(found: Worker, *, node: str | None, token_file: str | None, **settings: Any) -> None:
@@ -216,66 +192,6 @@ def _configure(found: Worker, *, node: str | None, token_file: str | None, **set
         found.configure(connection, **{name: value for name, value in settings.items() if value not in (None, (), {})})
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
-
-
-# -- --reload --------------------------------------------------------------------------------------
-
-
-def _run_and_reload(module: str) -> int:
-    """Run this command in a child process, and replace the child after each change. Returns the last exit code.
-
-    The old child stops as after SIGTERM before the new one starts. If a child fails, for example because of a syntax
-    error, the next one starts after the next change.
-    """
-    require("watchfiles", "cqueue worker --reload", "worker")
-    from watchfiles import PythonFilter, watch  # noqa: PLC0415 - only with this option
-
-    from cqueue.worker.processes import StopSignals  # noqa: PLC0415
-
-    def start() -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "cqueue", *sys.argv[1:]]
-        environment = {**os.environ, _PARENT_VARIABLE: str(os.getpid())}
-        return subprocess.Popen(command, env=environment, **signals.stoppable())  # noqa: S603
-
-    def stop(number: int, _frame: object) -> None:
-        stopping.set()
-        if stops.add(number) and child is not None:
-            _pass_on(child, number, is_first=stops.count == 1)
-
-    child: subprocess.Popen[bytes] | None = None
-    stops, stopping, is_waiting = StopSignals(), threading.Event(), False
-    for number in signals.STOP_SIGNALS:
-        signal.signal(number, stop)
-    # The first child starts when `watch` yields for the first time, so that no change is missed.
-    for changes in watch(
-        *_folders_of(module),
-        watch_filter=PythonFilter(ignore_paths=[sys.prefix]),
-        stop_event=stopping,
-        rust_timeout=_CHECK_MS,
-        yield_on_timeout=True,
-        ignore_permission_denied=True,
-    ):
-        if child is not None and changes:
-            click.echo(f"{min(path for _, path in changes)} has changed; restarting.")
-            signals.ask_to_stop(child)
-            signals.wait_for_child(child)
-        if (child is None or changes) and not stopping.is_set():
-            child, is_waiting = start(), False
-        if child is not None and child.poll() == 0:
-            break
-        if child is not None and child.returncode and not is_waiting and not stopping.is_set():
-            click.echo("The worker has failed; it starts again when a file changes.")
-            is_waiting = True
-    code = 0 if child is None else abs(signals.wait_for_child(child))
-    return 128 + stops.last if stops.count > 1 else code
-
-
-def _pass_on(child: subprocess.Popen[bytes], number: int, *, is_first: bool) -> None:
-    """The first signal asks the child to stop, and a further one kills the child."""
-    if is_first:
-        signals.ask_to_stop(child, number)
-    else:
-        child.kill()
 
 
 def _folders_of(module: str) -> set[Path]:

@@ -197,6 +197,6 @@ def failures(*, cursor: str | None = None, **which: Unpack[FailureFilter]) -> Re
     return Request("GET", query("/failures", {**which, "cursor": cursor}), reader(FailurePage))
 
 
-def consumers(**freshness: Unpack[Freshness]) -> Request[ConsumerList]:
-    """List the consumers, with the number of jobs that they hold."""
-    return Request("GET", query("/consumers", freshness), reader(ConsumerList))
+def consumers(*, type: str | Sequence[str] = (), **freshness: Unpack[Freshness]) -> Request[ConsumerList]:  # noqa: A002 - as the field of a job
+    """List the consumers, with the number of jobs that they hold. `type` limits `waits_in` to waits for these types."""
+    return Request("GET", query("/consumers", {**freshness, "type": type}), reader(ConsumerList))

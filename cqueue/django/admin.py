@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from django.contrib import admin
 from django.core.exceptions import PermissionDenied
 from django.template.response import TemplateResponse
 
-from cqueue.django.backend import Backend
 from cqueue.django.models import Outbox, Task
-from cqueue.django.tasks import task_backends
 from cqueue.errors import CqueueError
 
 
-@admin.register(Task)
 class TaskAdmin(admin.ModelAdmin):  # type: ignore[misc] # Django has no types of its own
     """The read-only admin page that lists tasks. It reads them from the nodes, not from the database."""
 
@@ -47,6 +45,13 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[misc] # Django has no types o
             except CqueueError as error:
                 context["error"] = error.detail
         return TemplateResponse(request, "admin/cqueue/task/change_list.html", context)
+
+
+with suppress(ModuleNotFoundError):  # an `App` needs only the outbox, and not Django's tasks
+    from cqueue.django.backend import Backend
+    from cqueue.django.tasks import task_backends
+
+    admin.site.register(Task, TaskAdmin)
 
 
 @admin.register(Outbox)

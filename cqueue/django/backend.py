@@ -10,11 +10,10 @@ from __future__ import annotations
 import re
 import secrets
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, get_type_hints
-from weakref import WeakKeyDictionary, WeakSet
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, cast, get_type_hints
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -24,15 +23,16 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, transaction
 from django.utils import timezone
 
-from cqueue.client import jobs, queries
+from cqueue.client import queries
 from cqueue.client.async_client import AsyncClient
-from cqueue.client.job_fields import RunOptions
-from cqueue.client.models import Enqueued, Job, Page
-from cqueue.client.request import Request
+from cqueue.client.job_fields import NewJob, RunOptions
+from cqueue.client.models import Job, Page
+from cqueue.client.request import Request, encode_fields, without_none
 from cqueue.client.sync_client import Client
-from cqueue.django import tasks
+from cqueue.django import commits, tasks
 from cqueue.django.tasks import BaseTaskBackend, DummyBackend, Task, exceptions, signals
-from cqueue.errors import CqueueError, Refused
+from cqueue.errors import Refused
+from cqueue.tasks.unsent import Unsent
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -67,6 +67,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
+        self._job_options = without_none({name: self.options.get(name) for name in JOB_OPTIONS})
         self._for_tests = None if self.options.get(IN_TESTS) else DummyBackend(alias, {**params, "OPTIONS": {}})
 
     @property
@@ -127,22 +128,21 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
             return self._store(result, self.outbox_database)
         database = self._open_transaction()
         if database is None:
-            tasks.update(result, id=str(self.client.run(self._request(result)).id))
+            tasks.update(result, id=str(self.client.enqueue(**self._job(result)).id))
             signals.task_enqueued.send_robust(type(self), task_result=result)
             return result
 
         newest = self.client.list_jobs(order="newest", limit=1, consistency="stale")
         tasks.update(result, id=f"{newest.next or ''}.{secrets.token_urlsafe(16)}")
-        request = self._request(result, {tasks.RESULT_TAG: result.id})
+        job = self._job(result, {tasks.RESULT_TAG: result.id})
         enqueued_at = result.enqueued_at
         tasks.update(result, enqueued_at=None)
 
-        def send() -> None:
-            self.client.run(request)
+        def on_sent() -> None:
             tasks.update(result, enqueued_at=enqueued_at)
             signals.task_enqueued.send_robust(type(self), task_result=result)
 
-        _on_commit(send, database)
+        commits.send_after_commit(Unsent(self, [job], on_sent=on_sent), database)
         return result
 
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -153,7 +153,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
             return await super().aenqueue(task, args, kwargs)
         self.validate_task(task)
         result = tasks.new_result(task, args, kwargs, self.alias)
-        tasks.update(result, id=str((await self.async_client.run(self._request(result))).id))
+        tasks.update(result, id=str((await self.async_client.enqueue(**self._job(result))).id))
         await signals.task_enqueued.asend_robust(type(self), task_result=result)
         return result
 
@@ -194,8 +194,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         from cqueue.django import outbox  # noqa: PLC0415 - it has models, which load after tasks
 
         tasks.update(result, id=f"{outbox.cursor_after_last(database)}.{secrets.token_urlsafe(16)}")
-        request = self._request(result, {tasks.RESULT_TAG: result.id})
-        outbox.store(request.body or b"", result.id, database)
+        outbox.store([encode_fields(self._job(result, {tasks.RESULT_TAG: result.id}))], database, result.id)
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 
@@ -223,12 +222,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         alias = database if isinstance(database, str) else DEFAULT_DB_ALIAS
         return alias if transaction.get_connection(alias).in_atomic_block else None
 
-    def _request(self, result: Any, tags: Mapping[str, str] | None = None) -> Request[Enqueued]:
-        """Build the request that enqueues the job of a `TaskResult`, and set the result's `enqueued_at` to now."""
+    def _job(self, result: Any, tags: Mapping[str, str] | None = None) -> NewJob:
+        """Build the job of a `TaskResult`, and set the result's `enqueued_at` to now."""
         task = result.task
         # A task that was defined for another backend has no such options.
         own = getattr(task, "job_options", {})
-        options = {name: value for name, value in self.options.items() if name in JOB_OPTIONS} | own
+        options = self._job_options | own
         tasks.update(result, enqueued_at=tasks.now())
         payload = {"args": result.args, "kwargs": result.kwargs, tasks.ENQUEUED_AT: result.enqueued_at}
         if "max_attempts" in options:
@@ -240,7 +239,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
             options["run_at"] = task.run_after if is_aware else timezone.make_aware(task.run_after)
         priority = tasks.PRIORITY_DEFAULT - tasks.PRIORITY_STEP * int(task.priority)
         queue = self.job_queue(task.queue_name)
-        return jobs.enqueue(payload, type=task.module_path, queue=queue, priority=priority, **options)
+        job = {"payload": payload, "type": task.module_path, "queue": queue, "priority": priority, **options}
+        return cast("NewJob", job)
 
 
 @cache  # Django makes a backend for each thread and for each asynchronous call
@@ -316,56 +316,6 @@ def _missing(result_id: str) -> Iterator[None]:
         raise
 
 
-class _Tasks:
-    """The tasks that wait for the commit of the transaction on one database connection.
-
-    waiting: the tasks that are not enqueued yet. Django holds the only strong references to them, and drops those after
-    a rollback, also after a rollback to a savepoint.
-    refused: the errors of the tasks that could not be enqueued so far.
-    """
-
-    def __init__(self) -> None:
-        self.waiting: WeakSet[_Task] = WeakSet()
-        self.refused: list[CqueueError] = []
-
-
-_by_connection: Final[WeakKeyDictionary[Any, _Tasks]] = WeakKeyDictionary()
-
-
-class _Task:
-    def __init__(self, enqueue: Callable[[], None], tasks: _Tasks) -> None:
-        self._enqueue, self._tasks = enqueue, tasks
-        tasks.waiting.add(self)
-
-    def __call__(self) -> None:
-        waiting, refused = self._tasks.waiting, self._tasks.refused
-        waiting.discard(self)
-        try:
-            self._enqueue()
-        except Refused as error:
-            refused.append(error)
-        except CqueueError as error:
-            refused.append(error)
-            waiting.clear()
-        if refused and not waiting:
-            last = refused.pop()
-            for earlier in refused:
-                last.add_note(f"Another task of the transaction was refused: {earlier}")
-            refused.clear()
-            raise last
-
-
-def _on_commit(enqueue: Callable[[], None], database: str) -> None:
-    """Call `enqueue` when the open transaction of a database has committed. It may raise a `CqueueError`.
-
-    Django calls the functions for the end of a transaction in turn, and drops the rest when one raises. So the error of
-    a refused task is raised after the last task. If no node can be reached, the error is raised at once, so that
-    the other tasks do not each wait for the timeout.
-    """
-    tasks = _by_connection.setdefault(transaction.get_connection(database), _Tasks())
-    transaction.on_commit(_Task(enqueue, tasks), using=database)
-
-
 # -- checks ----------------------------------------------------------------------------------------
 
 QUEUE_CHARS_MAX: Final = 128
@@ -385,7 +335,7 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
     try:
         connection = backend.connection
         Client(*connection.pop("nodes"), **connection)
-        msgspec.convert({name: options[name] for name in options.keys() & JOB_OPTIONS}, _JobOptions)
+        msgspec.convert(backend._job_options, _JobOptions)
     except (TypeError, ValueError) as error:
         yield checks.Error(f"{place} has an invalid option: {error}.", id="cqueue.E002")
     for name in (ON_COMMIT, OUTBOX):

@@ -6,25 +6,30 @@ added, so that the search for the task's own job can start there.
 
 from __future__ import annotations
 
+import os
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NoReturn
 
 import msgspec
 from django.db import Error, connections, transaction
 
-from cqueue import logs
+from cqueue import logs, system
 from cqueue.client.models import Job
 from cqueue.client.sync_client import Client
 from cqueue.django.models import Outbox, OutboxPosition
 from cqueue.errors import CqueueError
+from cqueue.processes import fork
 from cqueue.relay import CHANNEL, POLL_S, Mover, cursor_after, turn_limit
+from cqueue.worker.databases import prepare_for_forks
 
 log = logs.of(__name__)
 
 PAUSE_S: Final = 1.0
-"""The pause before the relay tries again after an error of the database or the nodes."""
+"""The pause before the relay tries again after an error of the database or the nodes, or after its death."""
 
 
 class DjangoDatabase:
@@ -81,9 +86,9 @@ class DjangoDatabase:
             time.sleep(POLL_S)
 
 
-def store(body: bytes, result_id: str, alias: str) -> None:
-    """Insert a task into the outbox table. `body` is the JSON of its job, as an enqueue request has it."""
-    Outbox.objects.using(alias).create(job=body.decode(), result=result_id)
+def store(jobs: Iterable[bytes], alias: str, result_id: str | None) -> None:
+    """Insert the JSON of each job into the outbox table. `result_id` is that of a single Django task, or None."""
+    Outbox.objects.using(alias).bulk_create(Outbox(job=job.decode(), result=result_id) for job in jobs)
     if connections[alias].vendor == "postgresql":
         connections[alias].cursor().execute(f"NOTIFY {CHANNEL}")  # is sent with the commit
 
@@ -110,6 +115,34 @@ def move_all(client: Client, alias: str) -> bool:
     while mover.move():
         pass
     return cursor_after_last(alias) != before
+
+
+def start_relay(client: Client, alias: str) -> None:
+    """Start the relay in a child that dies with this process. Windows cannot fork, so the relay is a thread there.
+
+    The relay may safely be killed at any moment.
+    """
+    run, drop_inherited_connections = partial(relay, client, alias), prepare_for_forks()
+
+    def keep_up() -> NoReturn:
+        drop_inherited_connections()
+        while True:
+            os.waitpid(fork(run, ignore_interrupt=True), 0)
+            time.sleep(PAUSE_S)
+
+    def keep_up_in_thread() -> NoReturn:
+        while True:
+            try:
+                run()
+            except Exception:
+                log.exception("process_failed")
+            connections.close_all()  # those of this thread
+            time.sleep(PAUSE_S)
+
+    if system.IS_UNIX:
+        fork(keep_up, ignore_interrupt=True)
+    else:
+        threading.Thread(target=keep_up_in_thread, name="cqueue-relay", daemon=True).start()
 
 
 def relay(client: Client, alias: str) -> int:

@@ -448,10 +448,11 @@ class _Survey:
 class ConsumerSurvey:
     """Asks all connected members which consumers wait for a job, since the log does not record waiting consumers.
 
-    waits: returns the consumers that wait at this node. open: {number: unanswered request}.
+    waits: returns the consumers that wait at this node, for any or for the given types.
+    open: {number: unanswered request}.
     """
 
-    def __init__(self, consensus: Consensus, clock: Clock, waits: Callable[[], ipc.Waits]) -> None:
+    def __init__(self, consensus: Consensus, clock: Clock, waits: Callable[[list[str]], ipc.Waits]) -> None:
         self._consensus, self._clock, self._waits = consensus, clock, waits
         self._number = 0
         self.open: dict[int, _Survey] = {}
@@ -463,9 +464,9 @@ class ConsumerSurvey:
         self._number += 1
         others = {node_id for node_id, is_linked in self._consensus.peer_states if is_linked}
         until_s = self._clock.monotonic_s() + SURVEY_S
-        self.open[self._number] = _Survey(request, until_s, others, dict.fromkeys(self._waits()))
+        self.open[self._number] = _Survey(request, until_s, others, dict.fromkeys(self._waits(request.body)))
         for node_id in others:
-            self._consensus.send_message(node_id, WAITS_WANTED, number=self._number)
+            self._consensus.send_message(node_id, WAITS_WANTED, number=self._number, types=request.body)
         self._end_if_complete(self._number)
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
@@ -485,7 +486,8 @@ class ConsumerSurvey:
             survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(list(survey.waits)))
 
     def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
-        self._consensus.send_message(node_id, WAITS, number=message["number"], waits=self._waits())
+        waits = self._waits(message.get("types", []))  # members before version 0.7 name no types
+        self._consensus.send_message(node_id, WAITS, number=message["number"], waits=waits)
 
     def _on_waits(self, node_id: str, message: dict[str, Any]) -> None:
         survey = self.open.get(message["number"])

@@ -125,7 +125,7 @@ _DECODERS: Final[Mapping[int, Callable[[bytes], Any]]] = {
     ipc.ORDER: _order,
     ipc.PUSH: ipc.decode_index,
     ipc.NEXT: ipc.decode_next,
-    ipc.WAITS: bytes,
+    ipc.WAITS: lambda body: msgspec.msgpack.decode(body, type=list[str]) if body else [],
 }
 
 

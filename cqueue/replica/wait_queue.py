@@ -142,12 +142,13 @@ class WaitQueue:
         """The number of waiting requests, and the limit for that number."""
         return len(self._group_of) + len(self._job_of), self._limit
 
-    def waits(self) -> ipc.Waits:
-        """Which consumers wait in which queues, each pair once, up to `_WAITS_MAX`."""
+    def waits(self, types: list[str]) -> ipc.Waits:
+        """Which consumers wait in which queues, each pair once, up to `_WAITS_MAX`; with `types`, for one of these."""
         found: dict[tuple[str | None, str], None] = {}
         for request in self._group_of:
             operation = _operation_of(request)
-            found.update(dict.fromkeys((operation.consumer, queue) for queue in operation.queues))
+            if not types or operation.types is None or not set(types).isdisjoint(operation.types):
+                found.update(dict.fromkeys((operation.consumer, queue) for queue in operation.queues))
             if len(found) >= _WAITS_MAX:
                 break
         return list(found)[:_WAITS_MAX]

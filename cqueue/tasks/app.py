@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
+from importlib import import_module
 from inspect import isasyncgenfunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.retry import TIMEOUT_S_DEFAULT
-from cqueue.tasks.calls import Call, Handle
-from cqueue.tasks.clients import Clients
+from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
 from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
 from cqueue.worker.context import Lifespan, Middleware, is_async
@@ -77,7 +77,7 @@ class _BatchDecorator(Protocol):
     def __call__(self, function: Callable[[list[A]], Sequence[T | Exception]], /) -> BatchTask[A, T]: ...
 
 
-class App(Clients):
+class App(Producer):
     """The tasks of a program. Creating an app connects to nothing.
 
     Args:
@@ -88,6 +88,12 @@ class App(Clients):
         token, ca_file, cert_file, key_file: as for `Client`; default: `CQUEUE_TOKEN`, `CQUEUE_CA`, `CQUEUE_CERT` and
             `CQUEUE_KEY`.
         token_file: as for `Client`, a file with the token, which may change while the program runs.
+        django: with True, a worker sets Django up, and imports the `tasks` modules of the installed apps. The name of a
+            settings module does the same, and is the default for `DJANGO_SETTINGS_MODULE`.
+        on_commit: send the calls of a transaction after its commit, together. True means Django's default database; it
+            may also be the alias of another one, or a scoped session of SQLAlchemy.
+        outbox: write such calls into the table `cqueue_outbox` instead, as a part of the transaction. With `django`, it
+            implies `on_commit=True`.
     """
 
     def __init__(
@@ -101,9 +107,17 @@ class App(Clients):
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
+        django: bool | str | None = False,
+        on_commit: OnCommit | None = None,
+        outbox: bool | None = False,
     ) -> None:
         timeout_s = TIMEOUT_S_DEFAULT if timeout_s is None else timeout_s
-        super().__init__(Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file)), timeout_s)
+        connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
+        on_commit = bool(django and outbox) if on_commit is None else on_commit
+        super().__init__(connection, timeout_s, on_commit, has_outbox=bool(outbox))
+        self._has_django = bool(django)
+        if isinstance(django, str):
+            os.environ.setdefault("DJANGO_SETTINGS_MODULE", django)
         self.name, self._queue = name or NAME_DEFAULT, "default" if queue is None else queue
         self.tasks: dict[str, BaseTask[..., Any]] = {}
         """The tasks by name."""
@@ -156,6 +170,11 @@ class App(Clients):
         self._lifespan = lifespan
         return lifespan
 
+    def find_tasks(self) -> None:
+        """With `django`, set Django up, and import the `tasks` modules of its apps. `worker` does this by itself."""
+        if self._has_django:
+            import_module("cqueue.django.apps").find_tasks()
+
     def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
         """Create a worker for the tasks defined so far. By default it takes jobs from all their queues equally.
 
@@ -164,24 +183,13 @@ class App(Clients):
         """
         from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - a program that only enqueues needs no worker
 
+        self.find_tasks()
         worker = AppWorker(self, self.name, list(self.tasks.values()), **settings)
         for middleware in self._middleware:
             worker.middleware(middleware)
         if self._lifespan is not None:
             worker.lifespan(self._lifespan)
         return worker
-
-    def enqueue_many(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
-        """Enqueue up to 10,000 calls from `task.call(…)`, all or none. `key` is the request's idempotency key."""
-        listed = list(calls)
-        added = self.client.enqueue_many([call.job for call in listed], key=key) if listed else []
-        return list(map(Call.handle, listed, added))
-
-    async def enqueue_many_async(self, calls: Iterable[Call[T]], *, key: str | None = None) -> list[Handle[T]]:
-        """Enqueue up to 10,000 calls from `task.call(…)`, all or none, from async code; see `enqueue_many`."""
-        listed = list(calls)
-        added = await self.async_client.enqueue_many([call.job for call in listed], key=key) if listed else []
-        return list(map(Call.handle, listed, added))
 
 
 def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exception], ...], int, float]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import signal
 import threading
+from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any, Final, Unpack
 
 from cqueue import logs
@@ -12,9 +14,11 @@ from cqueue.client.queues import Timetable
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, Refused
 from cqueue.system import signals
-from cqueue.tasks.clients import Clients
+from cqueue.tasks.producer import Producer
+from cqueue.tasks.rivals import consumer_suffix, find_rivals
 from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
 from cqueue.tasks.task import BaseTask
+from cqueue.worker.databases import is_django_set_up
 from cqueue.worker.processes import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
@@ -29,13 +33,14 @@ class AppWorker(Worker):
     """Runs the tasks of an app. Set `sets_schedules` to False if another worker or an operator sets the schedules."""
 
     def __init__(
-        self, app: Clients, name: str, tasks: list[BaseTask[..., Any]], **settings: Unpack[WorkerSettings]
+        self, app: Producer, name: str, tasks: list[BaseTask[..., Any]], **settings: Unpack[WorkerSettings]
     ) -> None:
         if not tasks:
             raise ValueError("the app has no tasks: import the modules that define them before the worker is made")
         self._app, self._name, self._tasks = app, name, tasks
         self.sets_schedules = True
         super().__init__()
+        self._consumer_suffix = consumer_suffix(name)
         queues = {task.options["queue"]: 1 for task in self._tasks}
         self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
         self.configure(**settings)
@@ -74,6 +79,14 @@ class AppWorker(Worker):
         for task in self._tasks:
             if (why := task.signature().why_unusable) is not None:
                 log.error("task_unusable", type=task.name, error=why)
+        run = partial(self._run_with_schedules, until_empty=until_empty)
+        if is_django_set_up():
+            commits = import_module("cqueue.django.commits")
+            commits.run_worker(run, self._app.client, self._app.django_outbox, until_empty=until_empty)
+        else:
+            run()
+
+    def _run_with_schedules(self, *, until_empty: bool) -> None:
         has_ended = threading.Event()
         if self.sets_schedules and not self._set_schedules(self._stop_asked, waits_for_room=False):
             # The jobs that this worker runs make the room. The thread must not take the worker's signals.
@@ -81,9 +94,20 @@ class AppWorker(Worker):
             start(partial(self._set_schedules, has_ended, waits_for_room=True), "cqueue-schedules")
             signals.restore(blocked)
         try:
+            if not until_empty:
+                self._report_rivals()
             super().run(until_empty=until_empty)
         finally:
             has_ended.set()
+
+    def _report_rivals(self) -> None:
+        """Log an error for each other app that takes this app's jobs. Does nothing if the nodes refuse the check."""
+        client = Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S)
+        with client, suppress(CqueueError):
+            types = [task.name for task in self._tasks]
+            for app, queue, kind in find_rivals(client, self._name, self.settings["queues"], types):
+                remedy = "the apps run each other's tasks: give each app its own queue, as in App(queue=...)"
+                log.error("other_app_takes_tasks", app=app, queue=queue, type=kind, remedy=remedy)
 
     def _set_schedules(self, stop: threading.Event, *, waits_for_room: bool) -> bool:
         """Set the app's schedules, and retry until `stop`. Returns False if it gives up because a quota is full."""

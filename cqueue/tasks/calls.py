@@ -15,6 +15,7 @@ from cqueue.client.request import Seconds
 from cqueue.client.values import encode
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.signatures import Signature
+from cqueue.tasks.unsent import NotSent, Unsent
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -23,8 +24,11 @@ class TaskOfCall(Protocol):
     """What calls and handles use of their task."""
 
     name: str
-    app: Clients
     signature: Callable[[], Signature]
+
+    @property
+    def app(self) -> Clients:
+        """The app of the task."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,11 @@ class Handle(Generic[T_co]):
     id: int
     task: TaskOfCall = field(repr=False)
     duplicate: bool = False
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether a node has the call. If not, everything else of the handle raises `NotSent`."""
+        return True
 
     def result(self, timeout_s: Seconds | None = 60.0) -> T_co:
         """Wait up to `timeout_s` for the job's result, and return it as the task's annotated return type.
@@ -84,6 +93,42 @@ class Handle(Generic[T_co]):
             return cast("T_co", decode(data))
         except msgspec.ValidationError as error:
             raise DecodeError(f"the result of job {self.id} ({self.task.name})", data, str(error)) from None
+
+
+class WaitingHandle(Handle[T_co]):
+    """The handle of a call that is sent later: at the end of a block of `App.collect`, or after a commit."""
+
+    __slots__ = ("_position", "_unsent")
+    __eq__, __hash__ = object.__eq__, object.__hash__  # the id is not known yet
+    _unsent: Unsent
+    _position: int
+
+    def __init__(self, task: TaskOfCall, unsent: Unsent, position: int) -> None:
+        for name, value in (("task", task), ("_unsent", unsent), ("_position", position)):
+            object.__setattr__(self, name, value)
+
+    def __repr__(self) -> str:
+        return f"Handle(id={self.id}, duplicate={self.duplicate})" if self.is_sent else "Handle(not sent)"
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether a node has the call."""
+        return self._unsent.added is not None
+
+    @property
+    def id(self) -> int:
+        """The id of the job. Raises `NotSent` before the call is sent."""
+        return self._added().id
+
+    @property
+    def duplicate(self) -> bool:
+        """Whether another job held the `unique_key`. Raises `NotSent` before the call is sent."""
+        return self._added().duplicate
+
+    def _added(self) -> Enqueued:
+        if self._unsent.added is None:
+            raise NotSent(f"this call of {self.task.name}() has no job id: {self._unsent.why_no_id}")
+        return self._unsent.added[self._position]
 
 
 @dataclass(frozen=True, slots=True)

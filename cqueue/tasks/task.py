@@ -14,9 +14,10 @@ from cqueue.client.queues import Timetable
 from cqueue.client.request import without_none
 from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
 from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
-from cqueue.tasks.clients import Clients
 from cqueue.tasks.contexts import TaskContext, current
+from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
+from cqueue.tasks.unsent import with_parent_ids
 from cqueue.worker.batches import BatchContext
 from cqueue.worker.context import Batching, Entry, is_async
 from cqueue.worker.outcomes import Dead
@@ -85,11 +86,12 @@ class BaseTask(Generic[P, T]):
     """A function that can be enqueued as a job. `P` are its parameters, and `T` is the result of its job."""
 
     def __init__(
-        self, app: Clients, function: Callable[..., Any], name: str, options: JobOptions, running: Running
+        self, app: Producer, function: Callable[..., Any], name: str, options: JobOptions, running: Running
     ) -> None:
         update_wrapper(self, function, updated=())  # type: ignore[arg-type] # each subclass is callable
         self.app, self.function, self.name, self.options, self.running = app, function, name, options, running
         self._key: str | None = None
+        self._on_commit: OnCommit | None = None
         # Made on first use, because annotations may name classes that the module defines later.
         self.signature: Callable[[], Signature] = cache(lambda: Signature(name, function, is_batch=running.batch > 0))
 
@@ -99,11 +101,18 @@ class BaseTask(Generic[P, T]):
     def __reduce__(self) -> str:
         return self.function.__qualname__  # as for the function, so that a process pool can call a task
 
-    def using(self, *, key: str | None = None, **options: Unpack[JobOptions]) -> Self:
-        """Return a copy of the task with other job options. `key` is the idempotency key for its `enqueue`."""
+    def using(
+        self, *, key: str | None = None, on_commit: OnCommit | None = None, **options: Unpack[JobOptions]
+    ) -> Self:
+        """Return a copy of the task with other job options.
+
+        key: the idempotency key for its `enqueue`.
+        on_commit: whose commit its calls wait for, as for `App`. With False, they wait for no commit.
+        """
         given = checked_options(options, JOB_OPTIONS)
         changed = object.__new__(type(self))
         vars(changed).update(vars(self), options=self.options | given, _key=key or self._key)
+        changed._on_commit = self._on_commit if on_commit is None else on_commit
         return changed
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[T]:
@@ -114,23 +123,29 @@ class BaseTask(Generic[P, T]):
         """
         if self._key is not None:
             raise TypeError("key belongs to a request and not to a call: give it to `enqueue_many`")
+        if self._on_commit is not None:
+            raise TypeError("on_commit belongs to a request and not to a call: give it to `enqueue_many`")
         return Call(self, self._job_of(args, kwargs))
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
-        """Add a job that calls the task with these arguments.
+        """Add a job that calls the task with these arguments: now, or at the end of a block or transaction.
 
         Raises:
             TypeError: the arguments do not fit the function. Nothing was sent.
             Refused, Unavailable, OutcomeUnknown: as for `Client.enqueue`.
         """
-        job = self._job_of(args, kwargs)
-        added = self.app.client.enqueue(key=self._key, **job)
+        call: Call[T] = Call(self, self._job_of(args, kwargs))
+        if held := self.app.hold([call], self._key, self._on_commit):
+            return held[0]
+        added = self.app.client.enqueue(key=self._key, **with_parent_ids(call.job))
         return Handle(added.id, self, added.duplicate)
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
         """Add a job that calls the task with these arguments, from async code. It raises the errors of `enqueue`."""
-        job = self._job_of(args, kwargs)
-        added = await self.app.async_client.enqueue(key=self._key, **job)
+        call: Call[T] = Call(self, self._job_of(args, kwargs))
+        if held := await self.app.hold_async([call], self._key, self._on_commit):
+            return held[0]
+        added = await self.app.async_client.enqueue(key=self._key, **with_parent_ids(call.job))
         return Handle(added.id, self, added.duplicate)
 
     def handle(self, job_id: int) -> Handle[T]:
@@ -138,7 +153,8 @@ class BaseTask(Generic[P, T]):
         return Handle(job_id, self)
 
     def _job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NewJob:
-        return {**self.options, "type": self.name, "payload": self.signature().payload_of(args, kwargs)}
+        payload = self.signature().payload_of(args, kwargs)
+        return self.app.with_context({**self.options, "type": self.name, "payload": payload})
 
     def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call the function directly, with the context of the running task, or else with a context without a job."""

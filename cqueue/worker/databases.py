@@ -29,7 +29,7 @@ _inherited: Final[list[object]] = []
 def django_connections() -> list[Any]:
     """The objects that Django has made for the database connections of this thread."""
     database = sys.modules.get("django.db")
-    return database.connections.all(initialized_only=True) if database and _is_django_set_up() else []
+    return database.connections.all(initialized_only=True) if database and is_django_set_up() else []
 
 
 def open_transactions() -> list[Any]:
@@ -37,7 +37,8 @@ def open_transactions() -> list[Any]:
     return [connection for connection in django_connections() if connection.in_atomic_block]
 
 
-def _is_django_set_up() -> bool:
+def is_django_set_up() -> bool:
+    """Whether the program has called `django.setup`."""
     return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
 
 
@@ -49,7 +50,7 @@ def with_django(plan: Plan, shared: Sequence[Any]) -> Plan:
 
     shared: connections that the handlers use instead of their own, so that they see a test's open transaction.
     """
-    if not _is_django_set_up():
+    if not is_django_set_up():
         return plan
 
     def around_job(_job: Job, context: Context) -> _Connections:
@@ -151,7 +152,7 @@ def _why_no_wait(blocks_before: int) -> str | None:
 
 def prepare_for_forks() -> Callable[[], None]:
     """Return the function with which a fork of this process drops the connections that it has inherited."""
-    if "django.core.cache" in sys.modules and _is_django_set_up():
+    if "django.core.cache" in sys.modules and is_django_set_up():
         sys.modules["django.core.cache"].caches.close_all()
     found: list[Any] = []
     if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:

@@ -125,6 +125,7 @@ class Worker:
         self._entries: dict[str | None, Entry] = {}
         self._middleware: list[Around] = []
         self._lifespan: Lifespan | None = None
+        self._consumer_suffix = ""
         self._stop_asked = threading.Event()
         self._stop_engine: Callable[[], object] = int
         self._has_left_handlers: Callable[[], bool] = bool
@@ -258,7 +259,7 @@ class Worker:
                 concurrency=plan.concurrency,
                 processes=processes,
             )
-        if not self._has_children():
+        if not self.has_children:
             self._run_process(plan)
             return
 
@@ -285,10 +286,12 @@ class Worker:
         if not self._entries:
             raise ValueError("there is no handler: give a function to `Worker.job`")
         require_real_threads()
-        if self._has_children():
+        if self.has_children:
             system.require_unix("A worker with several processes, max_jobs or max_memory_mib")
 
-    def _has_children(self) -> bool:
+    @property
+    def has_children(self) -> bool:
+        """Whether the settings make this worker run its jobs in forked processes."""
         settings = self.settings
         return settings["processes"] > 1 or settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
 
@@ -341,7 +344,7 @@ class Worker:
     def _run_process(self, plan: Plan, retire: Callable[..., None] | None = None) -> None:
         """Run jobs in this process. `retire` asks the parent process for a replacement; None means no parent."""
         consumer = self.settings["consumer"]
-        unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}"
+        unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}{self._consumer_suffix}"
         keeper = KeeperProcess(
             slots_of(plan),
             plan.lease_seconds,

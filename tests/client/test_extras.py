@@ -27,10 +27,11 @@ def test_a_missing_library_is_reported_before_it_is_used() -> None:
 
 
 @pytest.mark.usefixtures("_only_required")
-def test_a_command_reports_a_missing_library_in_one_line() -> None:
+def test_a_command_reports_a_missing_library_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     """With the exit code for wrong usage."""
-    done = run("worker", "shop:app", "--reload")
-    assert done == (2, "", "cqueue: cqueue worker --reload needs watchfiles: pip install 'cqueue-client[worker]'\n")
+    monkeypatch.setenv("CQUEUE_DATABASE", "postgresql:///shop")
+    done = run("relay")
+    assert done == (2, "", "cqueue: a relay for PostgreSQL needs psycopg: pip install 'cqueue-client[relay]'\n")
 
 
 def test_without_rich_a_terminal_gets_the_output_of_a_pipe(

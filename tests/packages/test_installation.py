@@ -81,7 +81,7 @@ def work_off(environment: Environment, node: str) -> None:
 def test_the_client_works_without_the_server(
     create_environment: CreateEnvironment, sources: Sources, python: str, node: str
 ) -> None:
-    """From a wheel, a source distribution and a git URL. `Client` needs no extra; `cqueue work` does, and says so."""
+    """From a wheel, a source distribution and a git URL. The extra `worker` of earlier versions can still be named."""
     environment = create_environment(python)
     for kind in KINDS:
         environment.install("--force-reinstall", "--no-deps", *sources.arguments(kind, "cqueue-client"))
@@ -89,8 +89,6 @@ def test_the_client_works_without_the_server(
         assert environment.run("python", "-c", PROGRAM, node).strip() == "CONCLUDED"
     found = f"from importlib.util import find_spec; print([each for each in {SERVER_LIBRARIES} if find_spec(each)])"
     assert environment.run("python", "-c", found).strip() == "[]"
-    said = environment.run("cqueue", "worker", "shop:app", "--reload", check=False)
-    assert said == "cqueue: cqueue worker --reload needs watchfiles: pip install 'cqueue-client[worker]'\n"
 
     environment.install("--find-links", sources.dist, "cqueue-client[worker]")
     work_off(environment, node)

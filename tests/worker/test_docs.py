@@ -24,6 +24,7 @@ def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on a node for each page."""
     run_examples(start_node(), "worker.md")
     run_examples(start_node(), "moving.md")
+    run_examples(start_node(), "applications.md")
 
 
 def test_every_name_is_documented() -> None:

@@ -591,7 +591,7 @@ class CommandTests(CqueueTestCase):
         assert added.return_value == 5
 
     def test_the_guide_has_all_options(self):
-        """Those of the settings, and those of the command with their defaults."""
+        """Those of the settings, and those of the command."""
         text = (Path(cqueue.__file__).parents[1] / "docs" / "django.md").read_text()
         parser = ArgumentParser(add_help=False)
         cqueue_worker.Command().add_arguments(parser)
@@ -600,8 +600,6 @@ class CommandTests(CqueueTestCase):
             *(flag for action in parser._actions for flag in action.option_strings),
         }:
             assert f"`{name}" in text, name
-        assert f"| `--concurrency N` | {parser.get_default('concurrency')} |" in text
-        assert f"| `--grace SECONDS` | {parser.get_default('grace'):g} |" in text
 
     def test_tasks_of_several_threads_use_the_database_together(self):
         """Each thread has its connection."""

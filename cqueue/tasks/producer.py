@@ -1,0 +1,193 @@
+"""`Producer`: the part of an app that decides when its calls are sent.
+
+The first line that applies decides:
+
+`on_commit` names a database, and the app has an outbox    the call becomes a row, which a relay sends
+`on_commit` names a database that is in a transaction      the call is sent after the commit
+a block of `collect` is open                               the call is sent at the end of the block
+otherwise                                                  the call is sent at once
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import ContextVar
+from importlib import import_module
+from typing import TypeVar
+
+from cqueue.client.job_fields import NewJob
+from cqueue.client.request import Seconds, encode_fields
+from cqueue.tasks.calls import Call, Handle, WaitingHandle
+from cqueue.tasks.clients import Clients
+from cqueue.tasks.unsent import Unsent, send, send_async, with_parent_ids
+from cqueue.worker.settings import Connection
+from cqueue.worker.step_flow import inside
+
+T = TypeVar("T")
+
+OnCommit = bool | str | object
+"""Whose commit a call waits for: True for Django's default database, the alias of another, or a SQLAlchemy session."""
+EnqueueHook = Callable[[], Mapping[str, str | None] | None]
+E = TypeVar("E", bound=EnqueueHook)
+
+
+class Producer(Clients):
+    """Adds the calls of an app's tasks as jobs, now or later. `App` explains the arguments."""
+
+    def __init__(self, connection: Connection, timeout_s: Seconds, on_commit: OnCommit, *, has_outbox: bool) -> None:
+        super().__init__(connection, timeout_s)
+        self._on_commit, self._has_outbox = on_commit, has_outbox
+        self.django_outbox = django_alias(on_commit) if has_outbox else None
+        """The alias of the Django database whose outbox the app's workers empty; None if there is none."""
+        self._hooks: list[EnqueueHook] = []
+        self._block: ContextVar[Block | None] = ContextVar("cqueue_block", default=None)
+
+    def on_enqueue(self, hook: E) -> E:
+        """Register a function that returns texts by name, such as a request id, for the `attributes` of each new job.
+
+        It runs in the code that makes the call. Values that are None are left out, and a call's own attributes win.
+        """
+        self._hooks.append(hook)
+        return hook
+
+    def with_context(self, job: NewJob) -> NewJob:
+        """Add the values of the `on_enqueue` hooks to the attributes of a job. Raises `TypeError` if one is no text."""
+        if not self._hooks:
+            return job
+        values = {name: value for hook in self._hooks for name, value in (hook() or {}).items() if value is not None}
+        for name, value in values.items():
+            if not isinstance(value, str):
+                raise TypeError(f"on_enqueue: expected a text for {name}, but got a {type(value).__name__}")
+        return {**job, "attributes": {**values, **job.get("attributes", {})}} if values else job
+
+    def collect(self) -> Block:
+        """Return a context manager, for `with` or `async with`, that sends all calls made in it together at its end.
+
+        If the block raises an exception, its calls are dropped. The end of the block raises the errors of `enqueue`.
+        """
+        return Block(self._block)
+
+    def enqueue_many(
+        self, calls: Iterable[Call[T]], *, key: str | None = None, on_commit: OnCommit | None = None
+    ) -> list[Handle[T]]:
+        """Enqueue up to 10,000 calls from `task.call(…)`, all or none. `key` and `on_commit` are as for `using`."""
+        listed = list(calls)
+        if (handles := self.hold(listed, key, on_commit)) is not None:
+            return handles
+        added = self.client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        return list(map(Call.handle, listed, added))
+
+    async def enqueue_many_async(
+        self, calls: Iterable[Call[T]], *, key: str | None = None, on_commit: OnCommit | None = None
+    ) -> list[Handle[T]]:
+        """Enqueue up to 10,000 calls from `task.call(…)`, all or none, from async code; see `enqueue_many`."""
+        listed = list(calls)
+        if (handles := await self.hold_async(listed, key, on_commit)) is not None:
+            return handles
+        added = await self.async_client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        return list(map(Call.handle, listed, added))
+
+    def hold(self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None) -> list[Handle[T]] | None:
+        """Keep these calls for later, and return their handles. Returns None if the caller has to send them now."""
+        if not calls:
+            return []
+        database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
+        if database is False and block is None:
+            return None
+        unsent = Unsent(self, [call.job for call in calls], key)
+        is_held = database is not False and self._hold_for(database, unsent)
+        if is_held or (block is not None and block.add([unsent])):
+            return [WaitingHandle(call.task, unsent, position) for position, call in enumerate(calls)]
+        return None
+
+    async def hold_async(
+        self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None
+    ) -> list[Handle[T]] | None:
+        """Do the work of `hold` for async code, whose transaction in Django belongs to the thread of its queries."""
+        if django_alias(self._on_commit if on_commit is None else on_commit) is None:
+            return self.hold(calls, key, on_commit)
+        handles: list[Handle[T]] | None = await import_module("asgiref.sync").sync_to_async(self.hold)(
+            calls, key, on_commit
+        )
+        return handles
+
+    def _hold_for(self, database: OnCommit, unsent: Unsent) -> bool:
+        """Give calls to the transaction or the outbox of a database. Returns False if there is neither."""
+        # The modules for Django and SQLAlchemy import their libraries, so they are loaded only when they are needed.
+        alias = django_alias(database)
+        if self._has_outbox:
+            rows = _rows_of(unsent)
+            if alias is None:
+                import_module("cqueue.tasks.sessions").store(rows, database)
+            else:
+                import_module("cqueue.django.commits").store(rows, alias)
+            unsent.why_no_id = "it went into the outbox, from which a relay sends it"
+        elif alias is None:
+            import_module("cqueue.tasks.sessions").send_after_commit(unsent, database)
+        elif (commits := import_module("cqueue.django.commits")).is_in_transaction(alias):
+            commits.send_after_commit(unsent, alias)
+        else:
+            return False
+        return True
+
+
+def django_alias(on_commit: OnCommit) -> str | None:
+    """The alias of the Django database that the option `on_commit` names, or None if it names none."""
+    return "default" if on_commit is True else on_commit if isinstance(on_commit, str) else None
+
+
+def _rows_of(unsent: Unsent) -> list[bytes]:
+    """The JSON of each job for the outbox. Raises `ValueError` for what a relay could not keep."""
+    jobs = list(map(with_parent_ids, unsent.jobs))
+    if unsent.key is not None:
+        raise ValueError("key: a row of the outbox has no idempotency key; use unique_key")
+    if any(isinstance(parent, Mapping) for job in jobs for parent in job.get("depends_on", ())):
+        raise ValueError("depends_on: a row of the outbox can depend only on existing jobs, not on positions")
+    return list(map(encode_fields, jobs))
+
+
+class Block:
+    """A block of `App.collect`. Asyncio tasks that start within it add their calls to it, too, while it is open."""
+
+    def __init__(self, current: ContextVar[Block | None]) -> None:
+        self._current, self._lock = current, threading.Lock()
+        self._waiting: list[Unsent] | None = None
+        """The calls so far, or None while the block is not open."""
+
+    def add(self, calls: list[Unsent]) -> bool:
+        """Keep these calls until the end of the block. Returns False if the block does not apply to the caller.
+
+        It does not apply in a fork, nor within a step: a stored step would not repeat calls that the block has dropped.
+        """
+        if self._owner != (os.getpid(), inside.get()):
+            return False
+        with self._lock:
+            if self._waiting is not None:
+                self._waiting += calls
+            return self._waiting is not None
+
+    def __enter__(self) -> None:
+        if self._waiting is not None:
+            raise RuntimeError("this block is open already: call `collect` for each `with`")
+        self._owner, self._outer, self._waiting = (os.getpid(), inside.get()), self._current.get(), []
+        self._current.set(self)
+
+    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        send(self._close(has_failed=kind is not None))
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        await send_async(self._close(has_failed=kind is not None))
+
+    def _close(self, *, has_failed: bool) -> list[Unsent]:
+        """End the block, and return the calls to send now. Within another block, the calls wait for that one."""
+        self._current.set(self._outer)
+        if self._owner[0] != os.getpid():
+            return []  # the parent of this fork sends them
+        with self._lock:
+            waiting, self._waiting = self._waiting or [], None
+        return [] if has_failed or (self._outer is not None and self._outer.add(waiting)) else waiting

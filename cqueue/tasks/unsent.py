@@ -1,0 +1,157 @@
+"""Sends calls that have waited for the end of a `with` block or of a transaction, in as few requests as possible.
+
+Each `enqueue` has the effect that it would have had alone. So a request that fails because of one call, or that is too
+large, is halved, and its halves are sent in order. An `enqueue` with an idempotency key or with `depends_on` is a
+request of its own, because a key, the positions of jobs, and the cluster of their parents apply to a whole request.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import groupby, islice
+from typing import Any, Final, Protocol
+
+from cqueue.client import jobs as requests
+from cqueue.client.async_client import AsyncClient
+from cqueue.client.job_fields import NewJob
+from cqueue.client.models import Enqueued
+from cqueue.client.request import Request
+from cqueue.client.sync_client import Client
+from cqueue.errors import CqueueError, Refused
+
+JOBS_MAX: Final = 10_000
+BYTES_MAX: Final = 1_000_000
+"""The most jobs and bytes that are combined into one request. Source: docs/api/jobs.md#put-jobsenqueue."""
+_FULL: Final = "queue_full"
+
+
+class Sender(Protocol):
+    """An app, or a backend for Django's tasks."""
+
+    @property
+    def client(self) -> Client:
+        """The client for blocking code."""
+
+    @property
+    def async_client(self) -> AsyncClient:
+        """The client for async code."""
+
+
+@dataclass(eq=False, slots=True)
+class Unsent:
+    """The jobs of one `enqueue` or `enqueue_many` that has to wait.
+
+    added: the node's answer for each job, once the jobs are sent.
+    why_no_id: until then, what has become of the call, for the error of its handle.
+    """
+
+    sender: Sender
+    jobs: list[NewJob]
+    key: str | None = None
+    on_sent: Callable[[], None] | None = None
+    added: list[Enqueued] | None = None
+    why_no_id: str = "it waits for the end of its block or transaction, or was dropped by a rollback or an exception"
+
+
+class NotSent(RuntimeError):
+    """Raised if the id or the job of a handle is needed, but its call has not been sent."""
+
+
+def with_parent_ids(job: NewJob) -> NewJob:
+    """Replace the handles in a job's `depends_on` with their ids. Raises `NotSent` if a handle has none."""
+    if "depends_on" not in job:
+        return job
+    return {**job, "depends_on": [getattr(parent, "id", parent) for parent in job["depends_on"]]}
+
+
+def send(waiting: Iterable[Unsent]) -> None:
+    """Send these calls. If some fail, send the others, and then raise the last `CqueueError`."""
+    for sender, request, outcome in _requests(waiting):
+        try:
+            outcome(sender.client.run(request))
+        except CqueueError as error:
+            outcome(error)
+
+
+async def send_async(waiting: Iterable[Unsent]) -> None:
+    """Send these calls from async code; see `send`."""
+    for sender, request, outcome in _requests(waiting):
+        try:
+            outcome(await sender.async_client.run(request))
+        except CqueueError as error:
+            outcome(error)
+
+
+def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any], Callable[[Any], None]]]:
+    """Yield each request with its sender, and with the function that the caller gives its result or error to."""
+    groups = deque(list(group) for _, group in groupby(waiting, _group_of))
+    errors: list[CqueueError] = []
+    given_up: set[tuple[Sender, str | None]] = set()
+    """The queues for which the client has tried in vain for its whole timeout. Their later calls do not wait again."""
+    while groups:
+        group, outcomes = groups.popleft(), list[Any]()
+        sender, jobs = group[0].sender, [job for unsent in group for job in unsent.jobs]
+        queues = {(sender, job.get("queue")) for job in jobs}
+        if queues <= given_up:
+            _lose(group, "an earlier call for its queue could not be sent")
+            continue
+        try:
+            request = _request_of(jobs, group[0].key, is_combined=len(group) > 1)
+        except Refused as error:
+            outcomes.append(error)
+        else:
+            yield sender, request, outcomes.append
+        (outcome,) = outcomes
+        if not isinstance(outcome, CqueueError):
+            _note_sent(group, outcome)
+        elif len(group) > 1 and _may_concern_a_part(outcome):
+            groups.extendleft((group[len(group) // 2 :], group[: len(group) // 2]))
+        else:
+            _lose(group, f"sending it has failed: {outcome}")
+            errors.append(outcome)
+            if not isinstance(outcome, Refused):
+                given_up |= queues
+    if errors:
+        last = errors.pop()
+        for earlier in errors:
+            last.add_note(f"An earlier call has failed, too: {earlier}")
+        raise last
+
+
+def _group_of(unsent: Unsent) -> object:
+    is_alone = unsent.key is not None or any("depends_on" in job for job in unsent.jobs)
+    return unsent if is_alone else unsent.sender
+
+
+def _request_of(jobs: list[NewJob], key: str | None, *, is_combined: bool) -> Request[list[Enqueued]]:
+    """Build the request for these jobs. Raises `Refused` if it need not be sent to know that it would be refused."""
+    try:
+        request = requests.enqueue_many(map(with_parent_ids, jobs), key=key)
+    except NotSent as error:
+        raise Refused(f"depends_on: {error}", code="parent_not_found") from None
+    except (TypeError, ValueError, OverflowError) as error:
+        raise Refused(f"an option cannot be encoded: {error}") from None
+    if not is_combined:
+        return request
+    if len(jobs) > JOBS_MAX or len(request.body or b"") > BYTES_MAX:
+        raise Refused("too much for one request", code="body_too_large")
+    return request._replace(final_code=_FULL)  # the other queues need not wait for a full one
+
+
+def _may_concern_a_part(error: CqueueError) -> bool:
+    return error.code == _FULL or (isinstance(error, Refused) and error.code != "unauthenticated")
+
+
+def _note_sent(group: list[Unsent], added: list[Enqueued]) -> None:
+    answers = iter(added)
+    for unsent in group:
+        unsent.added, unsent.jobs = list(islice(answers, len(unsent.jobs))), []
+        if unsent.on_sent is not None:
+            unsent.on_sent()
+
+
+def _lose(group: list[Unsent], why: str) -> None:
+    for unsent in group:
+        unsent.why_no_id = why

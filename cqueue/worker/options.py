@@ -1,0 +1,59 @@
+"""The options that `cqueue worker` and `manage.py cqueue_worker` share. Each command adds a few of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+
+class Option(NamedTuple):
+    """An option of a command that runs a worker. If it is not given, the worker's own setting stays.
+
+    name: the setting in `WorkerSettings`; `until_empty` is an argument of `Worker.run`.
+    kind: the type of its value: `bool` for a flag, and `list` for texts from a repeatable option.
+    """
+
+    flag: str
+    name: str
+    kind: type
+    metavar: str | None
+    help: str
+
+
+OPTIONS: Final = (
+    Option(
+        "--queue",
+        "queues",
+        list,
+        "NAME[/WEIGHT]",
+        "Queue to take jobs from; repeatable, in order of preference or with weights. By default, those of the tasks.",
+    ),
+    Option("--tag", "tags", list, "NAME:VALUE", "Only jobs with this tag; repeatable."),
+    Option("--concurrency", "concurrency", int, None, "Jobs at a time in each process; by default, 8."),
+    Option("--processes", "processes", int, None, "Number of processes; by default, 1."),
+    Option(
+        "--prefetch", "prefetch", int, None, "Jobs to hold beside the running ones; by default, as many as end soon."
+    ),
+    Option(
+        "--lease-seconds", "lease_seconds", int, None, "Time until others get a killed worker's jobs; by default, 30."
+    ),
+    Option("--timeout", "timeout_s", float, "SECONDS", "Time limit of a job without its own; by default, none."),
+    Option("--interrupt", "interrupt", bool, None, "At a time limit, raise Cancelled inside a plain function."),
+    Option(
+        "--grace", "grace_s", float, "SECONDS", "Time for running jobs to finish when the worker stops; by default, 20."
+    ),
+    Option(
+        "--cleanup", "cleanup_s", float, "SECONDS", "Time for a job to end after it was asked to stop; by default, 2."
+    ),
+    Option("--max-jobs", "max_jobs", int, None, "Replace a process after so many jobs."),
+    Option("--max-memory-mib", "max_memory_mib", int, None, "Replace a process that has so much memory after a job."),
+    Option("--consumer", "consumer", str, "NAME", "Name of the worker in its jobs; by default, host and process."),
+    Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
+)
+
+
+def tags_of(texts: Iterable[str]) -> dict[str, str]:
+    """Parse the values of `--tag`. Raises `ValueError` if one is not NAME:VALUE."""
+    if wrong := [text for text in texts if ":" not in text]:
+        raise ValueError(f"{wrong[0]!r} is not NAME:VALUE")
+    return dict(text.split(":", 1) for text in texts)

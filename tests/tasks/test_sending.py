@@ -1,0 +1,272 @@
+"""Calls that wait for the end of a block or of a SQLAlchemy transaction, and the context that calls carry."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import Engine, create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context
+from cqueue.tasks import unsent
+from cqueue.testing import LocalQueue
+
+
+def task_of(app: App) -> Any:
+    """Give an app a task that returns its number."""
+
+    @app.task
+    def note(number: int) -> int:
+        return number
+
+    return note
+
+
+def numbers_in(q: LocalQueue) -> list[int]:
+    """The numbers of the calls that have arrived, in their order."""
+    return [job.payload["number"] for job in q.iter_jobs(type="note")]
+
+
+@pytest.fixture
+def note(app: App) -> Any:
+    """A task that returns its number."""
+    return task_of(app)
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[type, int]]:
+    """For each enqueue request, the class of its client and the number of its jobs."""
+    found: list[tuple[type, int]] = []
+    for kind in (Client, AsyncClient):
+
+        def run(client: Any, request: Any, run: Any = kind.run) -> Any:
+            if request.target == "/jobs/enqueue":
+                found.append((type(client), request.body.count(b'"payload"')))
+            return run(client, request)
+
+        monkeypatch.setattr(kind, "run", run)
+    return found
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    """A database with the table of the outbox, and with working savepoints."""
+    made = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    with made.begin() as connection:
+        connection.execute(text("CREATE TABLE cqueue_outbox (id INTEGER PRIMARY KEY, job TEXT NOT NULL)"))
+    yield made
+    made.dispose()
+
+
+def test_a_block_sends_its_calls_in_one_request(app: App, note: Any, q: LocalQueue, sent: list) -> None:
+    """A handle has its id only afterwards. An inner block that raises drops only its own calls."""
+    with app.collect():
+        first = note.using(unique_key="a").enqueue(1)
+        with app.collect():
+            many = app.enqueue_many([note.call(2), note.using(unique_key="a").call(3)])
+        with suppress(ZeroDivisionError), app.collect():
+            dropped = note.enqueue(4)
+            raise ZeroDivisionError
+        with pytest.raises(NotSent, match=r"note\(\) has no job id: it waits"):
+            first.result()
+        assert (first.is_sent, repr(first), sent) == (False, "Handle(not sent)", [])
+    q.run_due(app)
+    assert sent == [(Client, 3)]
+    assert [first.result(), many[0].result(), many[1].duplicate, dropped.is_sent] == [1, 2, True, False]
+
+
+def test_a_block_applies_to_its_asyncio_tasks_while_it_is_open(app: App, note: Any, q: LocalQueue, sent: list) -> None:
+    """A task that outlives the block, and another thread, send their calls at once."""
+
+    async def main() -> None:
+        ended = asyncio.Event()
+
+        async def later() -> int:
+            await ended.wait()
+            return (await note.enqueue_async(4)).id
+
+        async with app.collect():
+            late = asyncio.create_task(later())
+            await asyncio.gather(note.enqueue_async(2), asyncio.to_thread(note.enqueue, 3))
+            thread = threading.Thread(target=note.enqueue, args=(1,))
+            thread.start()
+            thread.join()
+        ended.set()
+        assert await late == 4
+
+    asyncio.run(main())
+    assert sent == [(Client, 1), (AsyncClient, 2), (AsyncClient, 1)]
+    assert sorted(numbers_in(q)) == [1, 2, 3, 4]
+
+
+def test_keys_and_dependencies_keep_their_meaning(app: App, note: Any) -> None:
+    """A call may depend on a handle that is not sent yet, and positions count within their own `enqueue_many`."""
+    earlier = note.using(key="once").enqueue(0)
+    with app.collect():
+        parent = note.enqueue(1)
+        child = note.using(depends_on=[parent, earlier.id]).enqueue(2)
+        pair = app.enqueue_many([note.call(3), note.using(depends_on=[{"position": 0}]).call(4)])
+        keyed = [note.using(key="twice").enqueue(5) for _ in range(2)]
+        again = note.using(key="once").enqueue(0)
+    assert set(child.job().depends_on) == {parent.id, earlier.id}
+    assert (pair[1].job().depends_on, keyed[0].id, again.id) == ((pair[0].id,), keyed[1].id, earlier.id)
+
+
+def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue) -> None:
+    """Neither a refused one, nor one for a full queue. Only a call that depends on it is lost, too."""
+    app = App(timeout_s=2)
+    note = task_of(app)
+    q.configure_queue("full", max_depth=1)
+    q.enqueue(queue="full")
+
+    def enqueue() -> None:
+        with app.collect():
+            note.enqueue(1)
+            wrong = note.using(priority=-1).enqueue(2)
+            note.using(depends_on=[wrong]).enqueue(3)
+            for number in (4, 5):
+                note.using(queue="full").enqueue(number)
+            note.enqueue(6)
+
+    with pytest.raises(Unavailable) as raised:
+        enqueue()
+    assert (raised.value.code, numbers_in(q)) == ("queue_full", [1, 6])
+    assert ["priority" in line for line in raised.value.__notes__] == [True, True]
+
+
+def test_more_calls_than_one_request_holds(app: App, note: Any, q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are sent in their order."""
+    monkeypatch.setattr(unsent, "JOBS_MAX", 3)
+    with app.collect():
+        handles = [note.enqueue(number) for number in range(10)]
+    assert (numbers_in(q), [handle.id for handle in handles]) == ([*range(10)], [*range(1, 11)])
+
+
+def test_a_block_around_steps_and_children_loses_and_repeats_nothing(app: App, note: Any, q: LocalQueue) -> None:
+    """The wait for a child drops the block's calls, and the task makes them again. A step's call is sent at once."""
+
+    @app.task
+    def parent() -> None:
+        with app.collect():
+            context().step("first", lambda: note.enqueue(1).id)
+            note.enqueue(3)
+            context().gather("children", [note.call(2)])
+
+    parent.enqueue()
+    q.run_due(app)
+    assert numbers_in(q) == [1, 2, 3]
+
+
+def test_a_session_sends_its_calls_after_the_commit(note: Any, engine: Engine, q: LocalQueue, sent: list) -> None:
+    """In one request, and without those of a savepoint that was rolled back, even if an inner one had committed."""
+    with Session(engine) as session:
+        waiting = note.using(on_commit=session)
+        waiting.enqueue(0)
+        session.rollback()
+        first = waiting.enqueue(1)
+        with suppress(ZeroDivisionError), session.begin_nested():
+            with session.begin_nested():
+                waiting.enqueue(2)
+            raise ZeroDivisionError
+        with session.begin_nested():
+            waiting.enqueue(3)
+        session.begin_nested()
+        waiting.enqueue(4)
+        assert sent == []
+        session.commit()
+        session.commit()
+    assert (sent, numbers_in(q), first.id) == ([(Client, 3)], [1, 3, 4], 1)
+
+
+def test_a_session_stays_usable_after_a_failed_send(
+    engine: Engine, q: LocalQueue, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An app may name a scoped session. A session that is closed without a commit warns of its calls."""
+    sessions = scoped_session(sessionmaker(engine))
+    note = task_of(App(on_commit=sessions))
+    with pytest.raises(Refused), sessions.begin():
+        note.using(priority=-1).enqueue(1)
+    with sessions.begin():
+        note.enqueue(2)
+    note.enqueue(3)
+    assert note.using(on_commit=False).enqueue(4).is_sent
+    sessions.remove()
+    assert (numbers_in(q), "calls_dropped count=1" in caplog.text) == ([2, 4], True)
+    with pytest.raises(TypeError, match=r"on_commit: expected .* but got a sessionmaker"):
+        note.using(on_commit=sessionmaker(engine)).enqueue(5)
+
+
+def test_an_async_session_sends_without_blocking(note: Any, sent: list) -> None:
+    """Also the calls of a plain `enqueue`."""
+
+    async def main() -> None:
+        async with AsyncSession() as session, session.begin():
+            await note.using(on_commit=session).enqueue_async(1)
+            note.using(on_commit=session).enqueue(2)
+
+    asyncio.run(main())
+    assert sent == [(AsyncClient, 2)]
+
+
+def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
+    """As rows of the session's transaction. What a relay could not keep is refused at once."""
+    with Session(engine) as session:
+        note = task_of(App(outbox=True)).using(on_commit=session)
+        note.enqueue(1)
+        session.rollback()
+        handle = note.using(attributes={"tenant": "north"}).enqueue(2)
+        session.commit()
+        (row,) = session.scalars(text("SELECT job FROM cqueue_outbox"))
+        with pytest.raises(ValueError, match="use unique_key"):
+            note.using(key="once").enqueue(3)
+        with pytest.raises(NotSent, match="went into the outbox"):
+            note.using(depends_on=[handle]).enqueue(3)
+    (added,) = q.enqueue_many([json.loads(row)])
+    assert (numbers_in(q), q.get(added).attributes["tenant"].value) == ([2], "north")
+
+
+def test_the_context_of_a_call_reaches_its_task_and_the_children(app: App, q: LocalQueue) -> None:
+    """Through an `async def` middleware, also around a plain function. The middleware sees results and errors."""
+    tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
+    seen = []
+    app.on_enqueue(lambda: {"tenant": tenant.get()})
+
+    @app.middleware
+    async def restore(job: Job, context: Context) -> AsyncIterator[None]:
+        tenant.set(job.attributes["tenant"].value if job.attributes else None)
+        try:
+            yield
+        except LookupError:
+            seen.append("error")
+        else:
+            seen.append(context.result)
+
+    @app.task
+    async def child() -> str | None:
+        return tenant.get()
+
+    @app.task
+    def parent() -> str:
+        return f"{tenant.get()} {context().gather('child', [child.call()])}"
+
+    @app.task
+    def fails() -> None:
+        raise LookupError
+
+    handles = [fails.enqueue()]
+    with app.collect():
+        token = tenant.set("north")
+        handles += [parent.enqueue(), parent.using(attributes={"tenant": "own"}).enqueue()]
+        tenant.reset(token)
+    q.run_due(app)
+    assert [handle.result() for handle in handles] == [None, "north ['north']", "own ['own']"]
+    assert sorted(seen) == ["error", "north", "north ['north']", "own", "own ['own']"]
