@@ -182,6 +182,10 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     "parent_failed": click.option(
         "--parent-failed", is_flag=True, help="Only blocked jobs that wait for a job which has failed."
     ),
+    "parent_id": click.option(
+        "--parent-id", type=click.IntRange(1), metavar="ID", help="Only the children of this job."
+    ),
+    "gather": click.option("--gather", metavar="NAME", help="With --parent-id: only the children of this step."),
     "died_from": click.option(
         "--died-from",
         metavar="TIME",

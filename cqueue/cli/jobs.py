@@ -359,6 +359,13 @@ def _count(client: Client, wanted: dict[str, Any], default: dict[str, Any]) -> i
         return client.run(queries.count_jobs(status="DEAD", **wanted))
 
 
+_SKIPPED: Final = {
+    "asleep": "to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for",
+    "needed_by_parent": "to purge children that their parent still needs, select them by ID, or purge the parent",
+}
+"""Advice for the jobs that a filter leaves alone on purpose, by the code of their refusal. They are no failure."""
+
+
 def _change_matching(client: Client, verb: str, which: dict[str, Any], fields: dict[str, Any], *, as_json: bool) -> int:
     """Apply an operation to all jobs that match a filter. Prints and returns their number."""
     call = getattr(jobs, f"{verb}_where")
@@ -370,9 +377,9 @@ def _change_matching(client: Client, verb: str, which: dict[str, Any], fields: d
         _print_dependents(changed.cancelled_dependents)
     if changed.refused:
         output.words(", ".join(f"{jobs:,} refused: {code}" for code, jobs in changed.refused.items()))
-        if "asleep" in changed.refused:
-            output.words("to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for")
-        if changed.refused.keys() != {"asleep"}:
+        for code in changed.refused.keys() & _SKIPPED.keys():
+            output.words(_SKIPPED[code])
+        if changed.refused.keys() - _SKIPPED.keys():
             click.get_current_context().exit(Exit.REFUSED)
     return int(changed.matched)
 

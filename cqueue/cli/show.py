@@ -30,7 +30,7 @@ from cqueue.error_lines import last_line
 
 if TYPE_CHECKING:
     from cqueue.cli.output import Pairs
-    from cqueue.client.models import Event, Explanation, Graph, Job, Node
+    from cqueue.client.models import Event, Explanation, Graph, Job, Node, Tally
 
 LIST_DEFAULT: Final = 50
 
@@ -56,20 +56,34 @@ def _shortened(value: bytes) -> msgspec.Raw | str:
     return f"{value[:STEP_BYTES_MAX].decode(errors='ignore')}… ({len(value):,} bytes; --json shows all)"
 
 
-def record_of(job: Job) -> Pairs:
-    """The fields of a job for `output.record`, in the order of docs/api/jobs.md. Most empty fields are left out."""
-    kept = [(name, value_of(job, name)) for name in job.__struct_fields__ if name not in _IN_LINES]
+def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
+    """The fields of a job for `output.record`, in the order of docs/api/jobs.md. Most empty fields are left out.
+
+    gathers: how far the children under each step are.
+    """
+    # A wait for children without a timeout has no end that means anything to a person.
+    endless = {(step.name,) for step in job.steps if step.has_children} & {wait.names for wait in job.waits}
+    waits = [wait for wait in job.waits if wait.names not in endless]
+    hidden = _IN_LINES | ({"run_at"} if (job.waiting_for,) in endless else set())
+    kept = [(name, value_of(job, name)) for name in job.__struct_fields__ if name not in hidden]
     always = {"payload", "attempt", "priority"}
     pairs: Pairs = [(name, value) for name, value in kept if name in always or value not in (None, False, {}, ())]
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
     for step in job.steps:
-        value = "timed out" if step.timed_out else _shortened(step.value_json)
-        pairs.append((f"{'children' if step.has_children else 'step'} {step.name}", value))
-    pairs += [(f"failed {each.name}", _shortened(msgspec.json.encode(each.error))) for each in job.step_errors]
-    if [wait.names for wait in job.waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
-        pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in job.waits]
+        if step.has_children:
+            ids = ", ".join([f"{first} to {last}" if first < last else str(first) for first, last in step.value])
+            pairs.append((f"children {step.name}", f"{(gathers or {}).get(step.name, '')} (jobs {ids})".strip()))
+        else:
+            pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
+    for each in job.step_errors:
+        if isinstance(each.error, dict) and str(each.error.get("class")).endswith("FailedPositions"):
+            pairs.append((f"step {each.name}", each.error.get("message")))
+        else:
+            pairs.append((f"failed {each.name}", _shortened(msgspec.json.encode(each.error))))
+    if [wait.names for wait in waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
+        pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in waits]
     for error in job.errors:
         pairs.append((f"attempt {error.attempt}", f"{error.event}: {error.error or 'no error text'}"))
     return pairs
@@ -113,7 +127,9 @@ def show(
                 rows = [(c.at, c.event, c.status, c.attempt, c.consumer, _brief(c.error)) for c in found.changes]
                 output.table(("at", "event", "status", "attempt", "consumer", "error"), rows, wide="error")
             else:
-                output.record(record_of(job))
+                has_children = any(step.has_children for step in job.steps)
+                gathers = client.run(queries.explain(job_id, **freshness)).gathers if has_children else None
+                output.record(record_of(job, gathers))
 
 
 def _brief(error: str | None) -> str | None:
@@ -225,9 +241,8 @@ def _why(found: Explanation, job: Job | None) -> str:
         names = ["no_consumer", *(["before"] if found.ahead else [])]
     reasons = [_REASONS.get(name, name).format(*values, job=job, type=kind) for name in names]
     if found.children is not None:
-        ids = found.children.first_failed
-        failed = f" ({', '.join(map(str, ids))}{', …' if found.children.failed > len(ids) else ''})" if ids else ""
-        reasons.append(f"children: {found.children}{failed}")
+        reasons.append(f"children: {found.children}")
+    reasons += [f"the queue {name} of its children is paused" for name in found.paused_queues]
     if found.unset_limit:
         reasons.append(f"nothing limits it: there is no shared limit {found.unset_limit}")
     return "; ".join(reasons)

@@ -300,6 +300,8 @@ class Job(Struct, frozen=True):
     """How many attempts no longer count for `max_attempts`, because a step has stored a result since."""
     parent_id: int | None = None
     """For a child job, the id of the job that spawned it."""
+    payload_updated: bool = False
+    """For a child job, whether an update has replaced the payload that its parent gave it."""
     enqueued: tuple[int, ...] = ()
     """In the response to a conclude, release or progress with `enqueue`: the ids of the added jobs."""
 

@@ -145,8 +145,10 @@ class Tally(Struct, frozen=True):
 
     def __str__(self) -> str:
         gone = self.total - self.concluded - self.failed - self.unfinished
-        others = [f"{count:,} {what}" for count, what in ((self.failed, "failed"), (gone, "no longer kept")) if count]
-        return ", ".join([f"{self.concluded:,} of {self.total:,} done", *others])
+        more = self.failed - len(self.first_failed)
+        failed = ", ".join(map(str, self.first_failed)) + (f" and {more:,} more" if more else "")
+        others = [f"failed: {failed}"] * bool(self.failed) + [f"{gone:,} no longer kept"] * bool(gone)
+        return "; ".join([f"{self.concluded:,} of {self.total:,} done", *others])
 
 
 class Explanation(Struct, frozen=True):
@@ -158,6 +160,8 @@ class Explanation(Struct, frozen=True):
     waits_for: the ids of the jobs that block this job.
     unset_limit: a shared limit that the job names, but that does not exist and so limits nothing.
     children: the numbers of the job's children by outcome, if it has children.
+    gathers: the same for each step with children, by the name of the step.
+    paused_queues: the paused queues that hold up the children for which the job waits.
     """
 
     id: int
@@ -168,6 +172,8 @@ class Explanation(Struct, frozen=True):
     waits_for: tuple[int, ...] = ()
     unset_limit: str | None = None
     children: Tally | None = None
+    gathers: dict[str, Tally] = {}
+    paused_queues: tuple[str, ...] = ()
 
 
 class Node(Struct, frozen=True):

@@ -89,6 +89,10 @@ class Criteria(TypedDict, total=False):
     """True: only jobs that sleep, or wait for an answer."""
     parent_failed: bool
     """True: only BLOCKED jobs that wait for a job which has ended without success, or was purged."""
+    parent_id: int
+    """Only the children of this job."""
+    gather: str
+    """With `parent_id`: only the children under the step with this name."""
 
 
 class Filter(Criteria, total=False):

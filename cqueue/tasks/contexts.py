@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeVar, cast,
 import msgspec
 
 from cqueue.client.job_fields import BackoffOptions, Job, NewJob
+from cqueue.client.request import Seconds
 from cqueue.client.values import encode
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.signatures import result_type
@@ -121,23 +122,49 @@ class TaskContext(TypedSteps, Context):
     if TYPE_CHECKING:
 
         @overload  # type: ignore[no-overload-impl]
-        def gather(self, name: str, jobs: Iterable[Call[T]], *, return_errors: Literal[False] = False) -> list[T]: ...
+        def gather(
+            self,
+            name: str,
+            jobs: Iterable[Call[T]],
+            *,
+            return_errors: Literal[False] = False,
+            timeout: Seconds | None = None,
+        ) -> list[T]: ...
         @overload
-        def gather(self, name: str, jobs: Iterable[Call[T]], *, return_errors: bool) -> list[T | ChildFailed]: ...
+        def gather(
+            self, name: str, jobs: Iterable[Call[T]], *, return_errors: bool, timeout: Seconds | None = None
+        ) -> list[T | ChildFailed]: ...
         @overload
-        def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]: ...
+        def gather(
+            self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False, timeout: Seconds | None = None
+        ) -> list[Any]: ...
 
         @overload  # type: ignore[no-overload-impl]
         async def gather_async(
-            self, name: str, jobs: Iterable[Call[T]], *, return_errors: Literal[False] = False
+            self,
+            name: str,
+            jobs: Iterable[Call[T]],
+            *,
+            return_errors: Literal[False] = False,
+            timeout: Seconds | None = None,  # noqa: ASYNC109 - of the job
         ) -> list[T]: ...
         @overload
         async def gather_async(
-            self, name: str, jobs: Iterable[Call[T]], *, return_errors: bool
+            self,
+            name: str,
+            jobs: Iterable[Call[T]],
+            *,
+            return_errors: bool,
+            timeout: Seconds | None = None,  # noqa: ASYNC109 - of the job
         ) -> list[T | ChildFailed]: ...
         @overload
         async def gather_async(
-            self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False
+            self,
+            name: str,
+            jobs: Iterable[NewJob],
+            *,
+            return_errors: bool = False,
+            timeout: Seconds | None = None,  # noqa: ASYNC109 - of the job
         ) -> list[Any]: ...
 
 

@@ -1,7 +1,12 @@
 """Runs `Context.gather`: decides when child jobs are added and read, and gives the handler their outcomes.
 
-Children are stored under the name of their step. The step `NAME#gathered` records that the handler has got their
-outcomes. docs/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
+Children are stored under the name of their step. These steps belong to it, too:
+
+    NAME#of-N        stored before a list of N children that takes several requests, so that it can be continued
+    NAME#timeout     stored by the queue at the timeout, when the queue also cancels the unfinished children
+    NAME#gathered    the handler has got the outcomes; if children had failed, it is an error that says which and why
+
+docs/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
 """
 
 from __future__ import annotations
@@ -9,50 +14,64 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from datetime import datetime
 from functools import cached_property, partial
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cqueue.client.job_fields import TYPE_DEFAULT, NewJob
-from cqueue.client.job_reader import JobFailed
-from cqueue.client.models import Job
-from cqueue.client.request import encode_fields
+from cqueue.client.job_fields import TYPE_DEFAULT, NewJob, Step
+from cqueue.client.models import Job, Tally
+from cqueue.client.request import Seconds, encode_fields
+from cqueue.client.values import encode
 from cqueue.error_lines import last_line
-from cqueue.worker.outcomes import RETRY_S_MAX, Dead, summary_of
+from cqueue.worker.outcomes import Dead, Wait, summary_of
 from cqueue.worker.step_callers import Caller, Returned
 from cqueue.worker.steps import Steps
 from cqueue.worker.stored_steps import NAME_CHARS_MAX
+from cqueue.worker.waits import wait_seconds
 
 CHILDREN_MAX: Final = 10_000
 REPORT_JOBS_MAX: Final = 1_000
 """The maximum number of new jobs in one report on a job. Source: docs/api/jobs.md#new-jobs-with-a-report."""
 NAMED_MAX: Final = 5
 """How many failed children the message of `ChildrenFailed` names."""
+REASONS_BYTES_MAX: Final = 65_536
+"""How much of a job's room for steps may hold the reasons why its children have failed."""
+TIMED_OUT: Final = "had not ended at the timeout"
+UNKNOWN: Final = "has failed"
 
 
 class ChildFailed(Dead):
-    """Describes one child job of `gather` that has ended without a result.
+    """Describes one child job of `gather` that has ended without a result. Its text never changes.
 
     id: the id of the child job.
     position: the child's index in the list that `gather` got, from 0.
     job: the child job as it is now, or None if it was purged.
+    timed_out: whether the child was still unfinished at the timeout of `gather`.
     """
 
-    def __init__(self, id: int, position: int, job: Job | None) -> None:  # noqa: A002 - as the field of a job
-        state, _, error = str(JobFailed(job)).partition(":") if job else (f"job {id} is no longer kept", "", "")
-        if (
-            job is not None
-            and job.status in {"SCHEDULED", "QUEUED", "IN_PROGRESS", "CONCLUDED"}
-            and not job.dead_letter_source
-        ):
-            state = f"job {id} had failed, and was redriven since"
-        super().__init__(f"{state}: {last_line(error).strip()}" if error else state)
-        self.id, self.position, self.job = id, position, job
+    def __init__(self, id: int, position: int, job: Job | None, reason: str = "") -> None:  # noqa: A002 - as the field of a job
+        self._reason = reason or _reason_of(job)
+        super().__init__(f"job {id} {self._reason}")
+        self.id, self.position, self.job, self.timed_out = id, position, job, reason == TIMED_OUT
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.id, self.position, self.job)
+        return type(self), (self.id, self.position, self.job, self._reason)
+
+
+def _reason_of(job: Job | None, timed_out_at: datetime | None = None) -> str:
+    """Why a child has no result, as the end of a sentence that begins with the child's id."""
+    if job is None:
+        return "is no longer kept"
+    if timed_out_at is not None and not job.dead_letter_source and (job.finished_at or timed_out_at) >= timed_out_at:
+        return TIMED_OUT
+    if not job.dead_letter_source and job.status not in {"DEAD", "CANCELLED", "EXPIRED"}:
+        return UNKNOWN
+    where = f" in the dead-letter queue {job.queue}" if job.dead_letter_source else ""
+    error = next((failed.error for failed in reversed(job.errors) if failed.error), "")
+    return f"is {job.status}{where}{f': {last_line(error)}' if error else ''}"
 
 
 class ChildrenFailed(Dead):
@@ -76,17 +95,25 @@ class ChildrenFailed(Dead):
 class FailedPositions(Exception):
     """Which children had failed when the handler went on. It is stored as the error of a step.
 
-    An operator may redrive such a child later, but the handler has to take the same branch again. The arguments are a
-    text for people, and a hexadecimal number with a bit for each position, which fits into a stored error.
+    An operator may redrive such a child later, but the handler has to get the same errors again. The arguments are a
+    text for people, and a hexadecimal number with a bit for each position.
+
+    reasons: why each of these children has failed, as far as there was room. A number refers to an earlier item.
     """
+
+    STORED_BYTES_MAX: Final = 2 * REASONS_BYTES_MAX
+    reasons: list[str | int]
 
     def __str__(self) -> str:
         return str(self.args[0])
 
-    @property
-    def bits(self) -> int:
-        """Bit n is set if the child at position n had failed."""
-        return int(self.args[1], 16)
+    def by_position(self) -> dict[int, str]:
+        """The reason for each failed position. It is empty if a worker of version 0.6, which kept none, stored it."""
+        positions = [at for at, bit in enumerate(reversed(f"{int(self.args[1], 16):b}")) if bit == "1"]
+        if "reasons" not in vars(self):
+            return dict.fromkeys(positions, "")
+        texts = [str(self.reasons[each] if isinstance(each, int) else each) for each in self.reasons]
+        return dict.fromkeys(positions, UNKNOWN) | dict(zip(positions, texts, strict=False))
 
 
 class Child(NamedTuple):
@@ -107,7 +134,7 @@ class Gathering:
 
     jobs: the JSON of each child.
     stored: how many of the children were added already.
-    must_read: whether the handler has seen their outcomes before. If so, they are read even if one was redriven since.
+    must_read: whether to read them even if some are unfinished, as after a timeout or after a redrive of a child.
     """
 
     name: str
@@ -147,21 +174,44 @@ def encoded(news: Iterable[NewJob], count_max: int) -> list[bytes]:
         raise Dead(f"a new job cannot be encoded: {summary_of(error)}") from error
 
 
-def check_all(children: Sequence[Child]) -> None:
-    """Raise `FailedPositions` if a child has no result."""
-    failed = [at for at, child in enumerate(children) if not child.has_result]
-    if failed:
-        raise FailedPositions(f"{len(failed)} of {len(children)} failed", f"{sum(1 << at for at in failed):x}")
+def check_all(children: Sequence[Child], timed_out_at: datetime | None, room_bytes: int) -> None:
+    """Raise `FailedPositions` if a child has no result, with as many reasons as fit into `room_bytes`."""
+    failed = {at: child for at, child in enumerate(children) if not child.has_result}
+    if not failed:
+        return
+    ids = tuple([child.id for child in failed.values()])
+    tally = Tally(len(children), len(children) - len(ids), len(ids), 0, ids[:10])
+    error = FailedPositions(str(tally), f"{sum(1 << at for at in failed):x}")
+    error.reasons = []
+    first_with: dict[str, int] = {}
+    for number, child in enumerate(failed.values()):
+        reason = _reason_of(child.job, timed_out_at)
+        item = first_with.get(reason, reason)
+        first_with.setdefault(reason, number)
+        room_bytes -= len(encode(item)) + 1
+        if room_bytes < 0:
+            break
+        error.reasons.append(item)
+    raise error
 
 
 def check_same(name: str, news: Sequence[bytes], children: Sequence[Child]) -> None:
-    """Raise `Dead` if the jobs that a handler passes to `gather` differ in type or payload from the stored children."""
+    """Raise `Dead` if the jobs that a handler passes to `gather` ask for other work than the stored children do."""
     for at, (new, (child_id, job)) in enumerate(zip(map(_decode_new, news), children, strict=True)):
-        if job is not None and (job.type, job.payload) != (new.type, new.payload):
+        if job is not None and (job.type != new.type or not (job.payload_updated or _agree(job.payload, new.payload))):
             raise Dead(
                 f"the child at position {at} of the step {name} now has another type or payload than job {child_id}:"
                 " let an earlier step make the list, or redrive the job from this step"
             )
+
+
+def _agree(one: Any, other: Any) -> bool:
+    """Whether two payloads are equal in the fields that both have, as a deployment may add and remove fields."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return all(_agree(one[key], other[key]) for key in one.keys() & other.keys())
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(_agree, one, other))
+    return bool(one == other)
 
 
 class _New(msgspec.Struct):
@@ -179,12 +229,12 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
     """The result or the `ChildFailed` of each child, as the handler got them the first time.
 
     Raises:
-        Dead: a child that is stored as successful has no result. It was purged, or a client has answered the step.
+        Dead: a child that is stored as successful has no result. It was purged.
     """
-    outcomes, bits = [], 0 if failed is None else failed.bits
+    outcomes, reasons = [], {} if failed is None else failed.by_position()
     for at, child in enumerate(children):
-        if bits >> at & 1:
-            outcomes.append(ChildFailed(child.id, at, child.job))
+        if at in reasons:
+            outcomes.append(ChildFailed(child.id, at, child.job, reasons[at]))
         elif child.job is None or not child.has_result:
             raise Dead(f"job {child.id}, a child of the step {name}, has no result: redrive the job from this step")
         else:
@@ -198,6 +248,7 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
     name: str,
     jobs: Sequence[bytes],
     convert: Callable[[list[Any]], list[Any]],
+    timeout: Seconds | None,  # noqa: ASYNC109 - of the job
     caller: Caller,
 ) -> Returned:
     """Add these child jobs once, and return their results, or `ChildrenFailed` as the error if some failed.
@@ -206,12 +257,17 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
 
     Raises:
         Cancelled, Dead, GivenBack, Suspended: the attempt ends.
-        ValueError: the name is invalid.
+        ValueError: the name is invalid, or `timeout` is too long.
     """
+    timeout_name = _part_name(name, "timeout")
+    wait: Wait = {"names": [name] if timeout is None else [name, timeout_name], "seconds": wait_seconds(timeout)}
     with steps.flow.guarded(name):
-        children = await _children(steps, request, name, jobs, caller)
+        children = await _children(steps, request, wait, jobs, caller)
         check_same(name, jobs, children)
-    failed = (await steps.step(gathered_name(name), partial(check_all, children), None, caller)).error
+    timed_out = steps.stored.results.get(timeout_name)
+    room_bytes = REASONS_BYTES_MAX - len(encode(list(steps.stored.errors.values())))
+    check = partial(check_all, children, timed_out.at if timed_out else None, room_bytes)
+    failed = (await steps.step(_part_name(name, "gathered"), check, None, caller)).error
     with steps.flow.guarded(name):
         if failed is not None and not isinstance(failed, FailedPositions):
             raise Dead(f"a worker in another language has stored which children of the step {name} have failed")
@@ -224,17 +280,22 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
 
 
 async def _children(
-    steps: Steps, request: RequestChildren, name: str, jobs: Sequence[bytes], caller: Caller
+    steps: Steps, request: RequestChildren, wait: Wait, jobs: Sequence[bytes], caller: Caller
 ) -> list[Child]:
-    """Add the child jobs that are missing, and return all children. Suspends the job until all have ended."""
-    stored, flow, gathered = steps.stored, steps.flow, gathered_name(name)
-    step = stored.results.get(name)
+    """Add the child jobs that are missing, and return all children. Suspends the job until its `wait` has ended."""
+    stored, flow, name = steps.stored, steps.flow, wait["names"][0]
+    step, gathered = stored.results.get(name), _part_name(name, "gathered")
     steps.ask_for(name, is_taken=step is not None and not step.has_children)
     added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
     position = (
         stored.position_of(stored.errors[gathered]) if gathered in stored.errors else stored.positions.get(gathered)
     )
-    if added > len(jobs) or (position is not None and added != len(jobs)):
+    lengths = {each.name for each in stored.results.values() if _is_length(name, each)}
+    for each in lengths:
+        stored.unasked.pop(each, None)
+    # Version 0.6 stored no length, and added children in full requests.
+    is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
+    if added > len(jobs) or (added < len(jobs) and (position is not None or (added and not is_begun))):
         raise Dead(
             f"the step {name} has {added:,} children, but the handler now gives {len(jobs):,}: let an earlier step"
             " make the list"
@@ -242,21 +303,33 @@ async def _children(
     if not jobs:
         return []
     if step is None:
-        await stored.check_new([name], caller)
+        await stored.check_new(wait["names"], caller)
+    must_read = position is not None or _part_name(name, "timeout") in stored.results
     flow.reading.update([position] if position else [])
     try:
         with flow.adding(name):
             await stored.store_errors(caller)
-            children = await caller.wait(request(Gathering(name, jobs, added, position is not None)))
+            if 0 < added < len(jobs):
+                earlier = await caller.wait(request(Gathering(name, jobs[:added], added, must_read=True)))
+                check_same(name, jobs[:added], earlier or [])
+            children = await caller.wait(request(Gathering(name, jobs, added, must_read)))
     finally:
         flow.reading.discard(position or (-1, -1))
     caller.check()
     stored.has_advanced |= added < len(jobs)
     if children is None:
-        await steps.waits.leave({"names": [name], "seconds": RETRY_S_MAX}, caller)
+        await steps.waits.leave(wait, caller)
     return children or []
 
 
-def gathered_name(name: str) -> str:
-    """The name of the step which stores that the handler has got the outcomes of its children."""
-    return f"{name}#gathered"[-NAME_CHARS_MAX:]
+def length_name(name: str, length: int) -> str:
+    """The name of the step which stores that the handler has begun to add a list of so many children."""
+    return _part_name(name, f"of-{length}")
+
+
+def _is_length(name: str, step: Step) -> bool:
+    return step.value_json.isdigit() and step.name == _part_name(name, f"of-{step.value_json.decode()}")
+
+
+def _part_name(name: str, part: str) -> str:
+    return f"{name}#{part}"[-NAME_CHARS_MAX:]

@@ -26,7 +26,7 @@ from cqueue.client.values import encode
 from cqueue.errors import Refused
 from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering
+from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, length_name
 from cqueue.worker.courier import NO_ROOM, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
 from cqueue.worker.intake import Intake
 from cqueue.worker.lease_keeper import IDS_EACH
@@ -279,6 +279,9 @@ class Reporter:
         offset, count_max = wanted.stored, REPORT_JOBS_MAX
         while True:
             part = wanted.part_from(offset, count_max, REPORT_BYTES_MAX)
+            if offset == 0 and (len(part) < len(wanted.jobs) or len(part) == REPORT_JOBS_MAX):
+                count = len(wanted.jobs)
+                await self._store(NewStep(length_name(wanted.name, count), encode(count)), attempt)
             try:
                 if not part:
                     return await self._read_children(wanted, attempt) if offset == wanted.stored else None

@@ -135,7 +135,7 @@ def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callabl
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
             encoded[name] = encode(to_json(value))
-    room_bytes = VALUES_BYTES_MAX
+    room_bytes = getattr(type(owner), "STORED_BYTES_MAX", VALUES_BYTES_MAX)
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
         room_bytes -= len(name) + len(data)
         if room_bytes >= 0:

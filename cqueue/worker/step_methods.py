@@ -160,24 +160,34 @@ class StepAndWaitMethods(StepMethods):
         with steps.branches.quietly():
             return await steps.waits.wait(_several(names), timeout, TaskCaller(steps.branches))
 
-    def gather(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
+    def gather(
+        self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False, timeout: Seconds | None = None
+    ) -> list[Any]:
         """Add up to 10,000 child jobs, wait until all have ended, and return their results in the same order.
 
         The waiting job occupies no worker: the handler ends here, and is later called again, which does not add the
         children again. With `return_errors`, the list has a `ChildFailed` for each child without a result.
+        After `timeout`, in seconds or as a `timedelta`, the unfinished children are cancelled, and count as failed.
 
         Raises:
             ChildrenFailed: some children have ended without a result, and `return_errors` is false.
             Dead: the queue has refused the children, or they differ from the children stored under this name.
         """
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        returned = complete(gather(steps, self._request_children, name, news, convert, steps.blocking))
+        returned = complete(gather(steps, self._request_children, name, news, convert, timeout, steps.blocking))
         return _results_of(returned, return_errors=return_errors)
 
-    async def gather_async(self, name: str, jobs: Iterable[NewJob], *, return_errors: bool = False) -> list[Any]:
+    async def gather_async(
+        self,
+        name: str,
+        jobs: Iterable[NewJob],
+        *,
+        return_errors: bool = False,
+        timeout: Seconds | None = None,  # noqa: ASYNC109 - of the job
+    ) -> list[Any]:
         """Add child jobs from an `async def` handler, wait for all, and return their results; see `gather`."""
         steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        returned = await _in_branch(steps, partial(gather, steps, self._request_children, name, news, convert))
+        returned = await _in_branch(steps, partial(gather, steps, self._request_children, name, news, convert, timeout))
         return _results_of(returned, return_errors=return_errors)
 
     @abstractmethod

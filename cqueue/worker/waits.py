@@ -112,9 +112,7 @@ class Waits:
             Cancelled, Dead, Suspended: the attempt ends.
             ValueError: a name is invalid, or `duration` is too long.
         """
-        seconds = RETRY_S_MAX if duration is None else max(float(seconds_of(duration)), 0.0)
-        if not seconds <= RETRY_S_MAX:
-            raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
+        seconds = wait_seconds(duration)
         with self._flow.guarded(*names):
             if steps := [name for name in names if name in self._flow.asked or name in self._stored.errors]:
                 raise Dead(f"the handler has two steps with the name {steps[0]}")
@@ -177,6 +175,14 @@ class Waits:
                 self._open.remove(wait)
             raise
         raise self._flow.left
+
+
+def wait_seconds(duration: Seconds | None) -> float:
+    """The length of a wait; None means the longest. Raises `ValueError` if `duration` is too long."""
+    seconds = RETRY_S_MAX if duration is None else max(float(seconds_of(duration)), 0.0)
+    if not seconds <= RETRY_S_MAX:
+        raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
+    return seconds
 
 
 def _numbered(name: str, number: int) -> str:

@@ -485,8 +485,13 @@ def test_graph_and_explain_show_how_far_the_children_are(q: LocalQueue) -> None:
     q.release(q.dequeue(), enqueue=[{"type": "part"}] * 3, children="parts")
     q.conclude(q.dequeue())
     q.fail(q.dequeue(), retryable=False)
-    assert good(at(q, "explain", 1)).rows[0][2] == "it waits for its children; children: 1 of 3 done, 1 failed (3)"
-    assert [row[5:] for row in good(at(q, "graph", 2)).rows] == [["", "1 of 3 done, 1 failed"], *[["1", ""]] * 3]
+    assert good(at(q, "explain", 1)).rows[0][2] == "it waits for its children; children: 1 of 3 done; failed: 3"
+    shown = dict(good(at(q, "show", 1)).rows)
+    assert (shown["children parts"], "run_at" in shown) == ("1 of 3 done; failed: 3 (jobs 2 to 4)", False)
+    assert [row[0] for row in good(at(q, "list", "--parent-id", 1, "--status", "DEAD")).rows] == ["3"]
+    good(at(q, "pause", "default"))
+    assert good(at(q, "explain", 1)).rows[0][2].endswith("the queue default of its children is paused")
+    assert [row[5:] for row in good(at(q, "graph", 2)).rows] == [["", "1 of 3 done; failed: 3"], *[["1", ""]] * 3]
 
 
 def test_header_names_the_columns_once_without_a_terminal(q: LocalQueue) -> None:

@@ -527,6 +527,7 @@ def test_an_explanation_has_each_step_and_the_paused_queues(family: Family) -> N
     assert explanation.paused_queues == ("parts",)
     pages = [family.machine.query(ListJobs(parent_id=PARENT, gather=name)) for name in ("", "t", "none")]
     assert [[job.id for job in page.jobs] for page in pages] == [[2, 3, 4, 5, 6], [2, 3], []]
+    assert [job.id for job in family.machine.query(ListJobs(5, parent_id=PARENT, newest_first=True)).jobs] == [4, 3, 2]
 
 
 def test_up_to_level_6_an_update_does_not_run_children_again() -> None:

@@ -187,6 +187,15 @@ const actions = {
   wait_for: ([name, timeoutSeconds], job, context) => context.waitFor(name, { timeoutSeconds }),
   parents: async (_, job, context) => (await context.parents()).map(({ result }) => result),
   gather: ([name, jobs], job, context) => context.gather(name, jobs),
+  gather_texts: async ([name, jobs, timeoutSeconds], job, context) => {
+    const outcomes = await context.gather(name, jobs, { returnErrors: true, timeoutSeconds });
+    return outcomes.map((each) => (each instanceof Dead ? each.message : each));
+  },
+  pass_on: async ([name, child], job, context) => {
+    const answer = await context.waitFor(name);
+    const payload = await context.step("copy", () => answer);
+    return String(await context.gather("child", [{ ...child, payload }]));
+  },
   enqueue_next: (jobs, job, context) => context.enqueueNext(jobs),
   report_for_ever: async (_, job, context) => {
     for (; ; await sleep(20)) context.progress(1);

@@ -241,6 +241,19 @@ def caught(actions: list[dict[str, Any]], job: Job, context: Context) -> Any:
         return "caught"
 
 
+def gather_texts(value: list[Any], context: Context) -> list[Any]:
+    """The result or the text of the error of each child. value: the name, the children, and perhaps a timeout."""
+    name, jobs, *timeout = value
+    outcomes = context.gather(name, jobs, return_errors=True, timeout=timeout[0] if timeout else None)
+    return [str(each) if isinstance(each, Dead) else each for each in outcomes]
+
+
+def pass_on(name: str, child: Any, context: Context) -> str:
+    """Pass the answer `name` through a step and a child, and return the child's result as a text."""
+    value = context.step("copy", lambda answer: answer, context.wait_for(name))
+    return str(context.gather("child", [{**child, "payload": value}])[0])
+
+
 def step_of(value: list[Any], job: Job, context: Context) -> Any:
     """Run a step. value: its name, its actions, and perhaps its attempts and the seconds between them."""
     name, actions, *retries = value
@@ -335,6 +348,8 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "wait_for": lambda value, _job, context: context.wait_for(*value),
     "parents": lambda _value, _job, context: [parent.result for parent in context.parents()],
     "gather": lambda value, _job, context: context.gather(*value),
+    "gather_texts": lambda value, _job, context: gather_texts(value, context),
+    "pass_on": lambda value, _job, context: pass_on(*value, context),
     "enqueue_next": lambda value, _job, context: context.enqueue_next(value),
     "report_for_ever": lambda _value, _job, context: report_for_ever(context),
     "tenant": lambda value, _job, _context: {"before": swap_tenant(value) or "none"},

@@ -311,11 +311,13 @@ class Scenario:
             return [self._id(each) for each in argument]
         if isinstance(argument, dict):
             return {name: self._id(each) for name, each in argument.items()}
-        found = re.fullmatch(r"\$(\w+)\.id", argument) if isinstance(argument, str) else None
-        return self._known[found[1]]["id"] if found else argument
+        found = re.fullmatch(r"\$(\w+)\.(id|lease_token)", argument) if isinstance(argument, str) else None
+        return self._known[found[1]][found[2]] if found else argument
 
     def _send(self, method: str, path: str, body: str, headers: dict[str, str] | None = None) -> Any:
-        body = re.sub(r"\$\w+\.id", lambda found: str(self._id(found[0])), body)
+        body, path = (
+            re.sub(r"\$\w+\.(id|lease_token)", lambda found: str(self._id(found[0])), each) for each in (body, path)
+        )
         answer = urllib3.request(method, self._nodes[0].url + path, body=body.encode(), headers=headers)
         assert answer.status < 300, answer.data
         return answer.json()

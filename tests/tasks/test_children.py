@@ -66,7 +66,7 @@ def test_a_redrive_runs_the_failed_children_again(app: App, q: LocalQueue, shop:
     assert handle.job().errors[-1].error == (
         "2 of 4 children of the step prices have failed: job 3 is DEAD: no price for 1; job 5 is DEAD: no price for 3"
     )
-    assert str(q.explain(handle.id).children) == "2 of 4 done, 2 failed"
+    assert str(q.explain(handle.id).children) == "2 of 4 done; failed: 3, 5"
     shop.broken = set()
     q.redrive(handle.id)
     q.run_due(app)

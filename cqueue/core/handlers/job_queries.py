@@ -67,7 +67,6 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
     while run := list(islice(ids, min(_RUN_IDS, limits.LOOK_JOBS_MAX - read))):
         read += len(run)
         found = _matching(state.jobs.find(run), query, reach)
-        found = _children_among(state, found, query) if query.parent_id else found
         for job in [job for job in found if _has_failed_parent(state, job)] if query.has_failed_parent else found:
             if search is None or search.finds(job):
                 if query.show == "count":
@@ -95,9 +94,21 @@ def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
     holder = state.uniques.holder(query.queue or "", query.unique_key, state.now_ms) if query.is_for_answer else None
     if holder is not None:
         return iter([holder] if query.after < holder <= until else [])
+    if query.parent_id:
+        return _child_ids(state, query, until)
     if query.newest_first:
         return state.jobs.ids_down(min(query.after - 1, until) if query.after else until)
     return state.jobs.ids(query.after + 1, until + 1)
+
+
+def _child_ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
+    """The same for a list of the children of a job."""
+    parent = state.jobs.get(query.parent_id)
+    groups = [ranges for name, ranges in (groups_of(parent) if parent else {}).items() if query.gather in {"", name}]
+    if query.newest_first:
+        highest = min(query.after - 1, until) if query.after else until
+        return chain(*[range(min(last, highest), first - 1, -1) for first, last in sorted(chain(*groups))[::-1]])
+    return ids_in([(max(first, query.after + 1), min(last, until)) for first, last in sorted(chain(*groups))])
 
 
 def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> list[Job]:
@@ -119,15 +130,6 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
     if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.has_failed:
         found = [job for job in found if job.details is not None]
     return [job for job in found if _fits(job, query) and reaches(reach, job.queue)]
-
-
-def _children_among(state: State, jobs: list[Job], query: ListJobs) -> list[Job]:
-    """The jobs that are children of the query's parent, and of its step if the query names one."""
-    parent = state.jobs.get(query.parent_id)
-    ranges = groups_of(parent).get(query.gather) if parent is not None else None
-    group = ranges[0][0] if ranges else 0
-    origins = [(job, job.origin) for job in jobs if job.origin and job.origin.parent_id == query.parent_id]
-    return [job for job, origin in origins if not query.gather or origin.group == group]
 
 
 def _fits(job: Job, query: ListJobs) -> bool:

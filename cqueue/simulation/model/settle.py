@@ -505,7 +505,7 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
 def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None:
     """Store an external answer under a step name of the job. A job that sleeps for this answer becomes ready."""
     earlier, name = steps.outcomes(job, operation.name)
-    earlier = earlier if state.rules >= V0_6 else earlier[:1]
+    earlier, name = (earlier, name) if state.rules >= V0_6 else (earlier[:1], operation.name)
     is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
     answers = [step.value for (_, step), is_timeout in zip(earlier, is_open, strict=True) if not is_timeout]
     if any(steps.is_same(value, operation.value, state.rules) for value in answers):

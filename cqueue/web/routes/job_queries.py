@@ -22,6 +22,7 @@ from cqueue.core.queries import (
     ListJobs,
 )
 from cqueue.core.results import Room
+from cqueue.errors import Refused
 from cqueue.web.auth.principal import CONSUMERS, EVERYONE, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
@@ -179,6 +180,8 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
 
 
 def _query_of(given: parameters.JobsParameters) -> ListJobs:
+    if given.gather and not given.parent_id:
+        raise Refused("the parameter gather: it requires parent_id")
     return ListJobs(
         after=parameters.cursor_id(given.cursor),
         count=given.limit,
@@ -201,6 +204,8 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         died_from_ms=None if given.died_from is UNSET else parameters.time_ms(given.died_from, "died_from"),
         is_asleep=given.asleep,
         has_failed_parent=given.parent_failed,
+        parent_id=given.parent_id or 0,
+        gather=parameters.printable(given.gather, "gather") or "",
     )
 
 

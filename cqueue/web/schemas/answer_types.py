@@ -90,6 +90,7 @@ _TYPES: Final[dict[str, Any]] = {
     "ConsumerAnswer.name": fields.Consumer,
     "CoveredClusterAnswer.problem": _like(str, None, "it does not answer, or has no leader"),
     "ExplanationAnswer.reasons": _like(str, "why it is not running", "behind"),
+    "ExplanationAnswer.paused_queues": fields.QueueName,
     "ExplanationAnswer.unset_limit": fields.LimitName,
     "FailedNowAnswer.consumers": _CONSUMERS,
     "FailedNowAnswer.tags": _TAGS,
@@ -158,8 +159,9 @@ def on_wire(kind: Any, name: str = "", struct: str = "") -> Any:
         return kind
     if origin in {Union, UnionType}:
         return Union[tuple([on_wire(part, name, struct) for part in parts])]  # noqa: UP007
-    if origin in {tuple, list}:
-        return list[on_wire(parts[0], name, struct)]  # type: ignore[misc]
+    if origin in {tuple, list} or (origin is dict and isinstance(parts[1], type(Struct))):
+        item: Any = on_wire(parts[1] if origin is dict else parts[0], name, struct)
+        return dict[str, item] if origin is dict else list[item]
     if isinstance(kind, type) and issubclass(kind, Struct):
         if not kind.__module__.startswith("cqueue.client."):
             return _struct(kind)

@@ -72,6 +72,8 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     died_from: fields.Time | UnsetType = UNSET
     asleep: fields.Flag = False
     parent_failed: fields.Flag = False
+    parent_id: fields.Id | UnsetType = UNSET
+    gather: fields.StepName | UnsetType = UNSET
 
 
 SomeFilter = Annotated[
@@ -104,6 +106,8 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
     """
     if body == _NO_FILTER:
         raise request_body.invalid_field(pointer, "it is empty; for all jobs, name a queue or statuses")
+    if body.gather and not body.parent_id:
+        raise request_body.invalid_field(f"{pointer}/gather", "it requires `parent_id`")
     queue, source, since, before = body.queue, body.dead_letter_source, body.created_from, body.created_before
     statuses = fields.one_or_many(body.status, body.statuses, "status", "statuses", pointer)
     key = "" if body.unique_key is UNSET else fields.check_printable(body.unique_key, f"{pointer}/unique_key")
@@ -131,6 +135,8 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         died_from_ms=None if body.died_from is UNSET else fields.at_ms(body.died_from, f"{pointer}/died_from"),
         is_asleep=body.asleep,
         has_failed_parent=body.parent_failed,
+        parent_id=body.parent_id or 0,
+        gather=body.gather or "",
     )
 
 
@@ -156,7 +162,9 @@ def purge_of(queue: str, body: PurgeQueueBody) -> Filter:
     chosen = statuses_of(Purge, statuses, force=body.force)
     if not statuses:
         chosen = tuple(status for status in chosen if status not in FINISHED)
-    return Filter(partial(Purge, force=body.force), ListJobs(queue=queue, statuses=chosen), resumes=False)
+    return Filter(
+        partial(Purge, force=body.force, by_filter=True), ListJobs(queue=queue, statuses=chosen), resumes=False
+    )
 
 
 def redrive_of(queue: str) -> Filter:

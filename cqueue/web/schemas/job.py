@@ -154,6 +154,7 @@ def _show_details(answer: Any, details: Details) -> None:
     if details.parents is not None:
         answer.depends_on, answer.on_parent_failure = details.parents.ids, details.parents.on_failure
     answer.parent_id = details.origin and details.origin.parent_id
+    answer.payload_updated = details.origin is not None and details.origin.is_updated
     if details.order is not None:
         answer.order_key = details.order.key
     answer.attributes = shown_attributes(details.attributes) or UNSET
@@ -267,9 +268,10 @@ def explanation_json(job_id: int, found: Explanation) -> bytes:
     if reasons in _READY and now_ms() - found.attended_ms >= UNATTENDED_MS:
         reasons = (*reasons, "no_consumer")
     waits_for, unset_limit = tuple(found.waits_for), found.unset_limit or None
-    children = _tally(found.children)
+    gathers = {name: _tally(tally) for name, tally in found.gathers.items()}
+    of_children = _tally(found.children), gathers, tuple(found.paused_queues)
     return _encode(
-        ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, children)
+        ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, *of_children)
     )
 
 

@@ -118,6 +118,8 @@ class JobsParameters(PageParameters):
     died_from: fields.TimeText | UnsetType = UNSET
     asleep: Annotated[bool, about("only jobs that sleep, or wait for an answer", True)] = False
     parent_failed: Annotated[bool, about("only BLOCKED jobs that wait for a job which has failed", True)] = False
+    parent_id: fields.Id | UnsetType = UNSET
+    gather: fields.StepName | UnsetType = UNSET
     payload: Annotated[bool, about("false: `null` instead of payloads, no results and attributes", False)] = True
 
 

@@ -425,6 +425,7 @@ class OperatorVerb:
                 if value is not UNSET:
                     raise request_body.invalid_field("/filter", f"`{name}` is set, too; send only one of them")
             after = 0 if body.after is UNSET else body.after
+            operation = partial(Purge, **options, by_filter=True) if self._operation is Purge else operation
             return Filter(operation, jobs_of(self._operation, body.filter, "/filter", after, force="force" in options))
         if body.after is not UNSET:
             raise request_body.invalid_field("/after", "it requires `filter`")

@@ -473,6 +473,8 @@ export interface EventAnswer {
  * waits_for: the ids of the jobs that block this job.
  * unset_limit: a shared limit that the job names, but that does not exist and so limits nothing.
  * children: the numbers of the job's children by outcome, if it has children.
+ * gathers: the same for each step with children, by the name of the step.
+ * paused_queues: the paused queues that hold up the children for which the job waits.
  */
 export interface ExplanationAnswer {
   /** a job's id */
@@ -486,6 +488,8 @@ export interface ExplanationAnswer {
   /** of a limit that jobs of several queues share */
   unset_limit?: string;
   children?: TallyAnswer;
+  gathers?: Record<string, TallyAnswer>;
+  paused_queues?: string[];
 }
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
@@ -675,6 +679,10 @@ export interface FilterBody {
   died_from?: string | Date;
   asleep?: boolean;
   parent_failed?: boolean;
+  /** a job's id */
+  parent_id?: number;
+  /** the name of a step */
+  gather?: string;
 }
 
 /**
@@ -800,6 +808,7 @@ export interface JobAnswer {
   uncounted_attempts?: number;
   /** a job's id */
   parent_id?: number;
+  payload_updated?: boolean;
   enqueued?: number[];
 }
 
@@ -1846,7 +1855,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -1990,7 +1999,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };

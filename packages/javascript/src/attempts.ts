@@ -58,6 +58,7 @@ export class Attempt {
     readonly context: Context,
     readonly takenMs: number,
   ) {
+    if (job.parent_id) job.payload = job.exact.payload;
     this.extendedMs = takenMs;
     this.lease = { id: job.id, lease_token: job.lease_token! };
   }

@@ -2,11 +2,11 @@
  * Adds the children of a job in as many reports as it takes, and reads how they have ended. `Steps.gather` decides
  * when. cqueue/worker/children.py has the same rules.
  */
-import { isDeepStrictEqual } from "node:util";
 import type { EnqueueBody, Json } from "./api.js";
 import type { Client } from "./client.js";
+import { mainLineOf } from "./error-text.js";
 import { ChildFailed, Dead, FailedPositions } from "./errors.js";
-import type { Job } from "./jobs.js";
+import { decode, type Job } from "./jobs.js";
 import type { Request } from "./reports.js";
 
 /** Source: docs/api/jobs.md#new-jobs-with-a-report. */
@@ -15,6 +15,10 @@ export const REPORT_JOBS_MAX = 1_000;
 /** Half of a node's default limit for a request. */
 const REPORT_BYTES_MAX = 524_288;
 
+/** How much of a job's room for steps may hold the reasons why its children have failed. */
+export const REASONS_BYTES_MAX = 65_536;
+const IDS_NAMED_MAX = 10;
+const UNKNOWN = "has failed";
 const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
 
 /** A child as the queue has it; without `job`, it is no longer kept. */
@@ -27,8 +31,10 @@ export interface Gathering {
   jobs: readonly string[];
   /** How many of them the job has already. */
   stored: number;
-  /** The handler has seen their outcomes before, so read them even if one was redriven since. */
+  /** Read them even if some are unfinished, as after a timeout or after a redrive of a child. */
   mustRead: boolean;
+  /** Stores the length of a list before its first part is added, so that a later call may continue it. */
+  storeLength?: () => Promise<unknown>;
 }
 
 /** `Reports.insist`, for the attempt of the job. what: names the request in the error of the job. */
@@ -47,6 +53,7 @@ export async function gather(
   const isLinked = jobs.some((each) => (JSON.parse(each) as EnqueueBody).depends_on);
   for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length;) {
     const part = isLinked ? jobs.slice(offset) : firstPart(jobs.slice(offset, offset + countMax));
+    if (offset === 0 && (part.length < jobs.length || part.length === REPORT_JOBS_MAX)) await wanted.storeLength?.();
     const what = `the children of the step ${name}, from position ${offset} on, were`;
     const add: Request<boolean> = (how) =>
       client.bring(job, "progress", { children: name, offset }, part, how).then(() => true);
@@ -83,18 +90,53 @@ function hasResult(job: Job | undefined): job is Job {
   return job?.status === "CONCLUDED" && job.dead_letter_source === undefined;
 }
 
-/** Throw `FailedPositions` if a child has no result. */
-export function checkAll(children: readonly Child[]): void {
-  const failed = children.map(({ job }) => !hasResult(job));
-  const bits = failed.reduce((sum, hasFailed, at) => (hasFailed ? sum | (1n << BigInt(at)) : sum), 0n);
-  if (bits) throw new FailedPositions(`${failed.filter(Boolean).length} of ${failed.length} failed`, bits.toString(16));
+/** Why a child has no result, as the end of a sentence that begins with the child's id. */
+function reasonOf(job: Job | undefined, timedOutAt?: string): string {
+  if (!job) return "is no longer kept";
+  const isLetter = job.dead_letter_source !== undefined;
+  if (timedOutAt && !isLetter && (job.finished_at ?? timedOutAt) >= timedOutAt) return ChildFailed.TIMED_OUT;
+  if (!isLetter && !["DEAD", "CANCELLED", "EXPIRED"].includes(job.status)) return UNKNOWN;
+  const error = job.errors?.findLast((each) => each.error)?.error;
+  const where = isLetter ? ` in the dead-letter queue ${job.queue}` : "";
+  return `is ${job.status}${where}${error ? `: ${mainLineOf(error)}` : ""}`;
+}
+
+/** Throw `FailedPositions` if a child has no result, with as many reasons as fit into `roomBytes`. */
+export function checkAll(children: readonly Child[], timedOutAt: string | undefined, roomBytes: number): void {
+  const failed = children.filter(({ job }) => !hasResult(job));
+  if (failed.length === 0) return;
+  const bits = children.reduce((sum, { job }, at) => (hasResult(job) ? sum : sum | (1n << BigInt(at))), 0n);
+  const reasons: (string | number)[] = [];
+  const firstWith = new Map<string, number>();
+  for (const { job } of failed) {
+    const reason = reasonOf(job, timedOutAt);
+    const item = firstWith.get(reason) ?? reason;
+    if (item === reason) firstWith.set(reason, reasons.length);
+    roomBytes -= Buffer.byteLength(JSON.stringify(item)) + 1;
+    if (roomBytes < 0) break;
+    reasons.push(item);
+  }
+  const count = (number: number) => number.toLocaleString("en-US");
+  const ids = failed.slice(0, IDS_NAMED_MAX).map(({ id }) => id);
+  const more = failed.length > ids.length ? ` and ${count(failed.length - ids.length)} more` : "";
+  const done = `${count(children.length - failed.length)} of ${count(children.length)} done`;
+  throw new FailedPositions(`${done}; failed: ${ids.join(", ")}${more}`, bits.toString(16), reasons);
+}
+
+/** Whether two payloads are equal in the fields that both have, as a deployment may add and remove fields. */
+function agree(one: unknown, other: unknown): boolean {
+  if (!one || !other || typeof one !== "object" || typeof other !== "object") return one === other;
+  if (Array.isArray(one) !== Array.isArray(other)) return false;
+  if (Array.isArray(one) && one.length !== (other as unknown[]).length) return false;
+  const shared = Object.keys(one).filter((key) => Object.hasOwn(other, key));
+  return shared.every((key) => agree(Reflect.get(one, key), Reflect.get(other, key)));
 }
 
 /** Throw `Dead` if the handler now gives other children than the job has. It would get the results of those. */
 export function checkSame(name: string, jobs: readonly string[], children: readonly Child[]): void {
   for (const [at, { id, job }] of children.entries()) {
-    const { type = TYPE_DEFAULT, payload = null } = JSON.parse(jobs[at]!) as EnqueueBody;
-    if (!job || (job.type === type && isDeepStrictEqual(job.payload, payload))) continue;
+    const { type = TYPE_DEFAULT, payload = null } = decode(jobs[at]!) as EnqueueBody;
+    if (!job || (job.type === type && (job.payload_updated || agree(job.exact.payload, payload)))) continue;
     throw new Dead(
       `the child at position ${at} of the step ${name} now has another type or payload than job ${id}: let an earlier` +
         " step make the list, or redrive the job from this step",
@@ -105,10 +147,15 @@ export function checkSame(name: string, jobs: readonly string[], children: reado
 /** The result or the `ChildFailed` of each child, as the handler got them the first time. */
 export function outcomesOf(name: string, children: readonly Child[], failed: FailedPositions | undefined): Json[] {
   const bits = BigInt(`0x${failed?.bits ?? 0}`);
+  const reasons = failed?.reasons; // a worker of version 0.6 has stored none
+  let number = 0;
   return children.map(({ id, job }, at) => {
-    if ((bits >> BigInt(at)) & 1n) return new ChildFailed(id, at, job);
+    if ((bits >> BigInt(at)) & 1n) {
+      const item = reasons ? (reasons[number++] ?? UNKNOWN) : reasonOf(job);
+      return new ChildFailed(id, at, job, String(typeof item === "number" ? reasons![item] : item));
+    }
     if (!hasResult(job))
       throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the job from this step`);
-    return job.result ?? null;
+    return job.exact.result ?? null;
   });
 }

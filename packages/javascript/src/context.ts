@@ -52,7 +52,12 @@ const BACKOFF_RULES: Record<string, Rule> = {
   cap_seconds: between(0, SECONDS_MAX),
   jitter: between(0, 100),
 };
-const GATHER_RULES = { parse: FUNCTION, returnErrors: BOOLEAN };
+/** A negative time is over at once. */
+const WAIT_SECONDS: Rule = {
+  expected: `a number of at most ${SECONDS_MAX}`,
+  fits: (seconds) => typeof seconds === "number" && seconds <= SECONDS_MAX,
+};
+const GATHER_RULES = { parse: FUNCTION, returnErrors: BOOLEAN, timeoutSeconds: WAIT_SECONDS };
 const PERCENT = between(0, 100);
 const NOTE_CHARS_MAX = 1_024;
 const NOTE_LENGTH = between(0, NOTE_CHARS_MAX);
@@ -197,25 +202,26 @@ export class Context<Jobs = Undeclared> {
    * ended, the job waits without a worker: the handler goes no further, and is called again.
    *
    * Throws `ChildrenFailed` if some have ended without a result. returnErrors: the list has a `ChildFailed` for those.
+   * timeoutSeconds: after this time, the unfinished children are cancelled, and count as failed.
    */
   gather<Result = Json>(
     name: string,
     jobs: readonly NewJob<Jobs>[],
-    options?: { parse?: Parse<Result>; returnErrors?: false },
+    options?: { parse?: Parse<Result>; returnErrors?: false; timeoutSeconds?: number },
   ): Promise<Result[]>;
   gather<Result = Json>(
     name: string,
     jobs: readonly NewJob<Jobs>[],
-    options: { parse?: Parse<Result>; returnErrors: boolean },
+    options: { parse?: Parse<Result>; returnErrors: boolean; timeoutSeconds?: number },
   ): Promise<(Result | ChildFailed)[]>;
   gather(
     name: string,
     jobs: readonly NewJob<Jobs>[],
-    options: { parse?: Parse<unknown>; returnErrors?: boolean } = {},
+    options: { parse?: Parse<unknown>; returnErrors?: boolean; timeoutSeconds?: number } = {},
   ): Promise<unknown[]> {
     return this.watched(async () => {
-      const { parse, returnErrors } = checked("options of gather", options, GATHER_RULES);
-      const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX));
+      const { parse, returnErrors, timeoutSeconds } = checked("options of gather", options, GATHER_RULES);
+      const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX), timeoutSeconds);
       const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
       // If this error ends the attempt, the stored one is removed.
       if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });

@@ -5,6 +5,7 @@ import { isError } from "./identity.js";
 import { CALLER } from "./outcomes.js";
 
 const ERROR_CHARS_MAX = 65_536;
+const LINE_CHARS_MAX = 500;
 /** Errors in one text: the first, its causes, and those of an `AggregateError`. */
 const ERRORS_MAX = 20;
 const FRAME = /^\s+at /;
@@ -25,6 +26,16 @@ export function reasonOf(error: unknown): string {
 /** The message of anything that was thrown. */
 export function messageOf(error: unknown): string {
   return readable(() => textOf(isError(error) ? error.message : error));
+}
+
+/** The line of a stored error that names it: the first, except in Python, which prints it below the frames. */
+export function mainLineOf(text: string): string {
+  const at = text.lastIndexOf("Traceback (most recent call last)");
+  // The lines of an exception group begin with bars.
+  const below = at < 0 ? undefined : /\n(?:[ |]*\| )?([^\s+|][^]*)/.exec(text.slice(at))?.[1];
+  const [line = "", next = ""] = (below ?? text).trim().split("\n", 2);
+  const whole = line.endsWith(":") && !FRAME.test(next) ? `${line} ${next.trim()}` : line;
+  return whole.trim().slice(0, LINE_CHARS_MAX).toWellFormed();
 }
 
 /** A text that a node accepts. Of a long one, the start has the message, and the end has the frames and causes. */

@@ -86,16 +86,25 @@ export class ParentsGone extends Dead {
   }
 }
 
-/** One child has ended without a result. position: in the list that `gather` got. Without `job`, it was purged. */
+/**
+ * One child has ended without a result. Its message never changes. position: in the list that `gather` got.
+ * job: the child as it is now; without it, the child was purged.
+ */
 export class ChildFailed extends Dead {
+  /** @internal */
+  static readonly TIMED_OUT = "had not ended at the timeout";
   override readonly name = "ChildFailed";
+  /** Whether the child was still unfinished at the timeout of `gather`. */
+  readonly timedOut: boolean;
 
   constructor(
     readonly id: number,
     readonly position: number,
     readonly job: Job | undefined,
+    reason = job ? `is ${job.status}` : "is no longer kept",
   ) {
-    super(job ? new JobFailed(job).message.split("\n")[0] : `job ${id} is no longer kept`);
+    super(`job ${id} ${reason}`);
+    this.timedOut = reason === ChildFailed.TIMED_OUT;
   }
 }
 
@@ -125,12 +134,14 @@ export class ChildrenFailed extends Dead {
 
 /**
  * For the worker: which children had failed when the handler went on. It is stored as the error of a step, so that the
- * handler takes the same branch again after such a child was redriven. bits: hexadecimal, one for each position.
+ * handler gets the same errors again after such a child was redriven. bits: hexadecimal, one for each position.
+ * reasons: why each of these children has failed, as far as there was room. A number refers to an earlier item.
  */
 export class FailedPositions extends Error {
   constructor(
     message: string,
     readonly bits: string,
+    readonly reasons?: (string | number)[],
   ) {
     super(message);
   }

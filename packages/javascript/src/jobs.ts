@@ -18,6 +18,11 @@ export class Job<Payload = Json, Result = Json> {
     this.#text = text;
   }
 
+  /** @internal The fields without rounded numbers, for the values that pass from one handler to another. */
+  get exact(): JobAnswer {
+    return LONG_NUMBER.test(this.#text()) ? (decode(this.#text()) as JobAnswer) : this;
+  }
+
   /** The payload as it was sent. */
   get payloadJson(): string {
     return membersOf(this.#text()).get("payload")!;
@@ -57,6 +62,19 @@ export function membersOf(json: string): Map<string | number, string> {
     if (token === "[" || token === "{") depth++;
   }
   return members;
+}
+
+const LONG_NUMBER = /\d{16}/;
+
+/** Decode JSON. A whole number that a `number` would change becomes a `bigint`. */
+export function decode(json: string): Json {
+  if (!LONG_NUMBER.test(json)) return JSON.parse(json);
+  const mark = `bigint-${randomUUID()}:`;
+  const isChanged = (token: string) => /^-?\d{16,}$/.test(token) && String(Number(token)) !== token;
+  const text = json.replace(TOKENS, (token) => (isChanged(token) ? `"${mark}${token}"` : token));
+  return JSON.parse(text, (_, each: unknown) =>
+    typeof each === "string" && each.startsWith(mark) ? BigInt(each.slice(mark.length)) : each,
+  );
 }
 
 /** Encode a value as JSON. A `bigint` becomes a whole number. */

@@ -45,7 +45,8 @@ export function recordOf(error: unknown, depth = 0): ErrorRecord {
     return jsonOf(error, VALUES_CHARS_MAX) ? { class: "", thrown: error } : { class: "a value that is no JSON" };
   }
   const missing: string[][] = [];
-  let roomChars = VALUES_CHARS_MAX;
+  // `gather` has limited the size of its own error.
+  let roomChars = error instanceof own.FailedPositions ? Infinity : VALUES_CHARS_MAX;
   const storable = (owner: object, path: string[]) => {
     const kept: Record<string, Json> = {};
     for (const [name, value] of [...Object.entries(owner), ...(owner === error ? gotten(error) : [])]) {

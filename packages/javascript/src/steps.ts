@@ -11,11 +11,19 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BackoffBody, Json, ProgressBody, StepAnswer, WaitBody } from "./api.js";
 import { between, check, SECONDS_MAX } from "./checks.js";
-import { checkAll, checkSame, type Child, type Gathering, outcomesOf } from "./children.js";
+import {
+  checkAll,
+  checkSame,
+  type Child,
+  type Gathering,
+  outcomesOf,
+  REASONS_BYTES_MAX,
+  REPORT_JOBS_MAX,
+} from "./children.js";
 import { nextTurn, now, sleep } from "./clock.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, Dead, FailedPositions, Retry } from "./errors.js";
-import { encode, type Job } from "./jobs.js";
+import { decode, encode, type Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
@@ -124,7 +132,7 @@ export class Steps {
   hasAdvanced = false;
 
   constructor(job: Job, host: StepHost, owner: Owner) {
-    const { steps = [], step_errors: errors = [] } = job;
+    const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
     this.#job = job;
     this.#host = host;
     this.#owner = owner;
@@ -172,8 +180,7 @@ export class Steps {
         const outcome = await inside.run(running, outcomeOf, act);
         running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
-        else if (await this.#storeResult(name, outcome.result ?? null))
-          return JSON.parse(encode(outcome.result)) as Json;
+        else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encode(outcome.result));
       }
     } finally {
       this.#running--;
@@ -297,11 +304,15 @@ export class Steps {
   // -- children
 
   /** The result or the `ChildFailed` of each of these children. cause: the stored error, if some have failed. */
-  async gather(name: string, jobs: readonly string[]): Promise<{ outcomes: Json[]; cause?: unknown }> {
+  async gather(name: string, jobs: readonly string[], seconds?: number): Promise<{ outcomes: Json[]; cause?: unknown }> {
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
-    const children = await this.#children(name, jobs);
-    const outcome = await outcomeOf(() => this.run(gatheredName(name), () => checkAll(children), {}));
+    const timeout = partName(name, "timeout");
+    const names = seconds === undefined ? [name] : [name, timeout];
+    const children = await this.#children(name, jobs, { names, seconds: Math.max(seconds ?? SECONDS_MAX, 0) });
+    const roomBytes = REASONS_BYTES_MAX - Buffer.byteLength(encode([...this.#errors.values()]));
+    const checkChildren = () => checkAll(children, this.#stored.get(timeout)?.at, roomBytes);
+    const outcome = await outcomeOf(() => this.run(partName(name, "gathered"), checkChildren, {}));
     const cause = "error" in outcome ? outcome.error : undefined;
     if (this.#left) throw this.#left;
     if (cause !== undefined && !(cause instanceof FailedPositions)) {
@@ -314,8 +325,8 @@ export class Steps {
     }
   }
 
-  /** Add the children that the job lacks, and leave the handler unless all of them have ended. */
-  async #children(name: string, jobs: readonly string[]): Promise<Child[]> {
+  /** Add the children that the job lacks, and leave the handler until its `wait` has ended. */
+  async #children(name: string, jobs: readonly string[], wait: WaitBody): Promise<Child[]> {
     const step = this.#stored.get(name);
     if (this.#asked.has(name) || this.#waited.has(name) || (step && !step.has_children)) {
       this.die(`the handler has two steps with the name ${name}`);
@@ -326,10 +337,17 @@ export class Steps {
       (sum, [first, last]) => sum + last - first + 1,
       0,
     );
-    const record = this.#errors.get(gatheredName(name));
-    const position = record ? this.#positionOf(record) : this.#stored.get(gatheredName(name))?.position;
-    const mustRead = position !== undefined;
-    if (stored > jobs.length || (mustRead && stored !== jobs.length)) {
+    const record = this.#errors.get(partName(name, "gathered"));
+    const position = record ? this.#positionOf(record) : this.#stored.get(partName(name, "gathered"))?.position;
+    const wasSeen = position !== undefined;
+    const lengthName = (length: number) => partName(name, `of-${length}`);
+    const lengths = [...this.#stored.values()].filter(
+      (each) => typeof each.value === "number" && each.name === lengthName(each.value),
+    );
+    for (const each of lengths) this.#unasked.delete(each.name);
+    // Version 0.6 stored no length, and added children in full requests.
+    const isBegun = lengths.length > 0 ? this.#stored.has(lengthName(jobs.length)) : stored % REPORT_JOBS_MAX === 0;
+    if (stored > jobs.length || (stored < jobs.length && (wasSeen || (stored > 0 && !isBegun)))) {
       this.die(
         `the step ${name} has ${stored} children, but the handler now gives ${jobs.length}: let an earlier step make` +
           " the list",
@@ -338,19 +356,28 @@ export class Steps {
     if (jobs.length === 0) return [];
     let children: Child[] | undefined;
     this.#running++;
-    if (mustRead) this.#reading.add(position);
+    if (wasSeen) this.#reading.add(position);
     try {
-      if (!step) await this.#checkNew([name]);
-      if (await this.#storeErrors()) children = await this.#host.gather(this.#job, { name, jobs, stored, mustRead });
+      if (!step) await this.#checkNew(wait.names);
+      if (stored > 0 && stored < jobs.length) {
+        const earlier = { name, jobs: jobs.slice(0, stored), stored, mustRead: true };
+        checkSame(name, jobs, (await this.#host.gather(this.#job, earlier)) ?? []);
+      }
+      const mustRead = wasSeen || this.#stored.has(partName(name, "timeout"));
+      const length = { name: lengthName(jobs.length), value: jobs.length };
+      const storeLength = () => this.#store(length.name, { steps: [length], step_errors: [] });
+      if (await this.#storeErrors()) {
+        children = await this.#host.gather(this.#job, { name, jobs, stored, mustRead, storeLength });
+      }
       checkSame(name, jobs, children ?? []);
     } catch (error) {
       throw (this.#left ??= error as Error);
     } finally {
       this.#running--;
-      if (mustRead) this.#reading.delete(position);
+      if (wasSeen) this.#reading.delete(position);
     }
     this.hasAdvanced ||= stored < jobs.length;
-    return children ?? this.#leave({ names: [name], seconds: SECONDS_MAX });
+    return children ?? this.#leave(wait);
   }
 
   // -- waits
@@ -539,9 +566,9 @@ function errorsName(name: string): string {
   return [...`${name}#errors`].slice(-NAME_CHARS_MAX).join("");
 }
 
-/** The name of the step which stores that the handler has got the outcomes of its children. */
-function gatheredName(name: string): string {
-  return [...`${name}#gathered`].slice(-NAME_CHARS_MAX).join("");
+/** The name of a step that belongs to a `gather`; cqueue/worker/children.py lists these steps. */
+function partName(name: string, part: string): string {
+  return [...`${name}#${part}`].slice(-NAME_CHARS_MAX).join("");
 }
 
 function listed(names: readonly string[]): string {

@@ -116,9 +116,10 @@ export function ask(verb, filter, onDone) {
       const tell = (matched) => fill(state, h("progress", { max: Math.max(jobs, matched, 1), value: matched || false, "aria-label": "Progress" }), ` ${count(matched)} of ${isAll ? "" : "more than "}${many(jobs, "job")}`);
       try {
         const outcome = await run(verb, bodyOf(filter, isOfDied(verb, filter) ? undefined : checked()), tell, () => isClosed);
-        const left = isAll && outcome.isDone ? jobs - outcome.matched : 0;
+        const left = isAll && outcome.isDone ? jobs - outcome.matched - outcome.needed : 0;
+        const needed = outcome.needed > 0 ? `; ${many(outcome.needed, "child is", "children are")} left for a parent that still needs them` : "";
         const rest = outcome.isDone ? (left > 0 ? `; ${many(left, "other")} changed meanwhile, or cannot be ${done}` : "") : "; stopped before the others";
-        toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${rest}`);
+        toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${needed}${rest}`);
       } finally {
         isRunning = false;
         onDone();
@@ -182,13 +183,15 @@ async function run(verb, filter, tell, isStopped) {
   const { route = verb, body: more } = VERBS[verb];
   const body = { filter, ...more?.(filter), ...(verb === "purge" && filter.statuses.includes("IN_PROGRESS") && { force: true }) };
   let matched = 0;
+  let needed = 0;
   tell(matched);
   try {
     for (;;) {
       const answer = await change("POST", `/jobs/${route}`, body, { keyed: false });
       matched += answer.matched;
+      needed += answer.refused?.needed_by_parent ?? 0;
       tell(matched);
-      if (answer.done || isStopped()) return { matched, isDone: answer.done };
+      if (answer.done || isStopped()) return { matched, needed, isDone: answer.done };
       if (answer.after) body.after = answer.after;
     }
   } catch (error) {

@@ -3,7 +3,7 @@
 import { clock, words } from "./format.js";
 
 const SEVERAL = ["status", "type", "tag"];
-const SINGLE = ["text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parent_failed"];
+const SINGLE = ["text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parent_failed", "parent_id", "gather"];
 
 /** As `died_from`: all dead jobs and dead letters. */
 export const EVER = "1970-01-01T00:00:00Z";
@@ -24,6 +24,7 @@ export function bodyOf(filter, statuses) {
   const body = { statuses };
   for (const name of SINGLE) if (filter[name]) body[name] = filter[name];
   for (const name of ["asleep", "parent_failed"]) if (filter[name]) body[name] = true;
+  if (filter.parent_id) body.parent_id = Number(filter.parent_id);
   if (filter.type?.length) body.types = filter.type;
   if (filter.tag?.length) body.tags = Object.fromEntries(filter.tag.map((tag) => [tag.slice(0, tag.indexOf(":")), tag.slice(tag.indexOf(":") + 1)]));
   return body;
@@ -40,6 +41,8 @@ const WORDED = {
   waiting_for: (value) => `that wait for ${value}`,
   asleep: () => "that wait for an answer or sleep",
   parent_failed: () => "whose parent has failed",
+  parent_id: (value) => `that are children of job ${value}`,
+  gather: (value) => `of the step ${value}`,
   created_from: (value) => `created from ${clock(value)} on`,
   created_before: (value) => `created before ${clock(value)}`,
   type: (values) => `of type ${values.join(" or ")}`,

@@ -2,7 +2,8 @@
  * The jobs that a job is connected with, drawn from left to right: each is right of its parent and of those it depends on.
  *
  * Jobs have places in layers. A line that crosses a layer has a place there, too, so that it goes past the jobs and not
- * behind them. Of large graphs only the jobs nearest to this one are drawn.
+ * behind them. Of large graphs only the jobs nearest to this one are drawn. Children are drawn only on the way to this job:
+ * children.js shows them as groups.
  */
 
 import { look } from "./api.js";
@@ -28,9 +29,9 @@ export function graph(id, signal) {
       if (signal.aborted) return;
       const wasHidden = card.hidden;
       const drawn = nearest(jobs, Number(id));
-      const hasChildren = jobs.some((job) => job.parent_id);
-      fill(card, h("div", { class: "card-head" }, h("h2", {}, hasChildren ? "Parents and children" : "Dependencies"), h("span", { class: "hint" }, about(drawn.length, jobs.length, complete, hasChildren))), drawing(drawn, Number(id)));
-      card.hidden = jobs.length < 2;
+      const hasChildren = drawn.some((job) => job.parent_id);
+      fill(card, h("div", { class: "card-head" }, h("h2", {}, hasChildren ? "Parents" : "Dependencies"), h("span", { class: "hint" }, about(drawn, jobs, complete))), drawing(drawn, Number(id)));
+      card.hidden = drawn.length < 2;
       if (wasHidden && !card.hidden) centre(card.querySelector(".graph"));
     } catch {
       // The view of the job, which asks as often, reports errors.
@@ -43,18 +44,18 @@ export function graph(id, signal) {
 /** The ids of the jobs that are drawn left of this one. */
 const leftOf = (job) => [...(job.depends_on ?? []), ...(job.parent_id ? [job.parent_id] : [])];
 
-function about(drawn, found, complete, hasChildren) {
-  if (complete && drawn === found) return `${count(found)} jobs; arrows lead to ${hasChildren ? "children, and to " : ""}those that wait`;
-  return `The nearest ${count(drawn)} of ${complete ? "" : "more than "}${count(found)} jobs`;
+function about({ length: drawn }, jobs, complete) {
+  if (jobs.some((job) => job.parent_id)) return `The nearest ${count(drawn)} jobs; arrows lead to children, and to those that wait`;
+  if (complete && drawn === jobs.length) return `${count(drawn)} jobs; arrows lead to those that wait`;
+  return `The nearest ${count(drawn)} of ${complete ? "" : "more than "}${count(jobs.length)} jobs`;
 }
 
 /** As many jobs as are drawn, by ascending id. */
 function nearest(jobs, id) {
-  if (jobs.length <= DRAWN_MAX) return jobs;
   const beside = new Map(jobs.map((job) => [job.id, []]));
   for (const job of jobs) {
     for (const parent of leftOf(job)) {
-      beside.get(parent)?.push(job.id);
+      if (job.depends_on?.includes(parent)) beside.get(parent)?.push(job.id);
       if (beside.has(parent)) beside.get(job.id).push(parent);
     }
   }
@@ -133,7 +134,7 @@ const node = (job, id) =>
       title: `${job.type} in ${job.queue}${job.depends_on ? `, depends on ${jobsNamed(job.depends_on)}` : ""}${job.children ? `; children: ${tallied(job.children)}` : ""}`,
     },
     h("span", { class: "graph-name" }, h("b", {}, `#${job.id}`), ` ${job.type}`),
-    h("span", { class: "row" }, badge(job.status), job.children && h("span", { class: "hint" }, `${count(job.children.concluded)}/${count(job.children.total)}`)),
+    h("span", { class: "row" }, badge(job.status), job.children && h("span", { class: "hint" }, `${Math.floor((100 * job.children.concluded) / job.children.total)} %`)),
   );
 
 /** Scroll to the shown job if the graph is larger than its frame. */

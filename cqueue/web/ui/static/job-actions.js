@@ -17,9 +17,11 @@ export function actions(job, why, text, path, refresh) {
   const act = (name, verb, body, message) => async () => (await attempt(`${name} job ${job.id}`, () => change("POST", `${path}/${verb}`, body), message)) && refresh();
   const isWaiting = WAITING.includes(job.status);
   const canRestart = ENDED.includes(job.status) || (isWaiting && job.dead_letter_source) || why.reasons.includes("parent_failed");
+  const awaited = job.waiting_for && Object.hasOwn(why.gathers ?? {}, job.waiting_for) ? why.gathers[job.waiting_for] : null;
   const payload = member(text, "payload");
   return [
-    may("POST /jobs/{id}/answer") && job.waiting_for && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
+    may("POST /jobs/{id}/answer") && job.waiting_for && !awaited && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
+    may("POST /jobs/{id}/redrive") && awaited?.failed > 0 && !canRestart && button("Redrive failed children", act("Redrive", "redrive", undefined, `The failed children of job ${job.id} are started again`)),
     may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} has no delay any more`)),
     may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, path, refresh)),
     may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),

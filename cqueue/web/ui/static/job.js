@@ -1,9 +1,10 @@
 /** One job: what it is, why it does not run, what went wrong, and what happened to it. */
 
 import { look, looked } from "./api.js";
+import { children, groupsOf } from "./children.js";
 import { chooseThatOf } from "./clusters.js";
 import { fill, h } from "./dom.js";
-import { ago, brief, clock, count, happened, many, span, tallied, typed, UNTYPED } from "./format.js";
+import { ago, brief, clock, count, happened, many, span, typed, UNTYPED } from "./format.js";
 import { graph } from "./graph.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
@@ -35,18 +36,18 @@ const REASONS = {
   shared_rate_limit: ({ until }) => `Its shared limit has enough units again ${ago(until)}.`,
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
-  children: (_, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), "."],
+  children: ({ until }, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
   step_errors: () => "It has errors of steps, so only workers of version 0.6 or later get it.",
   backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
 };
 
-/** Jobs by their ids: "job 4", "jobs 4, 5", each a link, and how many more there are. total: if `ids` has only the first. */
-const links = (ids, total = ids.length) => [
+/** Jobs by their ids: "job 4", "jobs 4, 5", each a link, and how many more there are. */
+const links = (ids) => [
   ids.length === 1 ? "job " : "jobs ",
   ids.slice(0, LINKS_MAX).map((id, at) => [at > 0 && ", ", h("a", { href: to(["jobs", String(id)]) }, String(id))]),
-  total > LINKS_MAX && ` and ${count(total - LINKS_MAX)} more`,
+  ids.length > LINKS_MAX && ` and ${count(ids.length - LINKS_MAX)} more`,
 ];
 
 export function show(main, { parts, signal }) {
@@ -63,7 +64,8 @@ export function show(main, { parts, signal }) {
         may("GET /jobs/{id}/log") && look(`${path}/log`),
       ]);
       if (!signal.aborted) chooseThatOf(id);
-      if (!signal.aborted) fill(main, view(found, { history, why, log }, dependencies, path, refresh));
+      const groups = await groupsOf(id, why, found.json.steps);
+      if (!signal.aborted) fill(main, view(found, { history, why, log, groups }, dependencies, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "It finished some time ago, or it was purged."));
@@ -78,10 +80,11 @@ export function show(main, { parts, signal }) {
 
 const crumb = () => h("a", { class: "crumb", href: to(["jobs"]) }, "Jobs");
 
-function view({ json: job, text }, { history, why, log }, dependencies, path, refresh) {
+function view({ json: job, text }, { history, why, log, groups }, dependencies, path, refresh) {
   return [
     head(`Job ${job.id}`, { above: crumb(), beside: [badge(job.status)], actions: actions(job, why, text, path, refresh) }),
     explained(why, job),
+    children(groups),
     dependencies,
     h(
       "div",
@@ -103,7 +106,7 @@ function view({ json: job, text }, { history, why, log }, dependencies, path, re
 
 function explained(why, job) {
   const reasons = why.reasons.includes("no_consumer") ? unattended(why, job) : why.reasons.filter((name) => name in REASONS).map((name) => REASONS[name](why, job));
-  if (why.children) reasons.push([`Children: ${tallied(why.children)}.`, why.children.failed > 0 ? [" Failed: ", links(why.children.first_failed, why.children.failed), "."] : []]);
+  for (const name of why.paused_queues ?? []) reasons.push(["The queue ", queueLink(name), " of its children is paused."]);
   if (why.unset_limit) reasons.push(`It names the shared limit ${why.unset_limit}, which does not exist: nothing limits it.`);
   return reasons.length > 0 && h("p", { class: "callout" }, reasons.flatMap((text) => [" ", text]).flat(Infinity).slice(1));
 }
@@ -131,14 +134,14 @@ function steps(stored, changes) {
 
 /** beganMs: when something happened to the job before. */
 function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren }, beganMs) {
-  const line = timedOut ? "the time was over" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : JSON.stringify(value);
+  const line = timedOut ? "the time was over" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : JSON.stringify(value);
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
   return h(
     "li",
     { "data-key": name, "data-status": error !== undefined ? "DEAD" : by ? "CONCLUDED" : "SCHEDULED" },
     h("b", {}, name),
     h("div", { class: "hint" }, h("time", { datetime: at }, clock(at)), took && ` · ${error !== undefined ? "failed after" : by ? "took" : "after"} ${took}`, by && ` · attempt ${by}`),
-    line.length > VALUE_LENGTH_MAX
+    line.length > VALUE_LENGTH_MAX && !name.endsWith("#gathered")
       ? h("details", {}, h("summary", { class: "code" }, `${line.slice(0, VALUE_LENGTH_MAX)}…`), h("pre", { class: "code", tabindex: "0", "aria-label": `Value of ${name}` }, JSON.stringify(value, null, 2)))
       : h("div", { class: "code" }, line),
   );

@@ -25,7 +25,7 @@ const SEARCH_MS = 5_000;
 const SEARCH_EVERY_MS = 15_000;
 const ORDERS = ["newest", "oldest"];
 /** Filters that only links set. Above the rows, each has a tag that removes it. */
-const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed"];
+const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
 const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a whole number from 1 on" };
 const COLUMNS = [
   { title: "Selected", unseen: true },
@@ -244,7 +244,7 @@ const bar = (state, filter, asked, reload) =>
         ? button(`${count(state.unseen)}${state.isMore ? "+" : ""} new`, reload, { kind: "small primary", title: "Show them" })
         : h("span", { class: "hint" }, state.next ? `${count(state.rows.length)} shown` : many(state.rows.length, "job")),
     ),
-    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, [name]: "" }), "aria-label": "Show other jobs, too" }, "×"))),
+    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, ...(name === "parent_id" && { gather: "" }), [name]: "" }), "aria-label": "Show other jobs, too" }, "×"))),
     h(
       "div",
       { class: "actions" },
