@@ -20,7 +20,7 @@ endef
 # A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # What `make test` leaves to other targets.
-OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs frameworks relay scenarios contract/test_probe.py \
+OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs celery frameworks relay scenarios contract/test_probe.py \
 	$(patsubst %,javascript/test_%.py,calls children package projects steps worker) \
 	packages/test_installation.py packages/test_guides.py)
 # $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
@@ -59,8 +59,8 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers scale soak audit lock changelog clean \
-	docs docs-serve tools postgresql package test-package publish login image push-image github-release check-tag check-image
+.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak audit lock changelog clean \
+	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-image
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -146,6 +146,12 @@ browser: $(DEV) ## tests with pages in a real browser
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
 	$(PYTEST) -m sqs tests/sqs
 
+celery: $(DEV) $(foreach version,5.5 5.6 5.7,$(SDKS)/celery-$(version)/.ready) ## tests of cqueue as the broker of each version of Celery
+	$(PYTEST) -n 2 --dist worksteal -m celery tests/celery
+
+celery-suite: $(DEV) $(SDKS)/celery-suite/.ready redis ## Celery's own integration tests, with Redis and with cqueue as the broker; as root, for half an hour
+	$(BIN)/python -m tests.celery.suite
+
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
 	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
 
@@ -173,6 +179,9 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 	benchmarks/peers/install.sh
 	$(BIN)/python -m benchmarks.peers
 	$(BIN)/python -m benchmarks.task_queues
+
+bench-celery: $(DEV) $(SDKS)/celery-suite/.ready redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json
+	$(BIN)/python -m benchmarks.celery_broker
 
 faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
 	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py
@@ -221,6 +230,8 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) requirements/sqs-query.in -o requirements/sqs-query.txt
 	$(subst 3.11,3.12,$(LOCK)) requirements/django.in -c requirements/run.txt -o requirements/django.txt
 	$(LOCK) requirements/django-backport.in -c requirements/run.txt -o requirements/django-backport.txt
+	for name in 5.5 5.6 5.7 suite; do \
+		$(LOCK) requirements/celery-$$name.in -c requirements/run.txt -o requirements/celery-$$name.txt || exit; done
 	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
 	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
 
@@ -241,6 +252,9 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 postgresql:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
 		|| { $(APT) update; $(APT) install -y --no-install-recommends postgresql; }
+
+redis:
+	@command -v redis-server >/dev/null || { $(APT) update; $(APT) install -y --no-install-recommends redis-server; }
 
 check-tag:
 	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }

@@ -51,7 +51,9 @@ nav:
       - Web applications: applications.md
       - "Web applications: reference": applications-reference.md
       - Django's tasks: django.md
-      - Celery and SQS clients: sqs.md
+      - Celery: celery.md
+      - Celery reference: celery-reference.md
+      - SQS clients: sqs.md
       - SQS in tests: sqs-testing.md
       - Database transactions: transactions.md
       - Push delivery: push.md

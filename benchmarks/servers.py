@@ -257,6 +257,14 @@ def cpu_of(servers: Iterable[Server]) -> Cpu:
     return total
 
 
+def tree_cpu_s(pid: int) -> float:
+    """The CPU time that a process and its descendants have used."""
+    processes, pids = _processes(), [pid]
+    for parent in pids:
+        pids += [child for child, process in processes.items() if process.parent == parent]
+    return sum(processes[each].cpu_s for each in pids)
+
+
 def memory_of(server: Server) -> tuple[float, float]:
     """Resident memory in MB: of the replica, and of the largest of the node's other processes."""
     processes = _processes()

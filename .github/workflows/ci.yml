@@ -46,7 +46,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [realtime, long, probe, browser, javascript, sqs, frameworks, relay, docker, docs, audit]
+        target: [realtime, long, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

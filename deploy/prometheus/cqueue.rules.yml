@@ -38,7 +38,7 @@ groups:
 
       - alert: CqueueJobsWaitTooLong
         # Ten minutes are a guess: say what your jobs can bear.
-        expr: max by (job, queue) (cqueue_queue_oldest_job_age_seconds) > 600
+        expr: max by (job, queue) (cqueue_queue_oldest_job_age_seconds{queue!~".*[.]transient"}) > 600
         for: 5m
         labels: {severity: warning}
         annotations:

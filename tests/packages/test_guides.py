@@ -36,7 +36,7 @@ def section(page: str, heading: str, blocks: int) -> str:
 
 GUIDES: Final = {
     "django": section("django.md", "## From an empty folder to a task that ran", 4),
-    "celery": START + section("sqs.md", "## Celery", 4),
+    "celery": START + section("celery.md", "## Run a task", 4),
     "worker": START + section("worker.md", "# Workers", 4),
     "fastapi": START + (DOCS / "recipes" / "fastapi.md").read_text(encoding="utf-8"),
 }

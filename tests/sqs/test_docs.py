@@ -73,17 +73,17 @@ def run(program: str, environment: dict[str, str]) -> str:
 
 
 def test_celery_runs_the_task_of_the_page(node: Node, start_command: StartCommand, tmp_path: Path) -> None:
-    """Whether Celery enqueues it or curl."""
-    tasks, start_worker, enqueue, _, enqueue_with_curl = examples("Celery", node)
+    """Whether Celery enqueues it, or curl as the reference for Celery shows."""
+    tasks, start_worker = examples("Celery", node)
     (tmp_path / "tasks.py").write_text(tasks)
     installed, _, start_worker = start_worker.partition("\n")
     assert installed.startswith("pip install ")
     shell = environment(node, tmp_path) | {"HOME": str(tmp_path)}
     worker = start_command(["bash", "-c", start_worker], shell)
     eventually(lambda: " ready." in worker.log, within_s=START_S)
-    for count, example in enumerate((enqueue, enqueue_with_curl), 1):
-        run(example, shell)
-        eventually(lambda count=count: len(re.findall(r"Task tasks.add\[.* succeeded in .*: 5", worker.log)) == count)
+    [enqueue_with_curl] = blocks("celery-reference.md", "Add a task without Celery")
+    run(enqueue_with_curl.replace("localhost:3000", f"{node.host}:{node.port}"), shell)
+    eventually(lambda: len(re.findall(r"Task tasks.add\[.* succeeded in .*: 5", worker.log)) == 2)
 
 
 def test_boto3_needs_only_variables(node: Node, tmp_path: Path) -> None:

@@ -190,6 +190,17 @@ def test_a_healed_queue_is_well(web: Web) -> None:
     assert (status["failing"], status["attention"]) == ([], [])
 
 
+def test_a_transient_queue_needs_no_consumer(web: Web) -> None:
+    """Jobs that expire there are no trouble, unlike those of other queues."""
+    for queue in ("mail", "mail.transient"):
+        web.given_jobs(1, queue=queue, expires_in_seconds=1)
+        web.given_jobs(1, queue=queue)
+    web.replica.clock_ahead_ms += 10 * MINUTE_MS
+    web.given_jobs(1, queue="new")
+    attention = web.send("GET", "/status").json["attention"]
+    assert [(each["queue"], each["reasons"]) for each in attention] == [("mail", ["expired", "late", "no_consumer"])]
+
+
 def test_paused_and_full_queues_need_attention(web: Web) -> None:
     """Those that are full come first."""
     web.given_jobs(2, queue="mail")

@@ -259,6 +259,8 @@ LATE_MS: Final = 300_000
 """A queue is late if a job has been ready for this long."""
 LATELY_MS: Final = 3_600_000
 """Jobs that died or expired within this time need attention."""
+TRANSIENT: Final = ".transient"
+"""Ends the names of queues whose jobs may expire without a consumer, such as the broadcasts and replies of Celery."""
 
 Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "no_consumer"]
 REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
@@ -345,11 +347,12 @@ def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: boo
     """
     waiting, settings = depth_of(state), state.settings
     # Dead letters wait until a person looks at them.
-    needs_consumer = state.counts[QUEUED] > 0 and not settings.paused and not takes_dead_letters
+    is_transient = state.queue.endswith(TRANSIENT)
+    needs_consumer = state.counts[QUEUED] > 0 and not (settings.paused or takes_dead_letters or is_transient)
     has_expired = state.counts[EXPIRED] > 0 or settings.retention_ms < LATELY_MS  # else they were redriven or purged
     given: dict[Reason, bool] = {
         "dead": died > 0,
-        "expired": has_expired and state.expired_ms > max(now_ms - LATELY_MS, 0),
+        "expired": has_expired and not is_transient and state.expired_ms > max(now_ms - LATELY_MS, 0),
         "parent_failed": stuck > 0,
         "full": 0 < settings.max_depth <= waiting,
         "nearly_full": NEAR * settings.max_depth <= waiting < settings.max_depth,

@@ -1,0 +1,1 @@
+"""Celery with cqueue as its broker, beside Celery with Redis."""

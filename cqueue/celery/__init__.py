@@ -1,0 +1,23 @@
+"""The transport that makes cqueue the broker of Celery: `cqueue.celery:Transport`. docs/celery.md is the guide.
+
+transport    what kombu calls: connections, channels, exchanges
+broker       the settings and the client of one process; sends tasks and revokes
+messages     turns a message into a job, and back
+transient    broadcasts and replies: control commands, events, and the results of `rpc://`
+holder       a child process of each Celery worker, which takes jobs, extends their leases and reports on them
+deliveries   the worker's side of that process; `frames` is what the two send each other
+outcomes     follows a task through Celery's worker, to learn when it begins and how it ends
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def __getattr__(name: str) -> Any:
+    # Imported on demand, because the lease holder, which is in this package, runs without Celery.
+    if name != "Transport":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from cqueue.celery.transport import Transport  # noqa: PLC0415
+
+    return Transport

@@ -1,0 +1,147 @@
+"""A cluster as the broker of one process: its settings from Celery's configuration, its client, tasks and revokes."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import closing
+from typing import Annotated, Any, Final, Literal, TypeVar
+from urllib.parse import unquote
+
+import msgspec
+from celery._state import get_current_worker_task
+from kombu.exceptions import OperationalError
+from msgspec import Meta, Raw, Struct
+
+from cqueue.celery import messages
+from cqueue.celery.frames import REVOKED
+from cqueue.celery.messages import TASK_ID
+from cqueue.client import jobs
+from cqueue.client.job_fields import Status
+from cqueue.client.job_reader import read_page
+from cqueue.client.request import Request, query
+from cqueue.client.retry import TIMEOUT_S_MAX
+from cqueue.client.streams import EventFilter, EventReader
+from cqueue.client.sync_client import Client
+from cqueue.errors import CqueueError
+from cqueue.worker.lease_keeper import JOBS_MAX
+from cqueue.worker.settings import Connection, absolute
+
+T = TypeVar("T")
+
+ANSWER_S: Final = 3.0
+"""How long a node may stay silent before the next one is asked."""
+SEARCHES_MAX: Final = 5
+"""For more revoked ids than this, reading all unfinished jobs once is faster than a search for each id."""
+_UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
+_URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
+
+
+class Settings(Struct, frozen=True):
+    """The `broker_transport_options`, of which docs/celery.md has a table. Options of other brokers are ignored."""
+
+    token: str | None = None
+    token_file: str | None = None
+    ca_file: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+    queue_name_prefix: str = ""
+    queue_order_strategy: Literal["round_robin", "priority", "sorted"] = "round_robin"
+    high_priority_first: bool = False
+    lease_seconds: Annotated[int, Meta(ge=1, le=86_400)] = 30
+    timeout_s: Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)] = 5.0
+
+
+def settings_of(connection: Any) -> tuple[tuple[str, ...], Settings]:
+    """Return the nodes and settings of a connection of kombu. Its token becomes its password, which Celery hides.
+
+    Raises:
+        ValueError: the URL or an option is invalid.
+    """
+    url = _URL.fullmatch(connection.hostname or "")
+    if url is None or connection.alt:
+        raise ValueError("broker_url: expected cqueue://HOST:PORT,HOST:PORT, or cqueues:// for TLS")
+    scheme, token, nodes = url.groups()
+    if connection.ssl and scheme == "cqueue":
+        raise ValueError("broker_use_ssl: for TLS, begin broker_url with cqueues://, and set the option ca_file")
+    options = dict(connection.transport_options)
+    connection.password = options.pop("token", None) or unquote(token or "") or connection.password
+    connection.hostname, connection.transport_options = f"{scheme}://{nodes}", options
+    files = {name: absolute(path) for name, path in options.items() if name.endswith("_file")}
+    try:
+        settings = msgspec.convert({**options, **files, "token": connection.password}, Settings)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"broker_transport_options: {error}") from None
+    protocol = "https" if scheme == "cqueues" else "http"
+    return tuple(f"{protocol}://{node.strip()}" for node in nodes.split(",") if node), settings
+
+
+class Broker(Client):
+    """The client that all connections of a process share. Its own methods raise Celery's `OperationalError`."""
+
+    def __init__(self, nodes: tuple[str, ...], settings: Settings) -> None:
+        files = settings.ca_file, settings.cert_file, settings.key_file, settings.token_file
+        credentials = Connection(nodes, settings.token, *files).completed().credentials
+        super().__init__(*nodes, **credentials, timeout_s=settings.timeout_s, answer_s=ANSWER_S)
+        self.settings, self.prefix = settings, settings.queue_name_prefix
+        self.connection = {**credentials, "nodes": self._policy.nodes}
+        """The arguments for another client."""
+
+    def call(self, request: Request[T]) -> T:
+        """Send a request. A running task waits for an outage to end, because its retry or its chain would be lost."""
+        try:
+            return self.run(request._replace(timeout_s=TIMEOUT_S_MAX) if is_in_task() else request)
+        except CqueueError as error:
+            raise OperationalError(f"{error.detail} ({error.code})") from error
+
+    def send_task(self, queue: str, message: messages.Message) -> None:
+        """Add the job for a task to the queue that Celery calls `queue`."""
+        options = messages.options_of(message, is_high_first=self.settings.high_priority_first)
+        options["queue"] = self.prefix + queue
+        self.call(jobs.enqueue(Raw(messages.payload_of(message)), **options))
+
+    def revoke(self, task_ids: Collection[object]) -> None:
+        """Store the step `REVOKED` in the unfinished jobs of these tasks. A job keeps it whichever worker gets it."""
+        tags = {*map(messages.tag_of, task_ids)}
+        answer = {"name": REVOKED, "value": self.prefix}
+        for cluster in self._cluster_names():
+            target = query("/jobs/answer", {"cluster": cluster})
+            if len(tags) > SEARCHES_MAX:
+                for job_ids in self._search(tags, cluster):
+                    self.call(jobs.answer_many(job_ids, REVOKED, self.prefix))
+                continue
+            for tag in tags:
+                self.call(jobs.sweep(target, {"filter": {"tags": {TASK_ID: tag}, "statuses": _UNFINISHED}, **answer}))
+
+    def _search(self, tags: set[str], cluster: str | None) -> Iterator[list[int]]:
+        """Read all unfinished jobs of a cluster, and yield the ids of those with one of these values of `TASK_ID`."""
+        wanted = {"status": _UNFINISHED, "payload": False, "limit": JOBS_MAX, "cluster": cluster, "cursor": None}
+        while True:
+            page = self.call(Request("GET", query("/jobs", wanted), read_page))
+            if found := [job.id for job in page.jobs if job.tags.get(TASK_ID) in tags]:
+                yield found
+            if page.next is None:
+                return
+            wanted["cursor"] = page.next
+
+    def _cluster_names(self) -> Sequence[str | None]:
+        """The names of the clusters that answer as one. None stands for the cluster of the nodes."""
+        clusters = self.call(Request("GET", "/clusters", msgspec.json.decode))["clusters"]
+        return [cluster["name"] for cluster in clusters] or [None]
+
+    def place_now(self, wanted: EventFilter) -> str:
+        """The position after which `events` has all changes from now on."""
+        reader = EventReader(self._policy, wanted)
+        while True:
+            with closing(self._http.follow(reader.request()._replace(answer_s=ANSWER_S))) as parts:
+                for part in parts:
+                    list(reader.read(part))
+                    if reader.place is not None:
+                        return reader.place
+            time.sleep(reader.pause_s())
+
+
+def is_in_task() -> bool:
+    """Whether the caller is a task that a worker runs."""
+    return get_current_worker_task() is not None

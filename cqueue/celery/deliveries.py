@@ -1,0 +1,168 @@
+"""A Celery worker's side of its lease holder: starts that process, receives jobs from it, and sends their outcomes.
+
+Only this side decides whether a task begins or is given back, so a task that was given back never begins. Any thread
+may call the methods, except for `receive`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kombu.exceptions import OperationalError
+
+import cqueue
+from cqueue import system
+from cqueue.celery import frames
+from cqueue.celery.frames import Begun, Ended, Frame, Leased, Start
+from cqueue.worker import lease_keeper
+from cqueue.worker.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
+from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
+
+HELD_MAX: Final = 10_000
+"""The most tasks that a worker holds, whatever its concurrency and prefetch multiplier."""
+READ_BYTES: Final = 2**18
+
+_BOOT: Final = """
+import sys
+numbers, sys.path[:] = map(int, sys.argv[1:4]), sys.argv[4:]
+from cqueue.celery.holder import main
+main(*numbers)
+"""
+
+
+class Delivery:
+    """A job that Celery has got. Its first outcome counts.
+
+    is_followed: whether `outcomes` reports the end of the task. Otherwise the message's acknowledgement ends the job.
+    is_accepted: whether Celery's pool has confirmed that it runs the task.
+    """
+
+    def __init__(self, deliveries: Deliveries, job: Leased) -> None:
+        self._deliveries, self.job = deliveries, job
+        self.task_id: str | None = None
+        self.is_followed = self.is_accepted = self._has_begun = False
+
+    def begin(self, *, may_repeat: bool) -> bool:
+        """Record that the task begins. Returns False, and gives the job back, if the lease is not certain any more."""
+        deliveries = self._deliveries
+        if self._has_begun:
+            return True
+        if self.job.number not in deliveries.held or not deliveries.is_certain(self.job):
+            self.end(UNBEGUN)
+            return False
+        self._has_begun = deliveries.send_if_held(Begun(self.job.number, may_repeat))
+        return self._has_begun
+
+    def end(self, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
+        """Have the outcome reported, unless the job has one already."""
+        self._deliveries.send_if_held(Ended(self.job.number, ending.verb, dict(ending.fields), is_requeued))
+
+    def give_back(self) -> None:
+        """Return the job to its queue, unless its task has begun."""
+        if not self._has_begun:
+            self.end(UNBEGUN)
+
+
+class Deliveries:
+    """Starts a lease holder, which ends after `close` once the running tasks have ended.
+
+    held: the jobs without an outcome, by the number of their lease.
+    """
+
+    def __init__(self, start: Start) -> None:
+        system.require_unix("A Celery worker with cqueue as its broker")
+        self._lease_s, self._pid = start.lease_seconds, os.getpid()
+        self.held: dict[int, Delivery] = {}
+        self._lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
+        self.socket, theirs = socket.socketpair()
+        self.socket.settimeout(None)
+        memory = lease_keeper.create(HELD_MAX + 2 * JOBS_MAX)
+        try:
+            self._slots = HeldJobs(memory)
+            numbers = theirs.fileno(), memory, self._pid
+            path = [*map(str, sys.path), str(Path(cqueue.__file__).parents[1])]
+            self._process = subprocess.Popen(  # noqa: S603 - this interpreter, with the program above
+                [sys.executable, "-I", "-S", "-c", _BOOT, *map(str, numbers), *path],
+                stdin=subprocess.DEVNULL,
+                pass_fds=numbers[:2],
+                start_new_session=True,  # so that it outlives a worker whose process group is killed
+            )
+        finally:
+            theirs.close()
+            os.close(memory)
+        self.send(start)
+        atexit.register(self._finish)
+
+    def send(self, frame: Frame) -> None:
+        """Send a frame. If the holder has died, `receive` notices that."""
+        with self._lock, suppress(OSError):
+            self.socket.sendall(frames.line_of(frame))
+
+    def send_if_held(self, frame: Begun | Ended) -> bool:
+        """Send a frame about a job unless the job has an outcome, and return whether it was sent."""
+        with self._lock:
+            if frame.number not in self.held:
+                return False
+            if isinstance(frame, Ended):
+                del self.held[frame.number]
+            self.send(frame)
+        if self._is_closed and not self.held:
+            self._finish()
+        return True
+
+    def is_certain(self, job: Leased) -> bool:
+        """Whether the holder has extended a lease in time, and has not learnt that it is lost or cancelled."""
+        slots, slot = self._slots, job.slot
+        is_held = slots.tokens[slot] == job.lease_token and slots.states[slot] != FREE
+        is_extended = time.monotonic() < slots.taken_s[slot] + self._lease_s
+        return is_held and is_extended and slots.answer_to(slot, job.lease_token) is None
+
+    def receive(self) -> list[Delivery]:
+        """Read from the socket, which must be readable, and return the jobs that have arrived.
+
+        Raises:
+            ConnectionError: the holder has died. Celery then connects again, which starts a new holder.
+            OperationalError: a node refuses to give jobs to this worker.
+        """
+        if not (data := self.socket.recv(READ_BYTES)):
+            raise ConnectionError("the process that holds the leases of this worker has ended")
+        self._unread += data
+        end = self._unread.rfind(b"\n", -len(data)) + 1
+        lines, arrived = bytes(self._unread[:end]).splitlines(), []
+        del self._unread[:end]
+        for frame in map(frames.from_holder, lines):
+            if isinstance(frame, Leased):
+                self.held[frame.number] = delivery = Delivery(self, frame)
+                arrived.append(delivery)
+            elif frame.is_fatal:
+                raise OperationalError(frame.text)
+            else:
+                logging.getLogger(__package__).log(frame.level, "%s", frame.text)
+        return arrived
+
+    def close(self) -> None:
+        """Give back the jobs that the pool has not accepted. A stopped pool has dropped those that it had not read."""
+        for delivery in list(self.held.values()):
+            if not delivery.is_accepted:
+                delivery.end(UNBEGUN)
+        self._is_closed = True
+        if not self.held:
+            self._finish()
+
+    def _finish(self) -> None:
+        """End the holder, and wait for its last reports: in a container, the holder would not outlive the worker."""
+        if os.getpid() == self._pid:
+            atexit.unregister(self._finish)
+            with suppress(OSError, subprocess.TimeoutExpired), self.socket:
+                self.socket.shutdown(socket.SHUT_WR)
+                self._process.wait(SETTLE_S_MAX)

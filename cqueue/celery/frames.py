@@ -1,0 +1,84 @@
+"""What a Celery worker and its lease holder send each other, as one line of JSON each. Leases are numbered."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, Struct
+
+from cqueue.worker.outcomes import Verb
+
+REVOKED: Final = "revoked"
+"""The step that `revoke` stores in a job. Its value is the application's prefix of queues."""
+REQUEUED: Final = "requeued"
+"""The step of a job whose task has asked to be delivered again."""
+
+
+class Frame(Struct, tag=True, array_like=True):
+    """The base of all frames."""
+
+
+class Start(Frame):
+    """The worker's first frame. connection: the arguments of a client, with the addresses under the key `nodes`."""
+
+    connection: dict[str, Any]
+    lease_seconds: int
+
+
+class Want(Frame):
+    """From the worker: its queues, as in a dequeue, and how many jobs it may have at a time."""
+
+    queues: list[str] | dict[str, int]
+    jobs_max: int
+
+
+class Begun(Frame):
+    """From the worker: a task begins. Without `may_repeat`, the task must not run again if the worker dies."""
+
+    number: int
+    may_repeat: bool
+
+
+class Ended(Frame):
+    """From the worker: the outcome of a job. is_requeued: whether the job first gets the step `REQUEUED`."""
+
+    number: int
+    verb: Verb
+    fields: dict[str, Any]
+    is_requeued: bool = False
+
+
+class Leased(Frame):
+    """From the holder: a job, and its `slot` in the shared `HeldJobs`.
+
+    steps: the values of the job's steps `REVOKED` and `REQUEUED`, as far as it has them.
+    lost: why the task must not run again, or None.
+    """
+
+    number: int
+    slot: int
+    lease_token: int
+    queue: str
+    attempt: int
+    steps: dict[str, Any]
+    lost: str | None
+    payload: Raw
+
+
+class Logged(Frame):
+    """From the holder: a line for the worker's log. `is_fatal` says that a node refuses to give jobs to the worker."""
+
+    level: int
+    text: str
+    is_fatal: bool = False
+
+
+_encode: Final = msgspec.json.Encoder().encode
+from_worker: Final = msgspec.json.Decoder(Start | Want | Begun | Ended).decode
+from_holder: Final = msgspec.json.Decoder(Leased | Logged).decode
+
+
+def line_of(frame: Frame) -> bytes:
+    """Encode a frame."""
+    return _encode(frame) + b"\n"

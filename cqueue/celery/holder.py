@@ -1,0 +1,253 @@
+"""The lease holder: a child process of a Celery worker that takes jobs, extends their leases and reports on them.
+
+It connects the parts of `cqueue.worker` that do this, and passes jobs to Celery in place of their executors. It is a
+process of its own because a task may hold the GIL, gevent may have replaced the threads, and the worker may be killed.
+
+A task without `acks_late` must not run twice, so its job gets a step when it has begun. If its worker dies, the job
+still returns to the queue, because only a Celery worker can write to the result backend. The worker that gets the job
+next does not run the task, but records its failure, and makes the job DEAD.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec import Raw
+
+from cqueue.celery import frames
+from cqueue.celery.frames import REQUEUED, REVOKED, Begun, Ended, Frame, Leased, Logged, Start, Want
+from cqueue.client.models import Job
+from cqueue.errors import Refused
+from cqueue.system.signals import ENDING_SIGNALS
+from cqueue.worker import outcomes
+from cqueue.worker.attempts import Attempt, Attempts
+from cqueue.worker.context import Entry, Plan, Reason
+from cqueue.worker.courier import Courier
+from cqueue.worker.intake import Intake
+from cqueue.worker.keeper_process import answer_s_of
+from cqueue.worker.lease_keeper import HeldJobs, KeeperNotice
+from cqueue.worker.leases import Leases
+from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome, Cancelled, Dead, Suspended
+from cqueue.worker.reporter import Reporter
+from cqueue.worker.stored_steps import NewStep
+from cqueue.worker.watched_client import WatchedClient
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from cqueue.worker.executors import Executors
+
+LOST_MAX: Final = 5
+"""A task is not run again after this many of its workers have died."""
+MARK_AFTER_S: Final = 0.02
+"""When a running task without `acks_late` gets its step. A shorter task needs none, which saves a request."""
+GATHER_S: Final = 0.01
+"""How long outcomes wait for further ones, so that they share a request, while Celery has enough other tasks."""
+WATCH_S: Final = 0.1
+LINE_BYTES_MAX: Final = 2**24
+
+DIED: Final = outcomes.failed("the worker's process ended while this task ran", retry_in_seconds=0)
+
+
+class Holder:
+    """Holds the jobs of one channel of a Celery worker, until the worker has closed the channel, or has died."""
+
+    def __init__(self, start: Start, slots: HeldJobs, client: WatchedClient, writer: asyncio.StreamWriter) -> None:
+        self._client, self._writer, self._lease_s = client, writer, start.lease_seconds
+        plan = Plan(
+            {"lease_seconds": start.lease_seconds},
+            start.lease_seconds,
+            concurrency=slots.slots,
+            prefetch=0,
+            grace_s=0,
+            cleanup_s=0,
+            entries={None: Entry(lambda _job, _context: None, is_async=False, timeout_s=None)},
+            has_token_file=start.connection["token_file"] is not None,
+        )
+        executors = cast("Executors", self)  # `busy`, `interrupt` and `doubt_lease` are all that the parts call here
+        self._held = Attempts(plan, slots)
+        self._courier = Courier(client, start.lease_seconds)
+        self._intake = Intake(plan, self._held, executors, self._put)
+        self._leases = Leases(self._courier, self._held, executors, start.lease_seconds)
+        self._reporter = Reporter(self._courier, self._held, self._leases, self._intake)
+        self._loop = self._courier.loop
+        self._want = Want([], 0)
+        self._taking: asyncio.Task[None] | None = None
+        self._numbers = count()
+        self._delivered: dict[int, Attempt] = {}
+        """The jobs that Celery has, by the number of their lease."""
+        self._once: set[Attempt] = set()
+        """The running tasks that must not be repeated."""
+        self._ended: list[tuple[Attempt, AttemptOutcome]] = []
+
+    async def run(self, reader: asyncio.StreamReader, worker_pid: int) -> None:
+        """Serve the worker, and afterwards report the jobs that it has left, for at most one lease."""
+        async with asyncio.TaskGroup() as tasks:
+            others = [tasks.create_task(self._courier.run()), tasks.create_task(self._watch(worker_pid))]
+            with suppress(ConnectionError):
+                while (line := await reader.readline()).endswith(b"\n"):
+                    self._obey(frames.from_worker(line))
+            self._obey(Want([], 0))
+            for number, attempt in list(self._delivered.items()):
+                self._end(number, DIED if attempt.begun_s else UNBEGUN)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._lease_s):
+                    await self._held.until_none()
+            for task in others:
+                task.cancel()
+
+    def send(self, frame: Frame) -> None:
+        """Send a frame to the worker, unless the worker is gone."""
+        if not self._writer.is_closing():
+            self._writer.write(frames.line_of(frame))
+
+    @property
+    def busy(self) -> int:
+        """How many jobs Celery has."""
+        return len(self._delivered)
+
+    def interrupt(self, attempt: Attempt, _reason: Reason) -> None:
+        """Keep the task of a cancelled job from beginning. Celery cannot ask a running task to stop."""
+        if attempt.is_held:
+            self._held.slots.answer(attempt.slot, attempt.job.lease_token or 0, KeeperNotice.CANCEL_REQUESTED)
+
+    def doubt_lease(self, _attempt: Attempt) -> None:
+        """Do nothing: a running task goes on, and the worker checks the lease itself before a task begins."""
+
+    async def _watch(self, worker_pid: int) -> None:
+        while True:
+            self._leases.check(self._loop.time())
+            if os.getppid() != worker_pid:  # The worker's forks may keep its end of the socket open.
+                with suppress(OSError):
+                    self._writer.get_extra_info("socket").shutdown(socket.SHUT_RD)
+            await asyncio.sleep(WATCH_S)
+
+    def _obey(self, frame: Frame) -> None:
+        if isinstance(frame, Begun):
+            attempt = self._delivered[frame.number]
+            attempt.begun_s = self._loop.time()
+            if not frame.may_repeat:
+                self._once.add(attempt)
+                self._loop.call_later(MARK_AFTER_S, self._mark_if_running, attempt)
+        elif isinstance(frame, Ended):
+            self._end(frame.number, AttemptOutcome(frame.verb, frame.fields), is_requeued=frame.is_requeued)
+        elif isinstance(frame, Want):
+            is_same, self._want = frame.queues == self._want.queues, frame
+            self._note_room()
+            if not is_same:
+                if self._taking is not None:
+                    self._taking.cancel()
+                if frame.queues:
+                    self._intake.options["queues"] = frame.queues
+                    self._taking = asyncio.create_task(self._take())
+
+    async def _take(self) -> None:
+        try:
+            await self._intake.run(self._client, asyncio.Event())
+        except Refused as error:
+            self.send(Logged(logging.ERROR, error.detail, is_fatal=True))
+
+    def _note_room(self) -> None:
+        self._intake.jobs_allowed = self._want.jobs_max - self.busy - len(self._ended) if self._want.queues else 0
+        self._held.changed.set()
+
+    def _put(self, jobs: Sequence[Job]) -> None:
+        lines = []
+        for job in jobs:
+            attempt = self._held.add(job, self._reporter, self._loop.time())
+            if job.queue not in self._want.queues:
+                self._reporter.end(attempt, UNBEGUN)
+                continue
+            self._delivered[number := next(self._numbers)] = attempt
+            steps = {step.name: step.value for step in job.steps if step.name in {REVOKED, REQUEUED}}
+            lease = number, attempt.slot, job.lease_token or 0
+            lines.append(Leased(*lease, job.queue, job.attempt, steps, _why_lost(job), Raw(job.payload_json)))
+        if not self._writer.is_closing():
+            self._writer.write(b"".join(map(frames.line_of, lines)))
+        self._note_room()
+
+    def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
+        attempt = self._delivered.pop(number)
+        attempt.ended_s = self._loop.time()
+        is_once = attempt in self._once
+        self._once.discard(attempt)
+        if is_requeued or (is_once and ending.fields.get("retry_in_seconds") is not None):
+            self._courier.start(self._store(attempt, REQUEUED if is_requeued else _begun_step(attempt.job), ending))
+            self._note_room()
+            return
+        self._ended.append((attempt, ending._replace(weight_bytes=len(ending.fields.get("error", "").encode()))))
+        if self.busy <= self._want.jobs_max // 2:
+            self._report()
+        elif len(self._ended) == 1:
+            self._loop.call_later(GATHER_S, self._report)
+
+    def _report(self) -> None:
+        for attempt, ending in self._ended:
+            self._reporter.end(attempt, ending)
+        self._ended.clear()
+        self._note_room()
+
+    def _mark_if_running(self, attempt: Attempt) -> None:
+        if attempt in self._once:
+            self._courier.start(self._store(attempt, _begun_step(attempt.job)))
+
+    async def _store(self, attempt: Attempt, name: str, ending: AttemptOutcome | None = None) -> None:
+        """Store a step in a job, and then report `ending`, if there is one."""
+        try:
+            await asyncio.wrap_future(self._reporter.store_step(attempt.slot, attempt.job, NewStep(name, b"true")))
+        except Dead as error:  # Without its step, a task could run twice.
+            if ending is not None and name != REQUEUED:
+                ending = outcomes.failed(f"{ending.fields['error']}, and {error}", retryable=False)
+        except (Cancelled, Suspended):
+            pass
+        if ending is not None:
+            self._reporter.end(attempt, ending)
+
+
+def _begun_step(job: Job) -> str:
+    """The name of the step which says that a task has begun. Steps outlast a redrive, so the name then changes."""
+    return f"begun-{1 + sum(error.event == 'give_up' for error in job.errors)}"
+
+
+def _why_lost(job: Job) -> str | None:
+    if job.attempt > LOST_MAX:
+        return f"{LOST_MAX} workers were lost while they had this task"
+    if job.attempt > 1 and any(step.name == _begun_step(job) for step in job.steps):
+        return "the worker was lost while this task ran, and the task does not have acks_late"
+    return None
+
+
+class _ToWorker(logging.Handler):
+    """Passes log lines to the worker, whose logging Celery has set up."""
+
+    def __init__(self, holder: Holder) -> None:
+        super().__init__(logging.WARNING)
+        self._holder = holder
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._holder.send(Logged(record.levelno, outcomes.text_of(self.format(record))))
+
+
+def main(link: int, memory: int, worker_pid: int) -> None:
+    """Run the holder. link, memory: the descriptors of the socket to the worker, and of the shared `HeldJobs`."""
+    for number in ENDING_SIGNALS:  # They reach all processes of a service, whose tasks still have to finish.
+        signal.signal(number, signal.SIG_IGN)
+
+    async def run() -> None:
+        reader, writer = await asyncio.open_connection(sock=socket.socket(fileno=link), limit=LINE_BYTES_MAX)
+        start: Start = frames.from_worker(await reader.readline())
+        settings: dict[str, Any] = {**start.connection, "answer_s": answer_s_of(start.lease_seconds)}
+        name = f"{socket.gethostname()}:{worker_pid}"
+        async with WatchedClient(*settings.pop("nodes"), **settings, consumer=name) as client:
+            holder = Holder(start, HeldJobs(memory), client, writer)
+            logging.getLogger("cqueue").addHandler(_ToWorker(holder))
+            await holder.run(reader, worker_pid)
+
+    asyncio.run(run())

@@ -1,0 +1,146 @@
+"""Follows a task through Celery's worker, to learn when it begins and how it ends.
+
+A broker learns only of acknowledgements, which come before the task has run, or do not say how it has ended. So the
+`Request` of each task gets a subclass whose methods also tell the task's `Delivery`.
+
+    the task                                        its job
+    succeeded, was ignored, revoked or retried      CONCLUDED, with that state as its result. A retry is a new job
+    failed, or was rejected                         DEAD, with the traceback
+    asked to be requeued                            released
+    lost its process, and Celery requeues it        fails the attempt, so that a task cannot crash workers for ever
+"""
+
+from __future__ import annotations
+
+import traceback
+from functools import cache
+from typing import Any, Final
+
+from billiard.einfo import ExceptionInfo
+from celery import signals, states
+from celery.exceptions import Ignore, Reject, TaskRevokedError, WorkerLostError
+from celery.worker.state import task_ready
+
+from cqueue import logs
+from cqueue.celery.deliveries import Delivery
+from cqueue.worker import outcomes
+from cqueue.worker.outcomes import RELEASED, AttemptOutcome
+
+log = logs.of(__package__)
+
+BACKEND_DOWN_S: Final = 5
+"""How long a lost task waits for the next try, if its failure could not be written to the result backend."""
+_STATES: Final = {"task-succeeded": states.SUCCESS, "task-retried": states.RETRY, "task-revoked": states.REVOKED}
+
+
+def concluded(state: str) -> AttemptOutcome:
+    """The outcome of a job whose task has this state in Celery."""
+    return AttemptOutcome("conclude", {"result": {"state": state}})
+
+
+def dead(error: str) -> AttemptOutcome:
+    """The outcome of a job whose task is not tried again."""
+    return outcomes.failed(error.rstrip(), retryable=False)
+
+
+@signals.task_received.connect(weak=False)  # type: ignore[untyped-decorator]
+def _follow(request: Any, **_: Any) -> None:
+    delivery = request.message.delivery_tag
+    if not isinstance(delivery, Delivery):  # from another broker
+        return
+    delivery.is_followed = True
+    request.__class__ = _followed(request.__class__)
+    request._delivery = delivery
+    if request.message.headers.get("eta"):
+        request._eta = None  # The job has waited on the node, whose clock counts, and where it can be changed.
+    if delivery.job.lost is not None:
+        try:
+            delivery.end(_record_loss(request, delivery.job.lost))
+        except Exception:
+            log.exception("lost_task_not_recorded", task_id=request.id, again_in_seconds=BACKEND_DOWN_S)
+            delivery.end(AttemptOutcome("release", {"delay_seconds": BACKEND_DOWN_S}))
+
+
+def _record_loss(request: Any, why: str) -> AttemptOutcome:
+    """Do for a task whose worker has died what Celery does if only a process of its pool dies."""
+    task = request.task
+    has_states = hasattr(task.backend, "_get_task_meta_for")  # unlike `rpc://`, and the lack of a backend
+    if has_states and task.backend.get_state(request.id) == states.SUCCESS:
+        return concluded(states.SUCCESS)  # The worker has died between the task's end and its report.
+    log.error("task_lost", task=request.name, task_id=request.id, why=why)
+    try:
+        raise WorkerLostError(why)  # noqa: TRY301 - `ExceptionInfo` needs a traceback
+    except WorkerLostError as error:
+        info = ExceptionInfo()
+        task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)
+        arguments = {"args": request.args, "kwargs": request.kwargs, "traceback": info.tb, "einfo": info}
+        signals.task_failure.send(sender=task, task_id=request.id, exception=error, **arguments)
+        request.send_event("task-failed", exception=repr(error), traceback=info.traceback)
+    return dead(f"WorkerLostError: {why}")
+
+
+@cache
+def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all methods
+    class Request(base):  # type: ignore[misc]
+        _delivery: Delivery
+        _error: type[BaseException] = Reject
+        _error_text = "the worker has rejected this task"
+
+        def execute_using_pool(self, pool: Any, **options: Any) -> Any:
+            # A process of the pool begins without asking. The other pools call `on_accepted` before they begin.
+            if pool.uses_semaphore and not self.revoked():
+                self._begin()
+            return super().execute_using_pool(pool, **options)
+
+        def on_accepted(self, *arguments: Any) -> None:
+            self._begin()
+            self._delivery.is_accepted = True
+            super().on_accepted(*arguments)
+
+        def _begin(self) -> None:
+            if not self._delivery.begin(may_repeat=bool(self.task.acks_late)):
+                task_ready(self)
+                raise TaskRevokedError(self.id)  # with which Celery drops a task quietly
+
+        def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
+            if type in _STATES:
+                self._delivery.end(concluded(_STATES[type]))
+            elif type == "task-cancelled":
+                self._delivery.end(outcomes.failed("the worker has cancelled this task", retry_in_seconds=0))
+            super().send_event(type, **fields)
+
+        def reject(self, requeue: bool = False) -> None:  # noqa: FBT001, FBT002 - Celery's signature
+            if requeue and not self.acknowledged:
+                is_asked = issubclass(self._error, Reject)
+                ending = RELEASED if is_asked else outcomes.failed(self._error_text, retry_in_seconds=0)
+                self._delivery.end(ending, is_requeued=is_asked)
+            elif not self.acknowledged:
+                self._delivery.end(dead(self._error_text))
+            super().reject(requeue)
+
+        def on_success(self, result: Any, **options: Any) -> Any:
+            try:
+                super().on_success(result, **options)
+            except BaseException:
+                self._delivery.end(dead(getattr(result, "traceback", None) or traceback.format_exc()))
+                raise
+            self._delivery.end(concluded(states.SUCCESS))
+
+        def on_failure(self, info: Any, *arguments: Any, **options: Any) -> None:
+            self._error, self._error_text = info.type, info.traceback
+            try:
+                super().on_failure(info, *arguments, **options)
+            finally:
+                is_ignored = issubclass(info.type, Ignore)
+                self._delivery.end(concluded(states.IGNORED) if is_ignored else dead(self._error_text))
+
+        def on_timeout(self, soft: bool, timeout: float) -> None:  # noqa: FBT001 - Celery's signature
+            if not soft:
+                self._error, self._error_text = TimeoutError, f"TimeLimitExceeded: {timeout} seconds"
+            try:
+                super().on_timeout(soft, timeout)
+            finally:
+                if not soft:
+                    self._delivery.end(dead(self._error_text))
+
+    return Request

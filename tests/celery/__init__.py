@@ -1,0 +1,1 @@
+"""Tests of cqueue as the broker of Celery, whose programs run in environments of their own."""

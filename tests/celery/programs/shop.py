@@ -1,0 +1,100 @@
+"""The Celery application of the tests. As a program, it evaluates each line of its input, and prints the value as JSON.
+
+Its tasks note their runs in files of the current directory.
+"""
+
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+from celery import Celery, chain, group  # noqa: F401 - for the input
+from celery.exceptions import Reject
+from kombu import Exchange, Queue  # noqa: F401 - for the settings
+
+app = Celery("shop", broker=os.environ["BROKER"], backend=Path("results").absolute().as_uri())
+app.conf.broker_transport = "cqueue.celery:Transport"
+app.conf.update(eval(os.environ["SETTINGS"]))  # noqa: S307 - from the test
+
+
+def note(name):
+    """Add a line to the file `ran`."""
+    with Path("ran").open("a") as file:
+        file.write(f"{name}\n")
+
+
+@app.task(name="add")
+def add(x, y):
+    """Return the sum."""
+    note(x)
+    return x + y
+
+
+@app.task(name="needs")
+def needs(file):
+    """Fail unless a file exists."""
+    return Path(file).read_text()
+
+
+@app.task(name="twice", bind=True)
+def twice(self):
+    """Succeed with the first retry."""
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+    return self.request.retries
+
+
+@app.task(name="requeues", bind=True, acks_late=True)
+def requeues(self):
+    """Succeed when delivered again."""
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject(requeue=True)
+    return "again"
+
+
+@app.task(name="waits")
+def waits(name, then=None):
+    """Run until the file `go` exists, without ever yielding to other greenlets. With `then`, add a task at the end."""
+    note(name)
+    while not Path("go").exists():
+        os.sched_yield() if "gevent" in sys.modules else time.sleep(0.02)
+    return add.delay(then, then).id if then else name
+
+
+waits_late = app.task(name="waits_late", acks_late=True)(waits.run)
+
+
+@app.task(name="crashes", acks_late=True, reject_on_worker_lost=True)
+def crashes():
+    """Kill the process that runs this task."""
+    note("crashes")
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def outcome(task_id):
+    """Wait for the end of a task, and return its state and its result as text."""
+    result = app.AsyncResult(task_id)
+    value = result.get(timeout=120, interval=0.02, propagate=False)
+    return f"{result.state} {value!r}"
+
+
+def first_event(kind):
+    """Wait for an event, as Flower does. The receiver asks the workers for a heartbeat."""
+    with app.connection() as connection:
+        found = []
+        receiver = app.events.Receiver(connection, handlers={kind: found.append})
+        for _ in receiver.itercapture(timeout=120, wakeup=True):
+            if found:
+                return found[0]
+    return None
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        try:
+            answer = eval(line)  # noqa: S307 - from the test
+        except Exception as error:  # noqa: BLE001 - the test checks it
+            answer = f"raised {type(error).__name__}: {error}"
+        print(json.dumps(answer, default=str), flush=True)

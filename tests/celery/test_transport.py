@@ -1,0 +1,198 @@
+"""Celery's workers and callers with a served node."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cqueue import Client
+from tests.celery.conftest import VERSIONS, OpenShop, holder_of, job_of, url_of
+from tests.cluster.fixtures import StartNode
+from tests.cluster.harness import CQUEUE, START_S, Node
+from tests.support import eventually
+
+pytestmark = [pytest.mark.celery, pytest.mark.cluster]
+
+
+@pytest.fixture
+def node(start_node: StartNode, tmp_path: Path) -> Node:
+    """A node that keeps its jobs through a restart."""
+    return start_node(data_dir=str(tmp_path / "data"), fsync="never")
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    """A client of the node."""
+    with Client(node.url) as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("version", "pool"),
+    [*((version, "prefork") for version in VERSIONS), *zip(VERSIONS, ("threads", "solo", "gevent"), strict=True)],
+)
+def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Also a retry, a requeue, an expiry, a redrive, commands and events, and a stop that leaves no job held."""
+    shop = open_shop(url_of(node), version=version)
+    calls = "add.delay(2, 3), needs.delay('file'), twice.delay(), requeues.delay(), app.send_task('unknown')"
+    added, failed, retried, requeued, unknown = shop(f"[each.id for each in ({calls})]")
+    expired = shop("add.apply_async((7, 7), expires=0.001).id")
+    worker = shop.worker(pool)
+
+    assert [shop(f"outcome({each!r})") for each in (added, retried, requeued)] == [
+        "SUCCESS 5",
+        "SUCCESS 1",
+        "SUCCESS 'again'",
+    ]
+    assert shop(f"outcome({expired!r})").startswith("REVOKED")
+    job = job_of(client, added)
+    assert (job.type, job.payload["args"], job.result) == ("add", "(2, 3)", {"state": "SUCCESS"})
+    assert [job_of(client, each).result["state"] for each in (retried, expired)] == ["RETRY", "REVOKED"]
+    assert "'unknown'" in job_of(client, unknown, ["DEAD"]).errors[-1].error
+    job = job_of(client, failed, ["DEAD"])
+    assert "in needs" in job.errors[-1].error
+    assert "FileNotFoundError" in job.errors[-1].error
+    (shop.folder / "file").write_text("there")
+    client.redrive(job)
+    job_of(client, failed, ["CONCLUDED"])
+    assert shop(f"outcome({failed!r})") == "SUCCESS 'there'"
+
+    assert [*shop(f"app.control.ping(timeout={START_S}, limit=1)")[0].values()] == [{"ok": "pong"}]
+    assert shop("first_event('worker-heartbeat')['pid']") == worker.pid
+    assert worker.stop() == 0
+    assert client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]) == 0
+    assert shop.ran == ["2"]
+    assert "Traceback" not in worker.log.partition("Warm shutdown")[2]
+
+
+def test_the_node_keeps_countdowns_priorities_and_revokes(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """No worker is up meanwhile. A countdown can be shortened on the node. Unread messages are no trouble."""
+    shop = open_shop(url_of(node))
+    later = shop("add.apply_async((20, 0), countdown=3600).id")
+    shop("[add.apply_async((number, 0), priority=number) for number in (4, 1, 9, 0, 5, 2)]")
+    one, *many = shop("[add.delay(-1, 0).id for _ in range(8)]")
+    assert shop(f"app.control.revoke({one!r}), app.control.revoke({many!r})") == [None, None]
+    eventually(lambda: client.count_jobs(status="EXPIRED") == 2)
+    assert client.status().attention == ()
+
+    shop.worker()
+    job_of(client, many[-1])
+    eventually(lambda: len(shop.ran) == 6)
+    assert shop.ran == ["0", "1", "2", "4", "5", "9"]
+    assert {shop(f"outcome({each!r})").split()[0] for each in (one, *many)} == {"REVOKED"}
+    client.update(job_of(client, later, ["SCHEDULED"]), delay_seconds=0)
+    assert shop(f"outcome({later!r})") == "SUCCESS 20"
+    assert client.get_queue("celery-broadcasts.transient").settings.retention_seconds == 60
+
+
+@pytest.mark.parametrize("with_holder", [False, True], ids=["process", "machine"])
+def test_a_killed_worker_loses_no_task(*, with_holder: bool, node: Node, client: Client, open_shop: OpenShop) -> None:
+    """A begun task runs again only with `acks_late`. Otherwise it fails in the backend too, and can be redriven."""
+    shop = open_shop(url_of(node))
+    once, late, waiting = shop("waits.delay('once').id, waits_late.delay('late').id, add.delay(1, 1).id")
+    worker = shop.worker("threads", "--concurrency", "2")
+    eventually(lambda: len(shop.ran) == 2 and job_of(client, once, ["IN_PROGRESS"]).steps)
+    if with_holder:
+        worker.pause()
+        os.kill(holder_of(worker), signal.SIGKILL)
+    worker.kill()
+    if with_holder:
+        client.end_lease_many(client.list_jobs(status="IN_PROGRESS").jobs)
+
+    shop.let_go()
+    shop.worker()
+    assert shop(f"outcome({once!r})").startswith("FAILURE WorkerLostError")
+    assert [shop(f"outcome({each!r})") for each in (late, waiting)] == ["SUCCESS 'late'", "SUCCESS 2"]
+    assert sorted(shop.ran) == ["1", "late", "late", "once"]
+    client.redrive(job_of(client, once, ["DEAD"]))
+    assert job_of(client, once, ["CONCLUDED"]).result == {"state": "SUCCESS"}
+
+
+def test_a_task_that_kills_its_process_is_given_up(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Here the first four workers are only leases that end. The result backend learns of the end."""
+    shop = open_shop(url_of(node))
+    task_id = shop("crashes.delay().id")
+    for _ in range(4):
+        client.end_lease(client.dequeue(queue="celery"))
+    shop.worker("prefork")
+    assert shop(f"outcome({task_id!r})").startswith("FAILURE WorkerLostError('5 workers")
+    assert (job_of(client, task_id).status, shop.ran) == ("DEAD", ["crashes"])
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_task_that_was_given_back_never_begins(pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
+    """The worker has prefetched both tasks. It learns that one is cancelled, and the other's lease is over."""
+    shop = open_shop(url_of(node), "{'broker_transport_options': {'lease_seconds': 3}}")
+    _, cancelled, taken = shop("waits.delay('first').id, add.delay(1, 1).id, add.delay(2, 2).id")
+    worker = shop.worker(pool)
+    eventually(lambda: shop.ran and worker.log.count("] received") >= 3)
+    client.pause_queue("celery")
+    client.cancel(job_of(client, cancelled, ["IN_PROGRESS", "QUEUED"]))
+    client.purge(job_of(client, taken, ["IN_PROGRESS", "QUEUED"]), force=True)
+    eventually(lambda: "lease_lost" in worker.log)
+    shop.let_go()
+    job_of(client, cancelled, ["CANCELLED"])
+    client.resume_queue("celery")
+    assert shop("outcome(add.delay(3, 3).id)") == "SUCCESS 6"
+    assert not {"1", "2"} & {*shop.ran}
+
+
+def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """It blocks all greenlets, and adds a task while the node is down. Other callers get an error then."""
+    shop = open_shop(url_of(node), "{'broker_transport_options': {'timeout_s': 2}}")
+    worker = shop.worker("gevent")
+    task_id = shop("waits.delay('long', then=4).id")
+    eventually(lambda: shop.ran)
+    node.kill()
+    shop.let_go()
+    assert shop("add.delay(1, 1)").startswith("raised OperationalError")
+    node.start_ready()
+    assert job_of(client, task_id).attempt == 1
+    eventually(lambda: shop.ran == ["long", "4"])
+    eventually(lambda: shop("app.control.ping(timeout=1, limit=1)"), within_s=START_S)
+    assert "Connection to broker lost" not in worker.log
+
+
+def test_a_token_for_some_queues_is_enough_and_never_shown(
+    start_node: StartNode, open_shop: OpenShop, tmp_path: Path
+) -> None:
+    """With `rpc://` as the backend, and a task that beat sends."""
+    file = tmp_path / "tokens.toml"
+    roles = ("--role", "producer", "--role", "consumer", "--role", "viewer")
+    command = [*CQUEUE, "token", "new", "--name", "shop", *roles, "--queues", "shop-*", "--file", str(file)]
+    token = subprocess.check_output(command, text=True, timeout=START_S).strip()
+    node = start_node(tokens=str(file))
+    settings = {
+        "result_backend": "rpc://",
+        "broker_transport_options": {"queue_name_prefix": "shop-"},
+        "beat_schedule": {"often": {"task": "add", "args": (8, 8), "schedule": 0.5}},
+    }
+    shop = open_shop(url_of(node).replace("://", f"://{token}@"), repr(settings))
+    worker = shop.worker("prefork", "--beat")
+    assert shop(f"group(add.s(1, 1), chain(add.s(2, 2), add.s(3)))().get(timeout={START_S})") == [2, 7]
+    shop("globals().update(polled=add.delay(5, 5))")
+    eventually(lambda: shop("polled.state") == "SUCCESS" and "8" in shop.ran)
+    ask = f"app.control.inspect(timeout={START_S}, limit=1)"
+    shown = str(shop(f"{ask}.stats(), {ask}.conf(), {ask}.report(), app.connection()"))
+    assert url_of(node) in shown
+    assert token not in shown + worker.log
+    assert "retention_not_set" in worker.log
+    assert shop("add.delay('x' * 2_000_000, '')").endswith("(body_too_large)")
+
+
+def test_only_direct_exchanges_route_tasks(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Callers and workers refuse other exchanges, with the reason."""
+    queues = "Queue('celery'), Queue('a', Exchange('media'), 'video'), Queue('b', Exchange('news', 'topic'), 'eu.#')"
+    shop = open_shop(url_of(node), f"{{'task_queues': [{queues}]}}")
+    routed = shop("add.apply_async((1, 1), exchange='media', routing_key='video').id")
+    assert job_of(client, routed, ["QUEUED"]).queue == "a"
+    assert "no queue in task_queues" in shop("add.apply_async((1, 1), exchange='media', routing_key='sound')")
+    assert "'news' is a topic exchange" in shop("add.apply_async((1, 1), queue='b')")
+    worker = shop.celery("worker", "--pool", "solo")
+    assert worker.wait() != 0
+    assert "'news' is a topic exchange" in worker.log
