@@ -1,7 +1,8 @@
 """`python -m benchmarks.task_queues`: typed tasks beside Celery, Dramatiq and Taskiq on Redis.
 
-Each has one server, one producer that adds calls one by one, and then one worker process. They take turns, and the
-medians count. benchmarks/peers/install.sh installs the others; one that is missing is left out.
+Each has one server, one producer that adds calls one by one, and then one worker process. Last, the producer adds
+the calls of web requests, 3 or 20 each, in the library's fastest way. The libraries take turns, and the medians count.
+benchmarks/peers/install.sh installs the others; one that is missing is left out.
 """
 
 from __future__ import annotations
@@ -36,7 +37,12 @@ WORKERS: Final = {
     "taskiq": "taskiq worker {}:broker --workers 1 --log-level ERROR",
 }
 """The command of each library that starts one worker process for a module."""
-COLUMNS: Final = ("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", "worker runs/s", "result ms")
+AHEAD_OF_DRAMATIQ: Final = {3: 1.2, 20: 4}
+"""For each of `measured.REQUEST_SIZES`, the target for cqueue's rate over Dramatiq's. Over the others, it is 1."""
+COLUMNS: Final = (
+    *("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", "worker runs/s", "result ms"),
+    *(f"by {size}, {what}" for size in AHEAD_OF_DRAMATIQ for what in ("adds/s", "CPU µs/add")),
+)
 CALL_US_MAX: Final = 100
 """The target for the CPU time that a client takes to add a job."""
 WORK_S_MAX: Final = 300
@@ -70,9 +76,10 @@ def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str,
                 command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
             ) as worker:
                 try:
-                    return added | {"worker runs/s": _rate_in(rate_file)} | run("result")
+                    worked = {"worker runs/s": _rate_in(rate_file)} | run("result")
                 finally:
                     os.killpg(worker.pid, signal.SIGKILL)  # a worker of Taskiq does not always end on SIGTERM
+            return added | worked | run("requests")
         finally:
             server.stop()
 
@@ -118,6 +125,11 @@ def _figures(libraries: list[str], jobs: int, rounds: int, directory: Path) -> l
     if {"cqueue", "taskiq"} <= set(libraries):
         ratio = medians["memory, cqueue: adds/s"] / medians["memory, taskiq: async adds/s"]
         figures.append(scale.at_least("memory: adds / those of Taskiq", ratio, "", 1))
+    for size, name in product(AHEAD_OF_DRAMATIQ, libraries if "cqueue" in libraries else ()):
+        if name != "cqueue":
+            ours, theirs = (medians[f"memory, {each}: by {size}, adds/s"] for each in ("cqueue", name))
+            bar = AHEAD_OF_DRAMATIQ[size] if name == "dramatiq" else 1
+            figures.append(scale.at_least(f"memory: adds by {size} / those of {name.title()}", ours / theirs, "", bar))
     return figures
 
 

@@ -8,7 +8,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -19,6 +20,8 @@ JOBS: Final = int(os.environ.get("TASK_QUEUES_JOBS", "1"))
 RATE_FILE: Final = Path(os.environ.get("TASK_QUEUES_RATE_FILE", "rate"))
 RESULTS: Final = 15
 """Calls that wait for their results."""
+REQUEST_SIZES: Final = (3, 20)
+"""How many calls one web request adds."""
 
 loop: Final = asyncio.new_event_loop()
 _runs = itertools.count(1)
@@ -38,10 +41,12 @@ def main(
     add: Callable[[int], object] | None,
     add_async: Callable[[int], Awaitable[object]] | None,
     double: Callable[[int], int],
+    ways: Sequence[Callable[[int], object]],
 ) -> None:
     """Print the figures that the command line names, as JSON.
 
     add, add_async: None if the library has no such call. double: adds a call, and waits for its result.
+    ways: each adds the given number of calls, as one web request would. The fastest way counts.
     """
 
     def add_all(add: Callable[[int], object]) -> None:
@@ -52,7 +57,17 @@ def main(
         for number in range(JOBS):
             await add(number)
 
+    def serve(way: Callable[[int], object], size: int) -> None:
+        for _ in range(JOBS // size + 1):
+            way(size)
+
     figures = {}
+    for size in REQUEST_SIZES if sys.argv[1] == "requests" else ():
+        for way in ways:
+            way(size)  # opens the connections
+        seconds, cpu_s = min(_seconds(partial(serve, way, size)) for way in ways)
+        calls = (JOBS // size + 1) * size
+        figures |= {f"by {size}, adds/s": calls / seconds, f"by {size}, CPU µs/add": cpu_s / calls * 1e6}
     if sys.argv[1] == "result":
         double(0)  # The worker may still have other jobs.
         figures["result ms"] = 1000 * median(_seconds(lambda: double(1))[0] for _ in range(RESULTS))

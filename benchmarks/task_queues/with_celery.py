@@ -1,6 +1,6 @@
 """The program in Celery on Redis. To deliver at least once, it acknowledges late, also if a worker is lost."""
 
-from celery import Celery
+from celery import Celery, group
 
 from benchmarks.task_queues import measured
 
@@ -22,5 +22,17 @@ def double(number: int) -> int:
     return 2 * number
 
 
+def as_group(size: int) -> None:
+    """Add the calls of one web request as a group."""
+    group(count.s(number) for number in range(size)).apply_async(ignore_result=True)
+
+
+def with_one_producer(size: int) -> None:
+    """Add the calls of one web request over one connection."""
+    with app.producer_or_acquire() as producer:
+        for number in range(size):
+            count.apply_async((number,), producer=producer)
+
+
 if __name__ == "__main__":
-    measured.main(count.delay, None, lambda number: double.delay(number).get())
+    measured.main(count.delay, None, lambda number: double.delay(number).get(), [as_group, with_one_producer])

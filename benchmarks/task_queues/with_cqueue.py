@@ -19,5 +19,12 @@ def double(number: int) -> int:
     return 2 * number
 
 
+def collected(size: int) -> None:
+    """Add the calls of one web request."""
+    with app.collect():
+        for number in range(size):
+            count.enqueue(number)
+
+
 if __name__ == "__main__":
-    measured.main(count.enqueue, count.enqueue_async, lambda number: double.enqueue(number).result())
+    measured.main(count.enqueue, count.enqueue_async, lambda number: double.enqueue(number).result(), [collected])

@@ -26,5 +26,16 @@ def double(number: int) -> int:
     return 2 * number
 
 
+def as_group(size: int) -> None:
+    """Add the calls of one web request as a group."""
+    dramatiq.group(count.message(number) for number in range(size)).run()
+
+
+def in_turn(size: int) -> None:
+    """Add the calls of one web request one by one."""
+    for number in range(size):
+        count.send(number)
+
+
 if __name__ == "__main__":
-    measured.main(count.send, None, lambda number: double.send(number).get_result(block=True))
+    measured.main(count.send, None, lambda number: double.send(number).get_result(block=True), [as_group, in_turn])

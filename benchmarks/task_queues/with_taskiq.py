@@ -1,5 +1,7 @@
 """The program in Taskiq. To deliver at least once, it uses the streams of Redis. All of its calls are `async`."""
 
+import asyncio
+
 from taskiq_redis import RedisAsyncResultBackend, RedisStreamBroker
 
 from benchmarks.task_queues import measured
@@ -27,6 +29,19 @@ async def doubled(number: int) -> int:
     return result
 
 
+async def side_by_side(size: int) -> None:
+    """Add the calls of one web request at the same time."""
+    await asyncio.gather(*(count.kiq(number) for number in range(size)))
+
+
+async def in_turn(size: int) -> None:
+    """Add the calls of one web request one by one."""
+    for number in range(size):
+        await count.kiq(number)
+
+
 if __name__ == "__main__":
-    measured.loop.run_until_complete(broker.startup())
-    measured.main(None, count.kiq, lambda number: measured.loop.run_until_complete(doubled(number)))
+    run = measured.loop.run_until_complete
+    run(broker.startup())
+    ways = [lambda size: run(side_by_side(size)), lambda size: run(in_turn(size))]
+    measured.main(None, count.kiq, lambda number: run(doubled(number)), ways)
