@@ -57,17 +57,7 @@ def main(
         for number in range(JOBS):
             await add(number)
 
-    def serve(way: Callable[[int], object], size: int) -> None:
-        for _ in range(JOBS // size + 1):
-            way(size)
-
-    figures = {}
-    for size in REQUEST_SIZES if sys.argv[1] == "requests" else ():
-        for way in ways:
-            way(size)  # opens the connections
-        seconds, cpu_s = min(_seconds(partial(serve, way, size)) for way in ways)
-        calls = (JOBS // size + 1) * size
-        figures |= {f"by {size}, adds/s": calls / seconds, f"by {size}, CPU µs/add": cpu_s / calls * 1e6}
+    figures = _of_requests(ways) if sys.argv[1] == "requests" else {}
     if sys.argv[1] == "result":
         double(0)  # The worker may still have other jobs.
         figures["result ms"] = 1000 * median(_seconds(lambda: double(1))[0] for _ in range(RESULTS))
@@ -78,6 +68,24 @@ def main(
         seconds, cpu_s = _seconds(lambda: loop.run_until_complete(add_all_async(add_async)))
         figures |= {"async adds/s": JOBS / seconds, "CPU µs/async add": cpu_s / JOBS * 1e6}
     print(json.dumps(figures))
+
+
+def _of_requests(ways: Sequence[Callable[[int], object]]) -> dict[str, float]:
+    """The figures of the fastest way, for each size of a web request."""
+
+    def serve(way: Callable[[int], object], size: int, requests: int) -> None:
+        for _ in range(requests):
+            way(size)
+
+    figures = {}
+    for size in REQUEST_SIZES:
+        requests = JOBS // size + 1
+        for way in ways:
+            way(size)  # opens the connections
+        seconds, cpu_s = min(_seconds(partial(serve, way, size, requests)) for way in ways)
+        calls = requests * size
+        figures |= {f"by {size}, adds/s": calls / seconds, f"by {size}, CPU µs/add": cpu_s / calls * 1e6}
+    return figures
 
 
 def _seconds(call: Callable[[], object]) -> tuple[float, float]:

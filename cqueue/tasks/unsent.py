@@ -91,7 +91,8 @@ def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any],
     given_up: set[tuple[Sender, str | None]] = set()
     """The queues for which the client has tried in vain for its whole timeout. Their later calls do not wait again."""
     while groups:
-        group, outcomes = groups.popleft(), list[Any]()
+        outcomes: list[Any] = []
+        group = groups.popleft()
         sender, jobs = group[0].sender, [job for unsent in group for job in unsent.jobs]
         queues = {(sender, job.get("queue")) for job in jobs}
         if queues <= given_up:

@@ -32,6 +32,39 @@ with transaction.atomic():
 """
 
 
+FORKS = """
+from django.db import connection
+from shop.background import app, backend_pid
+
+connection.settings_dict["CONN_MAX_AGE"] = None
+own = backend_pid()
+print("the parent has", own, flush=True)
+app.worker(processes=2, concurrency=1).run()
+print("the parent still has it:", backend_pid() == own)
+"""
+
+
+def test_each_process_of_an_app_has_working_connections_of_its_own(
+    postgresql: Server, start_node: StartNode, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """After a query before the fork. No job fails when the database has dropped the connections."""
+    node = start_node()
+    project = Project("django", tmp_path, node, start=start_command, DATABASE="postgres", **postgresql.variables)
+    worker = project.start("shell", "-v", "0", "-c", FORKS)
+    with Client(node.url) as client, closing(postgresql.connect()) as connection:
+
+        def connections() -> set[int]:
+            added = client.enqueue_many([{"queue": "typed", "type": "backend_pid", "max_attempts": 1}] * 20)
+            return {client.result(job, START_S) for job in added}
+
+        first = connections()
+        assert int(worker.log.split("the parent has ")[1].split()[0]) not in first
+        for pid in first:
+            connection.execute("SELECT pg_terminate_backend(%s, 60000)", (pid,))
+        assert connections().isdisjoint(first)
+    assert (worker.stop(), "the parent still has it: True" in worker.log) == (0, True)
+
+
 def test_a_task_runs_if_its_transaction_commits(
     postgresql: Server, start_node: StartNode, start_command: StartCommand, tmp_path: Path
 ) -> None:

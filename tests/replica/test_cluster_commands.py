@@ -100,16 +100,18 @@ def test_any_node_knows_who_waits_at_all_of_them(cluster: Cluster) -> None:
     leader, silent, asked = leader_and_others(cluster)
     for node_id, name, queues in ((leader, "ann", ("mail",)), (silent, "bob", ("scan", "mail")), (asked, None, ("a",))):
         for _ in range(2):
-            Asked(cluster, node_id, ipc.OPERATE, ipc.encode(Dequeue(1, consumer=name, queues=queues)), 60_000)
+            dequeue = Dequeue(1, consumer=name, queues=queues, types=name and (name,))
+            Asked(cluster, node_id, ipc.OPERATE, ipc.encode(dequeue), 60_000)
     until(cluster, lambda: all(replica.status().consumers_waiting == 2 for replica in replicas(cluster)))
     before = replica_of(cluster, asked).index
 
-    def waits() -> ipc.Waits:
-        survey = Asked(cluster, asked, ipc.WAITS, b"")
+    def waits(*types: str) -> ipc.Waits:
+        survey = Asked(cluster, asked, ipc.WAITS, ipc.encode(types))
         answered(cluster, survey)
         return ipc.decode_waits(survey.answer[2])
 
     assert set(waits()) == {("ann", "mail"), ("bob", "scan"), ("bob", "mail"), (None, "a")}
+    assert set(waits("ann", "eve")) == {("ann", "mail"), (None, "a")}
     cluster.network.stops[silent, asked] = lambda message: message["type"] == "waits"
     assert set(waits()) == {("ann", "mail"), (None, "a")}
     assert replica_of(cluster, asked).index == before

@@ -52,6 +52,10 @@ def report() -> int:
 @app.task(batch=10, wait_s=3600)
 def store(numbers: list[int]) -> None: ...
 
+@app.task(timeout_s=0.1)
+def sleeps() -> None:
+    time.sleep(600)
+
 @app.task
 def terminated() -> int:
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
@@ -130,6 +134,51 @@ def test_a_process_is_replaced_at_its_limit(
     assert set(pids.values()) == {jobs}
     events = (tmp_path / "events").read_text().splitlines()
     assert events[: 2 * len(pids)] == [f"{event} {pid}" for pid in pids for event in ("open", "close")]
+
+
+def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue) -> None:
+    """With one job at a time, the function runs in the main thread, which a signal reaches."""
+    added = q.enqueue(type="sleeps", max_attempts=1)
+    worker = start(
+        "shop:app", "--max-jobs", "9", "--concurrency", "1", "--interrupt", "--cleanup", "600", "--until-empty"
+    )
+    assert (worker.wait(END_S), q.get(added).errors[0].error) == (0, "timed out after 0.1 s")
+
+
+DATABASE = """
+import os
+from sqlalchemy import create_engine, event
+from sqlalchemy.orm import Session
+from cqueue import App
+
+app, engine = App(), create_engine("sqlite:///shop.db")
+event.listen(engine, "connect", lambda connection, _: connection.create_function("opener", 0, os.getpid().__int__))
+session = Session(engine)
+session.connection()
+engine.connect().close()
+
+@app.task
+def are_own() -> list[bool]:
+    with engine.connect() as pooled:
+        both = pooled, session.connection()
+        return [each.exec_driver_sql("SELECT opener()").scalar() == os.getpid() for each in both]
+"""
+
+
+def test_a_forked_process_renews_the_connections_of_sqlalchemy(start: Start, q: LocalQueue, tmp_path: Path) -> None:
+    """Those in the pool, and that of an open session."""
+    (tmp_path / "stock.py").write_text(DATABASE)
+    added = q.enqueue(type="are_own", max_attempts=1)
+    assert start("stock:app", "--processes", "2", "--until-empty").wait(END_S) == 0
+    assert q.result(added) == [True, True]
+
+
+def test_a_worker_ends_with_its_killed_reloader(start: Start, q: LocalQueue) -> None:
+    """As when an IDE stops it."""
+    reloader = start("shop:app", "--reload")
+    q.result(q.enqueue(type="pid"))
+    reloader.send_signal(signal.SIGKILL)
+    reloader.wait_gone()
 
 
 def test_it_reloads_in_order_and_survives_an_error(start: Start, q: LocalQueue, tmp_path: Path) -> None:

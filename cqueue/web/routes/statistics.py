@@ -21,7 +21,7 @@ from cqueue.core.operations import Reach, reaches
 from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs, ListQuotas
 from cqueue.core.results import QueueState, Quotas
 from cqueue.error_lines import failure_id, last_line
-from cqueue.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits
+from cqueue.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits, encode
 from cqueue.web.auth.principal import Principal, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
@@ -33,7 +33,7 @@ from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.routes.route_spec import Application, ResponseSpec, read_spec, route
 from cqueue.web.schemas import parameters, statistics
 from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if
-from cqueue.web.schemas.parameters import FailuresParameters, HistoryParameters, QueryParameters
+from cqueue.web.schemas.parameters import ConsumersParameters, FailuresParameters, HistoryParameters, QueryParameters
 from cqueue.web.schemas.quotas import decode_quotas
 
 READ_S_MAX: Final = 0.5
@@ -120,12 +120,17 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         jobs = failed_jobs.read(environ, given) if given.now else None
         return Answer(200, statistics.failures_json(page.failures, cursor, jobs, now_ms()), index)
 
-    @route(app, "GET /consumers", read_spec(ResponseSpec("the consumers", (statistics.ConsumersAnswer,))))
+    @route(
+        app,
+        "GET /consumers",
+        read_spec(ResponseSpec("the consumers", (statistics.ConsumersAnswer,)), query=ConsumersParameters),
+    )
     def list_consumers(environ: Environ) -> Answer:
         """Lists consumers with the jobs they hold, and the queues in which they wait for one."""
-        found, index = replica.query(environ, statistics.decode_consumers, ListConsumers())
+        given = parameters.read(environ, ConsumersParameters)
+        found, index = replica.query(environ, statistics.decode_consumers, ListConsumers(), given)
         reach = principal_of(environ).queues
-        waits = [wait for wait in decode_waits(replica.ask(WAITS)[0]) if reaches(reach, wait[1])]
+        waits = [wait for wait in decode_waits(replica.ask(WAITS, encode(given.type))[0]) if reaches(reach, wait[1])]
         return Answer(200, statistics.consumers_json(found.consumers, waits, now_ms() // 1000 * 1000), index)
 
 

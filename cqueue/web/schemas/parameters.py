@@ -132,6 +132,12 @@ class HistoryParameters(QueryParameters):
     by: Annotated[Literal["queue", "type"], Meta(description="also the figures of each one")] | UnsetType = UNSET
 
 
+class ConsumersParameters(QueryParameters):
+    """Parameters of `GET /consumers`. With `type`, `waits_in` counts only the waits for jobs of these types."""
+
+    type: Types = []
+
+
 class FailuresParameters(PageParameters):
     """Parameters of `GET /failures`."""
 

@@ -1831,7 +1831,7 @@ export interface Routes {
   };
   /** Lists consumers with the jobs they hold, and the queues in which they wait for one. */
   "GET /consumers": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; type?: string[]; };
     body: undefined;
     answer: ConsumersAnswer;
   };
