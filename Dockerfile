@@ -18,15 +18,15 @@ RUN python -m venv --without-pip /opt/build \
 
 # What nothing here loads: rich asks pygments for colours of source code only, and markdown_it for Markdown; the page at
 # /docs needs one script of Swagger UI; gevent's event loops and resolver that are not its defaults; the old client of
-# websockets and that for trio; watchfiles with anyio, as `cqueue worker --reload` is for development; tests and sources of libraries. And what is compiled when it is wanted, as no node wants
-# it: what draws tables or reads workbooks, and the clients that are awaited or use WebSockets.
+# websockets and that for trio; tests and sources of libraries. And what is compiled when it is wanted, as no node
+# wants it: what draws tables or reads workbooks, and the clients that are awaited or use WebSockets.
 RUN cd /opt/cqueue/lib/python3*/site-packages \
     && rm -rf pygments pygments-*.dist-info pycparser pycparser-*.dist-info \
         markdown_it markdown_it_py-*.dist-info mdurl mdurl-*.dist-info \
         flask_swagger_ui/dist/swagger-ui.js flask_swagger_ui/dist/swagger-ui-standalone-preset.js \
         gevent/libuv gevent/libev/_corecffi*.so gevent/resolver/cares*.so \
         gevent/tests gevent/testing greenlet/tests zope/interface/tests zope/interface/*/tests \
-        websockets/legacy websockets/trio watchfiles watchfiles-*.dist-info anyio anyio-*.dist-info \
+        websockets/legacy websockets/trio \
         rich/__pycache__ openpyxl/__pycache__ openpyxl/*/__pycache__ \
         websockets/asyncio/__pycache__ websockets/sync/__pycache__ urllib3/contrib/emscripten \
     && find . -name '*.[ch]' -delete -o -name '*.cpp' -delete -o -name '*.hpp' -delete -o -name '*.p[xy][xdi]' -delete
