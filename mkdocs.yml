@@ -46,6 +46,7 @@ nav:
       - Python tasks: tasks.md
       - Workers: worker.md
       - Jobs of several steps: steps.md
+      - Undo a failed job: cleanups.md
       - Python client: client.md
       - Node.js and TypeScript: javascript.md
       - Web applications: applications.md

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
     from cqueue.tasks.app import App
     from cqueue.tasks.calls import Call, Handle
+    from cqueue.tasks.cleanups import FailedJob
     from cqueue.tasks.contexts import TaskContext, context
     from cqueue.tasks.unsent import NotSent
     from cqueue.worker.children import ChildFailed, ChildrenFailed
@@ -38,6 +39,7 @@ __all__ = [
     "CqueueError",
     "Dead",
     "DecodeError",
+    "FailedJob",
     "Handle",
     "Job",
     "JobFailed",
@@ -66,6 +68,7 @@ _NAMES = {
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
     "cqueue.tasks.app": ("App",),
     "cqueue.tasks.contexts": ("TaskContext", "context"),
+    "cqueue.tasks.cleanups": ("FailedJob",),
     "cqueue.tasks.calls": ("Call", "Handle"),
     "cqueue.tasks.unsent": ("NotSent",),
     "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),

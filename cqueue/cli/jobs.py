@@ -37,7 +37,7 @@ from cqueue.errors import Refused
 if TYPE_CHECKING:
     from msgspec import Raw
 
-    from cqueue.client.models import Job, Outcome
+    from cqueue.client.models import Job, Outcome, Swept
     from cqueue.client.request import Request
     from cqueue.client.sync_client import Client
 
@@ -154,13 +154,15 @@ def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw
     rows = ((each.id, each.status or getattr(each, "code", None)) for each in outcomes)
     output.table(("id", "outcome"), rows, json=raw if as_json else None)
     if not as_json:
-        _print_dependents(sum([each.cancelled_dependents for each in outcomes]))
+        _print_other_jobs(outcomes)
 
 
-def _print_dependents(cancelled: int) -> None:
-    """Print how many dependent jobs were cancelled along with the selected jobs, unless the number is 0."""
-    if cancelled:
+def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
+    """Print how many dependents were cancelled with the selected jobs, and how many of their children were skipped."""
+    if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
+    if skipped := sum([each.skipped_children for each in outcomes]):
+        output.words(f"failed children that do not run again, because their clean-up has begun: {skipped:,}")
 
 
 conclude = _for_held(
@@ -327,6 +329,8 @@ def _change(
     """
     if bool(ids) == bool(which):
         raise click.UsageError("select jobs by ID, or with options such as --queue")
+    if which and verb == "redrive" and fields.pop("force"):
+        raise click.UsageError("--force would repeat undone work of any job that matches: select the jobs by ID")
     if len(ids) > 1:
         output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)
     with connect(nodes) as client:
@@ -374,7 +378,7 @@ def _change_matching(client: Client, verb: str, which: dict[str, Any], fields: d
         output.line(changed)
     else:
         output.echo(changed.matched)
-        _print_dependents(changed.cancelled_dependents)
+        _print_other_jobs([changed])
     if changed.refused:
         output.words(", ".join(f"{jobs:,} refused: {code}" for code, jobs in changed.refused.items()))
         for code in changed.refused.keys() & _SKIPPED.keys():
@@ -465,7 +469,10 @@ redrive = _for_selected(
     ("cqueue redrive --queue mail --yes", "retry all dead jobs of a queue, and its dead letters"),
     ("cqueue redrive --queue mail --status CANCELLED", "start all cancelled jobs of a queue again"),
     ("cqueue list --status DEAD --type receipt --all | cqueue redrive --yes -", "retry the jobs of a list"),
-    options=[_from_step_option],
+    options=[
+        _from_step_option,
+        click.option("--force", is_flag=True, help="Restart jobs even if their clean-up has begun; only with IDs."),
+    ],
 )
 purge = _for_selected(
     "purge",
@@ -479,5 +486,9 @@ purge = _for_selected(
         "delete old concluded jobs of a queue",
     ),
     ("cqueue purge --queue mail --force", "delete all jobs of a queue, also those in progress"),
-    options=[click.option("--force", is_flag=True, help="Also delete jobs that a consumer holds.")],
+    options=[
+        click.option(
+            "--force", is_flag=True, help="Also delete jobs that a consumer holds, or that their clean-up needs."
+        )
+    ],
 )

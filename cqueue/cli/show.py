@@ -250,6 +250,7 @@ def _why(found: Explanation, job: Job | None) -> str:
 
 _READY: Final = frozenset(("next", "behind"))
 _REASONS: Final = {
+    "cleanup_waits": "it is a clean-up, and starts when the children of the failed job have ended",
     "step_errors": "it has errors of steps, so only workers of version 0.6 or later get it",
     "next": "nothing is before it: it waits for a consumer that takes type {type} from queue {job.queue}",
     "behind": "it waits for a consumer that takes type {type} from queue {job.queue}, with {0} before it",

@@ -11,9 +11,9 @@ Unknown fields are ignored, because a newer node may send more.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Annotated, Any, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypedDict
 
 import msgspec
 from msgspec import Meta, Struct
@@ -60,6 +60,13 @@ class AttributeOptions(TypedDict):
 
 TYPE_DEFAULT: Final = "NOT_TIME_CRITICAL"
 """The type of a job that was enqueued without a type."""
+
+
+if TYPE_CHECKING:
+    TypeOrTask = str | Callable[..., Any]
+    """The type of a job. In the options of an `App`'s task, another task stands for its name."""
+else:
+    TypeOrTask = str
 
 
 class Position(TypedDict):
@@ -109,6 +116,8 @@ class _CommonOptions(RunOptions, total=False):
     """Queue of the job; default: default."""
     priority: int
     """Priority, 0 (first) to 1000; by default, as the queue sets for the type."""
+    on_failure: TypeOrTask
+    """Type of a clean-up job, which is added if this job dies, expires or is cancelled."""
 
 
 class JobOptions(_CommonOptions, total=False):
@@ -304,6 +313,14 @@ class Job(Struct, frozen=True):
     """For a child job, whether an update has replaced the payload that its parent gave it."""
     enqueued: tuple[int, ...] = ()
     """In the response to a conclude, release or progress with `enqueue`: the ids of the added jobs."""
+    on_failure: str | None = None
+    """The type of the clean-up that is added if this job fails."""
+    cleanup_id: int | None = None
+    """For a job that has failed, the id of its clean-up."""
+    cleanup_of: int | None = None
+    """For a clean-up, the id of the job that has failed."""
+    skipped_children: int = 0
+    """In the response to a redrive: how many failed children do not run again, because their clean-up has begun."""
 
     @property
     def payload_json(self) -> bytes:

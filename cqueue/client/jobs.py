@@ -373,21 +373,25 @@ def cancel_where(**which: Unpack[Filter]) -> Request[Swept]:
     return sweep(path("jobs", "cancel"), {"filter": which})
 
 
-def redrive(job: WhichJob, *, from_step: str | None = None, key: str | None = None) -> Request[Job]:
+def redrive(
+    job: WhichJob, *, from_step: str | None = None, force: bool = False, key: str | None = None
+) -> Request[Job]:
     """Start a failed job again, with all its attempts.
 
     The job must be DEAD, CANCELLED, EXPIRED, in a dead-letter queue, or blocked by a failed parent. With `from_step`,
-    the job forgets that stored step and all later steps, so that they run again; later answers are kept.
+    the job forgets that stored step and all later steps, so that they run again; later answers are kept. A job whose
+    clean-up has begun needs `force`.
     """
-    body = None if from_step is None else encode_fields({"from_step": from_step})
+    fields = without_none({"from_step": from_step}) | _forced(force=force)
+    body = encode_fields(fields) if fields else None
     return Request("POST", path("jobs", id_of(job), "redrive"), read_job, body, RetryMode.WITH_KEY, key)
 
 
 def redrive_many(
-    jobs: Iterable[WhichJob], *, from_step: str | None = None, key: str | None = None
+    jobs: Iterable[WhichJob], *, from_step: str | None = None, force: bool = False, key: str | None = None
 ) -> Request[list[Outcome]]:
     """Start several failed jobs again, with all their attempts. With `from_step`, their steps rerun from that one."""
-    return by_ids(jobs, "redrive", key, **without_none({"from_step": from_step}))
+    return by_ids(jobs, "redrive", key, **without_none({"from_step": from_step}), **_forced(force=force))
 
 
 def redrive_where(*, from_step: str | None = None, **which: Unpack[Filter]) -> Request[Swept]:
@@ -433,9 +437,8 @@ def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Requ
         part = _read_part(answer)
         total, refused = before.matched + part.matched, Counter(before.refused) + Counter(part.refused)
         dependents = before.cancelled_dependents + part.cancelled_dependents
-        if part.done:
-            return Swept(total, done=True, refused=refused, cancelled_dependents=dependents)
-        return _Part(total, done=False, refused=refused, cancelled_dependents=dependents, after=part.after)
+        sums = refused, dependents, before.skipped_children + part.skipped_children
+        return Swept(total, part.done, *sums) if part.done else _Part(total, part.done, *sums, part.after)
 
     def then(swept: Swept, _seconds: float) -> Request[Swept] | None:
         if not isinstance(swept, _Part):

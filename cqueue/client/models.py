@@ -36,6 +36,7 @@ class Outcome(Struct, frozen=True):
     cancel_requested: the job was cancelled, so its consumer should stop.
     cancelled_dependents: how many other jobs were cancelled because they depend on this job.
     enqueued: the ids of the new jobs that the request added through `enqueue`.
+    skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
     """
 
     id: int
@@ -44,6 +45,7 @@ class Outcome(Struct, frozen=True):
     cancel_requested: bool = False
     cancelled_dependents: int = 0
     enqueued: tuple[int, ...] = ()
+    skipped_children: int = 0
 
 
 class Swept(Struct, frozen=True):
@@ -53,12 +55,14 @@ class Swept(Struct, frozen=True):
     done: whether all matching jobs have been processed.
     refused: how many matching jobs could not be changed, by error code.
     cancelled_dependents: how many other jobs were cancelled because they depend on a cancelled job.
+    skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
     """
 
     matched: int
     done: bool
     refused: dict[str, int] = {}
     cancelled_dependents: int = 0
+    skipped_children: int = 0
 
 
 class Page(Struct, frozen=True):

@@ -103,7 +103,7 @@ class Children:
     The groups are rebuilt from the jobs, so snapshots store only `sweeps`.
 
     sweeps: the pending actions, in the order in which they were caused.
-    parents_to_wake: the jobs with a group that may have finished during this log entry.
+    parents_to_wake: the jobs with a group that may have finished during this log entry, or with a new clean-up.
     retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
     _redrives: how many sweeps of each group are redrives.
     """
@@ -139,6 +139,10 @@ class Children:
         name = ranges[0][0]
         group = self._groups.get(name, _NO_GROUP)
         return len(group.unfinished) + (len(group.failed) if self._redrives[name] else 0)
+
+    def failed(self, groups: Iterable[Ranges]) -> list[int]:
+        """The ids of the failed children of these groups, in any order."""
+        return [job_id for ranges in groups for job_id in self._groups.get(ranges[0][0], _NO_GROUP).failed]
 
     def tally(self, groups: Iterable[Ranges]) -> Tally | None:
         """Count the children of these groups by outcome; None if there are no groups."""

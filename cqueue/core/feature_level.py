@@ -69,7 +69,9 @@ _ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
     ops.Held: fields(ops.Held)[-2:],
 }
 """The fields that level 6 has added at the end of these operations and parts."""
-_ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {ops.Purge: fields(ops.Purge)[-1:]}
+_ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {
+    kind: fields(kind)[-1:] for kind in (ops.Purge, ops.Redrive, Options)
+}
 """The same for level 7."""
 _LATER: Final = [
     {
@@ -87,7 +89,7 @@ def level_of(operation: ops.Operation) -> int:
     while isinstance(operation, ops.Idempotent | ops.Scoped):
         operation = operation.operation
     if isinstance(operation, ops.Spawn):
-        return V0_6
+        return V0_7 if any(new.options and new.options.on_failure for new in operation.new_jobs) else V0_6
     if isinstance(operation, ops.Outage | ops.SetQuota | ops.DropQuota):
         return V0_7
     parts: list[object] = []
@@ -119,6 +121,7 @@ _IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
     ops.Dequeue: ((V0_4, "key", None), (V0_6, "knows_step_errors", False)),
     SetQueue: ((V0_4, "reach", None),),
     ops.Update: ((V0_6, "which_wait", None),),
+    ops.Redrive: ((V0_7, "force", False),),
     ops.Purge: ((V0_7, "by_filter", False),),
 }
 """Fields that a cluster can ignore until all nodes know them: (the level that knows it, name, default value)."""

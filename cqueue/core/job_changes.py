@@ -43,6 +43,7 @@ Property = Literal[
     "unique_key",
     "unique_seconds",
     "depends_on",
+    "on_failure",
     "progress",
     "log",
     "errors",
@@ -99,6 +100,7 @@ _DEBOUNCE: Final[tuple[Property, ...]] = (
     "limit_key",
     "shared_limit",
     "lease_seconds",
+    "on_failure",
 )
 _TEXTS: Final[tuple[Any, ...]] = TEXTS
 _REDRIVE: Final = Rule(restarts=("attempt", "expires_in_seconds", "unique_seconds"))
@@ -143,6 +145,7 @@ RULES_OF: Final[dict[int, dict[JobChange, Rule]]] = {
 
 _FIELDS: Final[dict[Property, str]] = {
     "lease_seconds": "lease_ms",
+    "on_failure": "cleanup",
     "fairness_key": "group_keys",
     "limit_key": "group_keys",
     "shared_limit": "group_keys",

@@ -25,6 +25,7 @@ from cqueue.core.jobs import (
     Attribute,
     Change,
     ChangeEvent,
+    Cleanup,
     Details,
     Job,
     JobLog,
@@ -70,6 +71,10 @@ STEP_BYTES: Final = 250
 """The bytes counted for each step of a job and each name that it waits for, plus the length of name and value."""
 CHILD_BYTES: Final = 400
 """The bytes counted for a job that is the child of another job."""
+CLEANUP_BYTES: Final = 200
+"""The bytes counted for a job with `on_failure`, plus the length of that type, and for a clean-up."""
+CLEANUP_ROOM_BYTES: Final = 1_500
+"""The bytes counted for a clean-up that has not been added, without its attributes. So a full cluster loses none."""
 TAG_KEY_BYTES: Final = 80
 """The bytes counted for each distinct tag among the ready jobs of a queue."""
 GROUP_KEYS_BYTES: Final = 75
@@ -86,7 +91,7 @@ SHARED_LIMIT_BYTES: Final = 800
 TAG_ROW_BYTES: Final = 290
 """The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
 RESERVED_FOR_NEW_BYTES: Final = 2 * limits.RESERVED_BYTES
-"""What `reserved` returns for a job without a history and steps."""
+"""What `reserved` returns for a job without a history, steps and a clean-up."""
 
 
 def reserved(job: Job) -> int:
@@ -97,7 +102,8 @@ def reserved(job: Job) -> int:
     if job.finished_index:
         return 0
     changes = len(job.details.changes) if job.details is not None else 0
-    return max(limits.RESERVED_BYTES - (changes + bool(changes)) * CHANGE_BYTES, 0) + reserved_for_steps(job)
+    for_history = max(limits.RESERVED_BYTES - (changes + bool(changes)) * CHANGE_BYTES, 0)
+    return for_history + reserved_for_steps(job) + job.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
 
 
 def reserved_for_steps(job: Job) -> int:
@@ -128,9 +134,18 @@ def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
             beyond += sum([STEP_BYTES + wide_bytes(name) for name in details.steps])
         for wait in details.waits:
             beyond += sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
-        if (details.changes or details.steps or details.waits) and not job.finished_index:
+        if details.cleanup is not None:
+            beyond += _cleanup_bytes(details.cleanup, details.attributes)
+        if (details.changes or details.steps or details.waits or details.cleanup) and not job.finished_index:
             account.reserve(sign * (reserved(job) - RESERVED_FOR_NEW_BYTES))
     account.grow(sign * beyond, size=sign * size, later=sign * later, histories=sign * histories)
+
+
+def _cleanup_bytes(cleanup: Cleanup, attributes: dict[str, Attribute] | None) -> int:
+    room = CLEANUP_ROOM_BYTES
+    if attributes:
+        room += OPTIONS_BYTES + ATTRIBUTES_BYTES + len(attributes) * ATTRIBUTE_BYTES + chars_of(attributes)
+    return CLEANUP_BYTES + len(cleanup.type) + cleanup.is_reserved * room
 
 
 def _options_bytes(details: Details) -> int:
@@ -172,7 +187,15 @@ def options_needed(news: list[NewJob]) -> int:
             taken += SHARED_LIMIT_BYTES if group_keys.shared else LIMIT_KEY_BYTES * bool(group_keys.limit)
         if options.depends_on is not None:
             taken += len(options.depends_on.parents) * limits.PARENT_BYTES
+        if options.on_failure:
+            taken += _cleanup_bytes(Cleanup(options.on_failure), attributes)
     return taken
+
+
+def reserved_for(news: list[NewJob]) -> int:
+    """What quotas reserve for new jobs and their clean-ups; see `reserved`."""
+    cleanups = [new for new in news if new.options is not None and new.options.on_failure]
+    return (len(news) + len(cleanups)) * RESERVED_FOR_NEW_BYTES
 
 
 def needed_by(news: list[NewJob]) -> int:

@@ -300,6 +300,25 @@ class Origin(Struct, array_like=True, frozen=True, gc=False):
     is_updated: bool = False
 
 
+class Cleanup(Struct, array_like=True, frozen=True, gc=False):
+    """Links a job to the job that undoes its work if it fails; see `cqueue.core.cleanups`.
+
+    type: the type of the job's clean-up, from its option `on_failure`. job_id: that clean-up; 0 until the job fails.
+    failed_id: in a clean-up, the job that has failed.
+    """
+
+    type: str = ""
+    job_id: int = 0
+    failed_id: int = 0
+
+    @property
+    def is_reserved(self) -> bool:
+        """Whether the job gets a clean-up if it fails now."""
+        return bool(self.type) and not self.job_id
+
+
+NO_CLEANUP: Final = Cleanup()
+
 WITH_ERRORS: Final = "\0"
 """The suffix of `Job.ready_type` for jobs with a failed step. No real type contains a control character."""
 
@@ -329,7 +348,7 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
 
     debounce_ms: if a waiting job holds the unique key, it gets the payload, delay and most options of the new job. Its
     delay ends at most this long after its creation; 0 sets no such limit. With None, the waiting job is unchanged.
-    order_key: see `OrderKey`; empty if the job has none. attributes: see `Attribute`.
+    order_key: see `OrderKey`; empty if the job has none. attributes: see `Attribute`. on_failure: see `Cleanup`.
 
     A text that the queue only carries to the consumer is a field at the end of this struct, and one with the same name
     at the end of `Details`: see `TEXTS`.
@@ -349,6 +368,7 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
     debounce_ms: Amount | None = None
     order_key: str = ""
     attributes: dict[str, Attribute] | None = None
+    on_failure: str = ""
 
     @property
     def is_ready_at_once(self) -> bool:
@@ -403,6 +423,7 @@ class Details(Struct, array_like=True, gc=False):
         is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
         is_debounced: whether its request would have replaced a waiting job with its unique key.
         origin: the job whose child it is; None: it is no child.
+        cleanup: the link to its clean-up, or to the job whose clean-up it is; None: neither.
     """
 
     tags: dict[str, str] | None = None
@@ -438,6 +459,7 @@ class Details(Struct, array_like=True, gc=False):
     is_postponed: bool = False
     is_debounced: bool = False
     origin: Origin | None = None
+    cleanup: Cleanup | None = None
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -551,6 +573,11 @@ class Job(Struct, array_like=True, gc=False):
     def origin(self) -> Origin | None:
         """The link to the parent job that started this job; None if the job is not a child."""
         return None if self.details is None else self.details.origin
+
+    @property
+    def cleanup(self) -> Cleanup:
+        """The link to the job's clean-up, or to the job whose clean-up it is. It is empty for most jobs."""
+        return (self.details and self.details.cleanup) or NO_CLEANUP
 
     @property
     def has_steps(self) -> bool:

@@ -420,16 +420,19 @@ class Cancel(Struct, array_like=True, frozen=True, tag=9):
 class Redrive(Struct, array_like=True, frozen=True, tag=10):
     """Restart jobs that ended without success, with fresh attempts, and unblock jobs whose parents have ended.
 
-    A dead letter that waits goes back to the queue in which it failed. from_step: see `Changes`. Refusals: `not_dead`,
-    `unique_key_taken`, `step_not_found`.
+    A dead letter that waits goes back to the queue in which it failed. from_step: see `Changes`. force: restart a job
+    even if its clean-up has begun. Refusals: `not_dead`, `unique_key_taken`, `step_not_found`, `cleanup_begun`.
     """
 
     ids: list[int]
     from_step: str = ""
+    force: bool = False
 
 
 class Purge(Struct, array_like=True, frozen=True, tag=11):
     """Delete jobs. Unknown ids are refused as `gone` or `not_found`, leased jobs as `in_progress` unless `force`.
+
+    Without `force`, a job whose clean-up has not ended is refused as `cleanup_pending`.
 
     by_filter: a filter has chosen the ids, so children that their parent still needs are refused as `needed_by_parent`.
     """

@@ -56,6 +56,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     unique_key: jobs with this unique key.
     is_asleep: jobs that sleep, or wait for an answer.
     has_failed_parent: BLOCKED jobs that wait for a job which has ended without success, or was purged.
+    without_cleanups: leave out the clean-ups of failed jobs.
     parent_id: the children of this job; with `gather`, only the children under the step of that name.
     is_for_answer: if a job of `queue` holds `unique_key`, list only that job, without a search. Otherwise `queue` also
     matches the queue that a waiting dead letter came from.
@@ -89,6 +90,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     has_failed_parent: bool = False
     parent_id: int = 0
     gather: str = ""
+    without_cleanups: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

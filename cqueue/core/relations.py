@@ -80,7 +80,7 @@ class Dependencies:
         self.ended: deque[Ended] = deque()
 
     def load(self, job: Job) -> None:
-        """Add a job from a snapshot. Jobs must be added in order of id."""
+        """Add a job from a snapshot, or a new clean-up. Jobs must be added in order of id."""
         if job.parents is not None:
             self.add(job.id, job.parents)
             for parent_id in job.parents.ids:

@@ -49,6 +49,7 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
 
     cancel_requested: a client asked to cancel the job, so its consumer should stop.
     dependents: how many other jobs are CANCELLED because this job was.
+    skipped: after a redrive, how many failed children do not run again because of a clean-up.
     enqueued: the ids of the new jobs that the consumer sent with its report, in the order of the request.
     """
 
@@ -56,6 +57,7 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
     cancel_requested: bool = False
     dependents: int = 0
     enqueued: tuple[int, ...] = ()
+    skipped: int = 0
 
 
 Outcome = Done | Refusal

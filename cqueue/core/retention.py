@@ -20,7 +20,19 @@ from cqueue.core.job_history import (
     labels_bytes,
     memory_of,
 )
-from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, REDRIVABLE, WAITING, Job, Parents, Status
+from cqueue.core.jobs import (
+    CANCELLED,
+    CONCLUDED,
+    DEAD,
+    EXPIRED,
+    FINISHED,
+    REDRIVABLE,
+    WAITING,
+    Details,
+    Job,
+    Parents,
+    Status,
+)
 from cqueue.core.operations import NewJob, Reach, reaches
 from cqueue.core.queues import Queue
 from cqueue.core.results import Refusal
@@ -212,16 +224,23 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
         if job.finished_index == state.index:
             state.gone_now[job.id] = job
         if job.details is not None:
-            if job.details.unique is not None and state.rules >= V0_5:
-                state.uniques.leave(job.queue, job.details.unique.key, job.id)
-            state.dead_debounced.discard(job)
-            state.children.note(job, is_deleted=True)
-            if job.details.steps and job.status != CONCLUDED:
-                state.children.plan("drop", groups_of(job).values())
-            if job.parents is not None:
-                if job.status in REDRIVABLE:
-                    _stop_sparing(state, job.parents)
-                state.dependencies.forget(job.id, job.parents)
+            _forget_links(state, job, job.details)
+
+
+def _forget_links(state: State, job: Job, details: Details) -> None:
+    """Remove a deleted job from the indexes of unique keys, children and dependencies."""
+    if details.unique is not None and state.rules >= V0_5:
+        state.uniques.leave(job.queue, details.unique.key, job.id)
+    state.dead_debounced.discard(job)
+    state.children.note(job, is_deleted=True)
+    if details.steps and job.status != CONCLUDED:
+        state.children.plan("drop", groups_of(job).values())
+    if details.steps and details.origin is not None:
+        state.children.parents_to_wake.add(details.origin.parent_id)  # a clean-up may wait for its children
+    if job.parents is not None:
+        if job.status in REDRIVABLE:
+            _stop_sparing(state, job.parents)
+        state.dependencies.forget(job.id, job.parents)
 
 
 def check_capacity(

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
 from cqueue.core.feature_level import V0_3, V0_7
-from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES, needed_by, options_needed
+from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed, reserved_for
 from cqueue.core.jobs import Job
 from cqueue.core.operations import NewJob
 from cqueue.core.results import Refusal
@@ -71,8 +71,9 @@ def check_memory(
     added_bytes = needed(state, news) + len(news) * extra_bytes
     if has_options and state.rules >= V0_3:
         added_bytes += options_needed(news)
-    counted_bytes = added_bytes + len(news) * RESERVED_FOR_NEW_BYTES
-    is_near = state.accounts.quotas and not has_space(state, {new.queue for new in news}, counted_bytes)
+    is_near = state.accounts.quotas and not has_space(
+        state, {new.queue for new in news}, added_bytes + reserved_for(news)
+    )
     if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), share)):
         return refusal
     if state.taken_bytes + added_bytes <= state.max_bytes:
@@ -94,7 +95,7 @@ def needed(state: State, news: list[NewJob]) -> int:
 def needs_of(news: list[NewJob], extra_bytes: int = 0) -> dict[str, int]:
     """The room that new jobs need in the quotas of each queue, with `extra_bytes` more for each job."""
     by_queue = grouped([new.queue for new in news], news)
-    return {queue: needed_by(alike) + len(alike) * (RESERVED_FOR_NEW_BYTES + extra_bytes) for queue, alike in by_queue}
+    return {queue: needed_by(alike) + reserved_for(alike) + len(alike) * extra_bytes for queue, alike in by_queue}
 
 
 def has_space(state: State, queues: Iterable[str], added_bytes: int) -> bool:

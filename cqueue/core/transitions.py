@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core import expiry, limits, queue_limits, retention
 from cqueue.core.children import Sweep, groups_of
+from cqueue.core.cleanups import new_cleanup
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, add_lease, carried, memory_of, reserved
 from cqueue.core.jobs import (
@@ -319,7 +320,27 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
         if groups and job.status == CONCLUDED and state.rules >= V0_7:
             state.children.add(Sweep("retire", job.id, job.id, job.id))
     _count_finished(state, job)
+    if job.status != CONCLUDED:
+        add_cleanup(state, job, job.queue)
     retention.apply_to(state, job)
+
+
+def add_cleanup(state: State, job: Job, queue: str) -> None:
+    """Add the clean-up of a job that has just failed in `queue`, if the job asks for one and has none yet."""
+    if job.cleanup.is_reserved:
+        cleanup = new_cleanup(state, job, job.cleanup.type, queue)
+        link_cleanup(state, job, cleanup.id)
+        job.with_details().is_parent = True
+        add_jobs(state, [cleanup.id], [cleanup])
+        state.dependencies.load(cleanup)
+        state.children.parents_to_wake.add(job.id)
+
+
+def link_cleanup(state: State, job: Job, cleanup_id: int) -> None:
+    """Record which job is the clean-up of `job`. With 0, room for a new clean-up is reserved again."""
+    state.book(job, -1)
+    job.with_details().cleanup = replace(job.cleanup, job_id=cleanup_id)
+    state.book(job)
 
 
 def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, pairwise
 from typing import Any, Final
 
-from cqueue.core import job_history, limits
+from cqueue.core import cleanups, job_history, limits
 from cqueue.core.accounts import LINES, Account, Usage
 from cqueue.core.children import groups_of, ids_in
 from cqueue.core.feature_level import V0_6
@@ -258,9 +258,20 @@ def _jobs_wait_for_their_parents(machine: StateMachine) -> Iterator[str]:
     for job in machine.state.jobs:
         waits_for = job.parents.waits_for if job.parents and job.status not in FINISHED else ()
         is_held_back = job.status not in FINISHED and machine.state.order_keys.is_held_back(job)
+        is_held_back = is_held_back or (job.status == BLOCKED and cleanups.waits_for_children(machine.state, job))
         if (job.status == BLOCKED) != (bool(waits_for) or is_held_back):
             held_back = " and for its turn" if is_held_back else ""
             yield f"job {job.id} is {job.status}, but it waits for {len(waits_for)} jobs{held_back}"
+
+
+def _failed_jobs_have_one_cleanup(machine: StateMachine) -> Iterator[str]:
+    """A job with `on_failure` has a clean-up exactly while it counts as failed, and no obsolete clean-up waits."""
+    for job in machine.state.jobs:
+        if job.cleanup.type and not job.is_dead_letter and has_failed(job) != bool(job.cleanup.job_id):
+            yield f"job {job.id} is {job.status}, but its clean-up is job {job.cleanup.job_id}"
+        failed = machine.state.jobs.get(job.cleanup.failed_id)
+        if failed is not None and job.status not in FINISHED and failed.cleanup.job_id != job.id:
+            yield f"job {job.id} would clean up after job {failed.id}, which was redriven"
 
 
 def _order_keys_have_one_line(machine: StateMachine) -> Iterator[str]:
@@ -690,6 +701,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _histories_are_bounded,
     _dead_letters_have_moved,
     _jobs_wait_for_their_parents,
+    _failed_jobs_have_one_cleanup,
     _order_keys_have_one_line,
     _parents_will_notify,
     _children_and_parents_go_on,

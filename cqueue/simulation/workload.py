@@ -373,6 +373,7 @@ class OperationGenerator:
             debounce_ms=rng.choice((None, None, 0, 1_000)),
             order_key=rng.choice(ORDER_KEYS),
             attributes=rng.choice(ATTRIBUTES),
+            on_failure=rng.choice(("", "", "B")) if self._with_children else "",
             **texts,
         )
 
@@ -468,6 +469,7 @@ class OperationGenerator:
         rng = self._rng
         ids = rng.sample(self._added, min(10, len(self._added)))
         waiting = rng.choice((ids, self._waiting))
+        forced: list[Operation] = [ops.Redrive(self._stopped, force=True)] * (2 * self._with_children)
         return rng.choice(
             (
                 ops.Cancel(ids[:3]),
@@ -480,6 +482,7 @@ class OperationGenerator:
                 ops.Update(waiting, self._own_values()),
                 ops.Update(waiting, ops.Changes(from_step=rng.choice(STEPS), queue=rng.choice((None, *QUEUES)))),
                 ops.Redrive(self._stopped, rng.choice(STEPS)),
+                *forced,
                 *(ops.AnswerStep(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice(VALUES)),) * 4,
             )
         )

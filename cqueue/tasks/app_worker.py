@@ -45,9 +45,10 @@ class AppWorker(Worker):
         self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
         self.configure(**settings)
         self._schedules: dict[str, Timetable] = {}
+        by_name = {task.name: task for task in tasks}
         prefix = "" if name == NAME_DEFAULT else f"{name}."
         for task in self._tasks:
-            self.register(task.name, task.entry())
+            self.register(task.name, task.entry(by_name))
             if task.running.schedule is not None:
                 # This checks the arguments. Their JSON replaces them only in this copy, as each worker checks again.
                 job = task.running.schedule["job"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -14,6 +15,8 @@ from cqueue.client.queues import Timetable
 from cqueue.client.request import without_none
 from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
 from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
+from cqueue.tasks.calls import TaskOfCall
+from cqueue.tasks.cleanups import clean_up
 from cqueue.tasks.contexts import TaskContext, current
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
@@ -67,7 +70,23 @@ def checked_options(options: Mapping[str, Any], known: frozenset[str]) -> dict[s
         similar = [_OURS[name]] if name in _OURS else get_close_matches(name, known, 1)
         hint = f": {_NO_OPTIONS[name]}" if name in _NO_OPTIONS else f"; did you mean {similar[0]}?" if similar else ""
         raise TypeError(f"there is no option {name}{hint}")
-    return without_none(options)
+    return without_none({**options, "on_failure": _cleanup_name(options.get("on_failure"))})
+
+
+def _cleanup_name(cleanup: object) -> str | None:
+    """The type of job for the option `on_failure`. Raises `TypeError` if a task cannot be a clean-up."""
+    if cleanup is None or isinstance(cleanup, str):
+        return cleanup
+    if not isinstance(cleanup, BaseTask) or cleanup.running.batch:
+        raise TypeError(f"on_failure: expected a task that gets a FailedJob, or the name of one, but got {cleanup!r}")
+    try:
+        inspect.signature(cleanup.function).bind(None)
+    except TypeError:
+        raise TypeError(f"on_failure: {cleanup.name}() has to take one argument, the FailedJob") from None
+    if own := sorted(cleanup.options.keys() - {"queue"}):
+        why = "a clean-up runs in the queue of the failed job, with the settings of that queue"
+        raise TypeError(f"on_failure: {cleanup.name}() cannot have the option {own[0]}, because {why}")
+    return cleanup.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,8 +194,8 @@ class BaseTask(Generic[P, T]):
         finally:
             current.reset(token)
 
-    def entry(self) -> Entry:
-        """The handler with which a `Worker` runs the jobs of this task.
+    def entry(self, tasks: Mapping[str, TaskOfCall]) -> Entry:
+        """The handler with which a `Worker` runs the jobs of this task. `tasks` are all tasks of the app, by name.
 
         Raises:
             TypeError: the function cannot be a task.
@@ -187,7 +206,10 @@ class BaseTask(Generic[P, T]):
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
-            return _then(function(**arguments_of(job.payload)), checked)
+            is_cleanup = job.cleanup_of is not None
+            return _then(
+                clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job.payload)), checked
+            )
 
         async def prepare(job: Job, _context: TaskContext) -> Any:
             (item,) = arguments_of(job.payload).values()

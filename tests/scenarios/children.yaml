@@ -122,3 +122,13 @@
     - {send: [POST, /jobs/answer, '{"ids": [$added.id], "name": "id", "value": 9007199254740993}']}
     - {work: {queues: $queue}, types: {parent: [{pass_on: [id, {queue: $queue, type: echo}]}], echo: [{echo: true}]}}
     - {get: [$added], gives: {result: "9007199254740993"}}
+
+- name: A clean-up reads the job that has failed, which then needs force to run again
+  steps:
+    - {enqueue: [1, {queue: $queue, type: order, on_failure: undo}], as: added}
+    - work: {queues: $queue}
+      types: {order: [{step: [charge, 3]}, {dead: out of stock}], undo: [{parents: true}]}
+    - iter_jobs: [{queue: $queue}]
+      gives: [{status: DEAD, on_failure: undo}, {type: undo, status: CONCLUDED, result: [null]}]
+    - {redrive: [$added], raises: {error: Refused, code: cleanup_begun}}
+    - {redrive: [$added, {force: true}], gives: {status: QUEUED}}

@@ -3,7 +3,7 @@
 A job is BLOCKED until each parent is CONCLUDED. When one ends otherwise, or is purged while unfinished, `on_failure`
 decides: the job is cancelled, runs all the same, or stays BLOCKED until the parent is redriven and concluded, or a
 client cancels the job. Redriving a DEAD parent also brings back the jobs that its failure cancelled, unless another
-parent has failed too or their unique key was taken since.
+parent has failed too, their unique key was taken since, or their clean-up has begun.
 
 Dependents are notified in batches, over several log entries, and the parent may be redriven before all of them are.
 Jobs that depended on the parent when it ended are still notified of that end; jobs added later are not.
@@ -19,16 +19,16 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
+from cqueue.core import cleanups, limits
 from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.job_changes import JobChange, renew
-from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, Job, OrderKey, Parents, Status
+from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
 from cqueue.core.operations import NewJob, Reach, reaches
 from cqueue.core.results import Refusal
 from cqueue.core.retention import keep_parents
 from cqueue.core.state import State
-from cqueue.core.transitions import finish, reopen, requeue
+from cqueue.core.transitions import finish, link_cleanup, reopen, requeue
 
 
 def hold_back_new(state: State, added: list[Job], parents: dict[int, Parents]) -> None:
@@ -51,6 +51,22 @@ def redrive(state: State, job: Job, change: JobChange) -> None:
     renew(state, job, change)
     requeue(state, job, "redrive")
     join_line(state, job)
+    if not job.is_dead_letter:
+        withdraw_cleanup(state, job)
+
+
+def withdraw_cleanup(state: State, job: Job) -> None:
+    """Cancel the clean-up of a job that runs again. The job gets a new clean-up if it fails again."""
+    if cleanup_id := job.cleanup.job_id:
+        link_cleanup(state, job, 0)
+        cancel_cleanup(state, cleanup_id, f"job {job.id} was redriven")
+
+
+def cancel_cleanup(state: State, cleanup_id: int, why: str) -> None:
+    """Cancel a clean-up if it waits."""
+    cleanup = state.jobs.get(cleanup_id)
+    if cleanup is not None and cleanup.status in WAITING:
+        finish(state, state.writable(cleanup), "cancel", why)
 
 
 def join_line(state: State, job: Job) -> None:
@@ -84,7 +100,8 @@ def start_next(state: State) -> None:
 def unblock(state: State, job: Job) -> None:
     """Make a BLOCKED job QUEUED, or SCHEDULED until its delay ends, unless it still waits for other jobs."""
     parents = job.parents
-    if (parents is None or not parents.waits_for) and not state.order_keys.is_held_back(job):
+    is_held_back = state.order_keys.is_held_back(job) or cleanups.waits_for_children(state, job)
+    if (parents is None or not parents.waits_for) and not is_held_back:
         wait_ms = max(job.with_details().run_at_ms - state.now_ms, 0)
         requeue(state, job, "delay" if wait_ms else "unblock", wait_ms)
 
@@ -194,7 +211,8 @@ def notify_dependents(state: State) -> None:
 
 def _restore(state: State, child: Job, parents: Parents) -> None:
     ended = _ended(state, parents)
-    if {CONCLUDED}.issuperset(ended.values()) and state.uniques.other_holder(child, state.now_ms) is None:
+    is_free = state.uniques.other_holder(child, state.now_ms) is None
+    if {CONCLUDED}.issuperset(ended.values()) and is_free and cleanups.check_redrive(state, child) is None:
         redrive(state, child, "parent returned")
         _evaluate(state, child, parents, ended)
 

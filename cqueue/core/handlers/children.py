@@ -16,10 +16,12 @@ from msgspec.structs import replace
 
 from cqueue.core import retention
 from cqueue.core.children import Action
+from cqueue.core.cleanups import ancestors_of
+from cqueue.core.handlers.blocking import unblock
 from cqueue.core.handlers.settle import settle_one
 from cqueue.core.handlers.steps import change_steps, has_gathered
 from cqueue.core.handlers.update import wake
-from cqueue.core.jobs import FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
+from cqueue.core.jobs import BLOCKED, FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
 from cqueue.core.operations import Cancel, Redrive
 from cqueue.core.state import State
 from cqueue.core.steps import steps_of, waits_of
@@ -60,12 +62,20 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
 
 
 def wake_parents(state: State) -> None:
-    """End each wait of a parent for a group of children that have all ended, and wake the parent if it sleeps."""
+    """End each wait of a parent for a group of children that have all ended, and wake the parent if it sleeps.
+
+    Then start the clean-ups that have waited for these children.
+    """
     parent_ids, state.children.parents_to_wake = sorted(state.children.parents_to_wake), set()
+    cleanup_ids: set[int] = set()
     for job in filter(None, state.jobs.find(parent_ids)):
         left = tuple([wait for wait in waits_of(job) if not has_gathered(state, job, wait.names)])
         if left != waits_of(job):
             _wake(state, state.writable(job), left)
+        cleanup_ids.update([each.cleanup.job_id for each in (job, *ancestors_of(state, job))])
+    for cleanup in filter(None, state.jobs.find(sorted(cleanup_ids - {0}))):
+        if cleanup.status == BLOCKED:
+            unblock(state, state.writable(cleanup))
 
 
 def _wake(state: State, job: Job, waits_left: tuple[Wait, ...]) -> None:

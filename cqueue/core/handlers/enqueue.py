@@ -8,12 +8,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core import limits, room
-from cqueue.core.feature_level import V0_4, V0_5, V0_6
+from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
 from cqueue.core.job_changes import expiry_of
 from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, TIME_BYTES
-from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Options, OrderKey, Origin
+from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
 from cqueue.core.operations import Enqueue, NewJob, Reach
 from cqueue.core.results import Enqueued, Refusal
 from cqueue.core.retention import check_capacity
@@ -55,6 +55,8 @@ def enqueue(
     refusal = _check_debounce(state, requested, known, debounced) if debounced and state.rules >= V0_4 else None
     if refusal is None and news:
         refusal = check_capacity(state, news, keys - len(known), replaced, reach, ignores_depth=ignores_depth)
+    if refusal is None and state.rules < V0_7 and any(each.on_failure for each in options):
+        refusal = Refusal("not_upgraded", "the cluster is about to change to feature level 7: try again")
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
         are_children = origin is not None
@@ -218,10 +220,16 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
         if state.rules >= V0_4:
             job.details.expires_in_ms = wait_max_ms
         job.details.is_debounced = options.debounce_ms is not None and state.rules >= V0_6
+    _apply_rare_options(state, job, options)
+
+
+def _apply_rare_options(state: State, job: Job, options: Options) -> None:
     if options.order_key:
         job.with_details().order = OrderKey(options.order_key)
     if options.attributes:
         job.with_details().attributes = options.attributes
+    if options.on_failure:
+        job.with_details().cleanup = Cleanup(state.type_name(options.on_failure))
     for name in TEXTS:
         if text := getattr(options, name):
             setattr(job.with_details(), name, text)

@@ -121,6 +121,8 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
         found = [job for job in found if job.queue == query.queue or (by_source and _source_of(job) == query.queue)]
     if query.waiting_for:
         found = [job for job in found if job.status not in FINISHED and query.waiting_for in awaited_names(job)]
+    if query.without_cleanups:
+        found = [job for job in found if not job.cleanup.failed_id]
     if query.is_asleep:
         found = [job for job in found if job.status in WAITING and job.details and job.details.waits_for]
     if query.unique_key:
@@ -275,6 +277,8 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
     """For a BLOCKED job: the reasons, the end of its delay (0: none), and the jobs that it waits for."""
     waits_for = job.parents.waits_for if job.parents else ()
     reasons = ["blocked"] if waits_for else []
+    if job.cleanup.failed_id:
+        reasons, waits_for = ["cleanup_waits"], (job.cleanup.failed_id,)
     if state.order_keys.is_held_back(job):
         reasons.append("order")
         first = state.order_keys.first(job)

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, room, transitions
+from cqueue.core import cleanups, limits, room, transitions
 from cqueue.core import operations as ops
 from cqueue.core.children import open_groups
 from cqueue.core.expiry import as_answer, left
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.handlers.blocking import cancelled_with, join_line, may_restart, redrive, restart
+from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.spawn import bring
@@ -88,7 +88,15 @@ def _redrive_all(state: State, operation: ops.Redrive, reach: Reach | None) -> l
     """Redrive jobs in the order of their ids, so that a job redriven with its parents waits for them again."""
     positions = sorted(range(len(operation.ids)), key=operation.ids.__getitem__)
     outcomes = {position: settle_one(state, operation, operation.ids[position], reach) for position in positions}
-    return [outcome for _, outcome in sorted(outcomes.items())]
+    return [_with_skipped(state, operation.ids[position], outcome) for position, outcome in sorted(outcomes.items())]
+
+
+def _with_skipped(state: State, job_id: int, outcome: Outcome) -> Outcome:
+    """Add to the outcome of a redrive how many failed children do not run again, because of their clean-ups."""
+    job = state.jobs.get(job_id)
+    if job is None or not job.has_steps or isinstance(outcome, Refusal):
+        return outcome
+    return replace(outcome, skipped=cleanups.skipped_children(state, job))
 
 
 def _with_dependents(state: State, ids: list[int], outcomes: list[Outcome]) -> list[Outcome]:
@@ -216,8 +224,11 @@ def _check_lease(state: State, job: Job, item: _OfLease) -> Refusal | None:
 
 
 def _may_conclude(state: State, job: Job, token: int | None) -> bool:
-    """Whether a job whose lease is over can be concluded: again, or late if its queue accepts that."""
-    if job.status == CONCLUDED or token is None:
+    """Whether a job whose lease is over can be concluded: again, or late if its queue accepts that.
+
+    A job that has a clean-up has failed for good.
+    """
+    if job.status == CONCLUDED or token is None or job.cleanup.job_id:
         return job.status == CONCLUDED
     lost_in = _lost_in(job)
     if lost_in is not None and state.rules < V0_4:
@@ -338,6 +349,7 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     join_line(state, job)
     if state.rules >= V0_4:
         state.dependencies.end(job.id, DEAD)
+    transitions.add_cleanup(state, job, source.name)
 
 
 def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
@@ -510,10 +522,11 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
 def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if _returns_to_source(state, job):
         changes = ops.Changes(queue=job.with_details().dead_letter_source, from_step=operation.from_step)
-        return update(state, job, ops.Update([job.id], changes))
+        return update(state, job, ops.Update([job.id], changes), force=operation.force)
     if state.rules >= V0_7 and job.status in WAITING and not may_restart(state, job):
         return _redrive_waiting(state, job, operation.from_step)
-    if refusal := _check_restart(state, job) or check_step(state, job, operation.from_step):
+    refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=operation.force)
+    if refusal := refusal or check_step(state, job, operation.from_step):
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)
@@ -558,7 +571,10 @@ def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
     parent = state.jobs.get(job.origin.parent_id) if operation.by_filter and job.origin and job.origin.is_kept else None
     if parent is not None and parent.status != CONCLUDED:
         return Refusal("needed_by_parent", f"job {parent.id} still needs the outcome of its child, job {job.id}")
+    if not operation.force and (refusal := cleanups.check_purge(state, job)):
+        return refusal
     transitions.purge(state, job)
+    cancel_cleanup(state, job.cleanup.job_id, f"job {job.id} was purged")
     return None
 
 

@@ -214,6 +214,7 @@ def forget_steps(state: State, job: Job, first: str) -> None:
         if not forgotten.isdisjoint(outcomes):
             renamed.update(zip([name for name in outcomes if name not in forgotten], outcomes, strict=False))
     state.children.plan("drop", [ranges for name, ranges in groups_of(job).items() if name in forgotten])
+    state.children.parents_to_wake.add(job.id)
     kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import expiry, limits, room
+from cqueue.core import cleanups, expiry, limits, room
 from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
-from cqueue.core.handlers.blocking import join_line, unblock
+from cqueue.core.handlers.blocking import join_line, unblock, withdraw_cleanup
 from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
 from cqueue.core.job_changes import (
     RULES_OF,
@@ -45,8 +45,11 @@ _FIELDS: Final = ("payload", "priority", "tags", "backoff", "max_attempts", "lea
 """The fields of `Changes` that are copied to the job's field of the same name."""
 
 
-def update(state: State, job: Job, operation: Update) -> Refusal | None:
-    """Change a waiting job, or return a refusal. A move to another queue must pass that queue's limits on new jobs."""
+def update(state: State, job: Job, operation: Update, *, force: bool = False) -> Refusal | None:
+    """Change a waiting job, or return a refusal. A move to another queue must pass that queue's limits on new jobs.
+
+    force: a dead letter may leave its queue even if its clean-up has begun.
+    """
     changes, name = operation.changes, operation.changes.queue or job.queue
     if job.status == IN_PROGRESS:
         return Refusal("in_progress", f"job {job.id} is held by a consumer")
@@ -59,7 +62,8 @@ def update(state: State, job: Job, operation: Update) -> Refusal | None:
     if "max_attempts" in changes.of_queue:
         attempts_max = state.queues[job.queue].settings.max_attempts
     if name != job.queue:
-        refusal = _check_move(state, job, name)
+        refusal = cleanups.check_redrive(state, job, force=force) if job.is_dead_letter else None
+        refusal = refusal or _check_move(state, job, name)
     elif attempts_max <= job.counted_attempts:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
     may_grow = len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
@@ -95,6 +99,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
     if was_dead_letter:
         state.children.note(job)
         redrive_children(state, job)
+        withdraw_cleanup(state, job)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back
@@ -170,6 +175,8 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
     """
     replaced, queue = RULES_OF[state.rules]["debounce"].of_request, state.queues[job.queue]
     given = options_of(new, replaced)
+    if job.cleanup.job_id:
+        del given["cleanup"]  # a dead letter keeps the clean-up that it already has
     run_at_ms = new.due_ms or state.now_ms
     if debounce_ms:
         run_at_ms = max(min(run_at_ms, job.created_ms + debounce_ms), state.now_ms)

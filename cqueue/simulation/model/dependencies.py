@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_4
-from cqueue.simulation.model.jobs import Record
+from cqueue.simulation.model import cleanups
+from cqueue.simulation.model.jobs import Record, cleanup_of
 from cqueue.simulation.model.state import State
 
 
@@ -22,7 +23,8 @@ def start_next(state: State) -> None:
 
 def go_on(state: State, job: Record) -> None:
     """Let a BLOCKED job become ready, or wait for its delay, unless it still waits for other jobs."""
-    if not job["is_held_back"] and not (job["parents"] and job["parents"].waits_for):
+    is_held_back = job["is_held_back"] or cleanups.is_busy(state, cleanup_of(job).failed_id)
+    if not is_held_back and not (job["parents"] and job["parents"].waits_for):
         is_due = job["run_at_ms"] <= state.now_ms
         state.change_status(job, *(("unblock", "QUEUED") if is_due else ("delay", "SCHEDULED")))
         job["due_ms"] = 0 if is_due else job["run_at_ms"]
@@ -82,6 +84,7 @@ def update_child(state: State, child: Record, finished: dict[int, str | None]) -
 def block_again(state: State, child: Record) -> None:
     """Revive a job that a parent's failure cancelled, if no parent is failed now and its unique key is free."""
     statuses = {parent_id: state.outcome(parent_id) for parent_id in child["parents"].waits_for}
-    if {None, "DEAD", "CANCELLED", "EXPIRED"}.isdisjoint(statuses.values()) and state.may_take_key(child):
+    may_return = state.may_take_key(child) and not cleanups.why_no_redrive(state, child)
+    if {None, "DEAD", "CANCELLED", "EXPIRED"}.isdisjoint(statuses.values()) and may_return:
         state.revive(child, "BLOCKED")
         update_child(state, child, {parent_id: each for parent_id, each in statuses.items() if each == "CONCLUDED"})

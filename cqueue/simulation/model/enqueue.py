@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import CHILD_BYTES
-from cqueue.core.jobs import NEVER, TEXTS, Options, Origin, Parents, Status
+from cqueue.core.jobs import NEVER, TEXTS, Cleanup, Options, Origin, Parents, Status
 from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
 from cqueue.core.room import NEW_WORK, Share
-from cqueue.simulation.model import children, own_values, room, steps
+from cqueue.simulation.model import children, cleanups, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -20,6 +20,7 @@ from cqueue.simulation.model.jobs import (
     UNFINISHED,
     WAITING,
     Record,
+    cleanup_of,
     counted_attempts,
     has_step_errors,
     has_steps,
@@ -71,8 +72,9 @@ def enqueue(
         if added
         else None
     )
-    if code:
-        return {"code": code}
+    is_early = state.rules < V0_7 and any((new.options or NO_OPTIONS).on_failure for new in news)
+    if code or is_early:
+        return {"code": code or "not_upgraded"}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
     if stored and not room.admits(state, stored, CHILD_BYTES if origin else 0, share):
         return {"code": "queue_full"}
@@ -149,7 +151,8 @@ def debounce(state: State, new: NewJob, holder: Record | None) -> bool:
 def replace_job(state: State, job: Record, new: NewJob, run_at_ms: int) -> None:
     """Overwrite a waiting job with the properties of `new`, except its unique key, order key and dependencies."""
     state.forget_attempts(job)
-    job.update(properties(state, new), own=None, order=job["order"], late_ms=0)
+    kept = {"cleanup": job["cleanup"]} if cleanup_of(job).job_id else {}
+    job.update(properties(state, new), own=None, order=job["order"], late_ms=0, **kept)
     start_expiry(state, job, run_at_ms)
     if job["status"] == "QUEUED":
         state.set_late(job)
@@ -220,6 +223,7 @@ def properties(state: State, new: NewJob) -> Record:
         "group_keys": options.group_keys,
         "order": options.order_key,
         "attributes": options.attributes or None,
+        "cleanup": Cleanup(options.on_failure) if options.on_failure else None,
         **{name: getattr(options, name) for name in TEXTS},
     }
 
@@ -280,14 +284,17 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
 # -- changes of waiting jobs -----------------------------------------------------------------------
 
 
-def update(state: State, job: Record, changes: Changes, which_wait: str | None = None) -> str | None:
+def update(
+    state: State, job: Record, changes: Changes, which_wait: str | None = None, *, force: bool = False
+) -> str | None:
     """Change a waiting job. Returns the error code if the change is refused, otherwise None."""
     if job["status"] == "IN_PROGRESS":
         return "in_progress"
     if job["status"] in FINISHED:
         return "already_finished"
     if changes.queue not in {None, job["queue"]}:
-        return move(state, job, changes, which_wait, str(changes.queue))
+        code = cleanups.why_no_redrive(state, job, force=force) if job["dead_letter_source"] else None
+        return code or move(state, job, changes, which_wait, str(changes.queue))
     is_of_queue = "max_attempts" in changes.of_queue
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts
     if attempts is not None and attempts <= counted_attempts(job):
@@ -349,6 +356,7 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
     change(state, job, changes, which_wait)
     if job["was_dead_letter"]:
         children.plan_redrive(state, job)
+        cleanups.withdraw(state, job, "redriven")
     state.join_order(job)
     if job["status"] == "BLOCKED":
         go_on(state, job)

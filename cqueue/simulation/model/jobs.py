@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cqueue.core import job_history, limits
 from cqueue.core.accounts import CHANGE_BYTES
-from cqueue.core.jobs import FAILURES, TEXTS, Attribute, GroupKeys, LogLine, Options, Unique
+from cqueue.core.jobs import FAILURES, NO_CLEANUP, TEXTS, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
 from cqueue.core.operations import NewJob, Reach
 from cqueue.core.structures import containers
 
@@ -30,7 +30,7 @@ INTERNAL: Final = (
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
-    *("waits", "uncounted_attempts", "origin"),
+    *("waits", "uncounted_attempts", "origin", "cleanup"),
     *TEXTS,
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
@@ -46,6 +46,11 @@ def show_job(job: Record) -> Record:
 def parents_of(job: Record) -> tuple[int, ...]:
     """The ids of the jobs that this job depends on."""
     return job["parents"].ids if job["parents"] else ()
+
+
+def cleanup_of(job: Record) -> Cleanup:
+    """The link from a job to its clean-up, or from a clean-up to its failed job."""
+    return job["cleanup"] or NO_CLEANUP
 
 
 def has_tags(job: Record, tags: dict[str, str] | None) -> bool:
@@ -132,7 +137,7 @@ def fixed_bytes(job: Record) -> int:
         attributes=job["attributes"],
         texts=[job[name] for name in TEXTS],
     )
-    return size + parents_bytes(job)
+    return size + parents_bytes(job) + cleanup_bytes(job["cleanup"], job["attributes"])
 
 
 def parents_bytes(job: Record) -> int:
@@ -167,6 +172,20 @@ def options_bytes(
     return size
 
 
+def cleanup_bytes(cleanup: Cleanup | None, attributes: dict[str, Attribute] | None) -> int:
+    """The memory counted for the link to a clean-up, and for a clean-up that may still be added."""
+    if cleanup is None:
+        return 0
+    of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes, texts=[]) - job_history.BASE_BYTES
+    room = job_history.CLEANUP_ROOM_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
+    return job_history.CLEANUP_BYTES + len(cleanup.type) + room
+
+
+def reserved_for_new(new: NewJob) -> int:
+    """What quotas reserve for a new job, and for its clean-up."""
+    return job_history.RESERVED_FOR_NEW_BYTES * (2 if new.options and new.options.on_failure else 1)
+
+
 def attributes_chars(attributes: dict[str, Attribute] | None) -> int:
     """The total length of the names, types and values of a job's attributes."""
     return sum(len(name + each.data_type + each.value) for name, each in (attributes or {}).items())
@@ -188,6 +207,7 @@ def needed_bytes(new: NewJob) -> int:
             texts=[getattr(options, name) for name in TEXTS],
         )
         + (len(options.depends_on.parents) * limits.PARENT_BYTES if options.depends_on else 0)
+        + cleanup_bytes(Cleanup(options.on_failure) if options.on_failure else None, options.attributes)
         + (job_history.ORDER_KEY_BYTES if options.order_key else 0)
         + len(group_keys.fairness + group_keys.limit + group_keys.shared)
         + (job_history.SHARED_LIMIT_BYTES if group_keys.shared else 0)
@@ -221,7 +241,9 @@ def own_bytes(job: Record) -> int:
 def reserved_bytes(job: Record) -> int:
     """What quotas count for an unfinished job beyond its memory: the unused room for its history and its steps."""
     history_bytes = CHANGE_BYTES * (len(job["kept"]) + bool(job["kept"]))
-    return max(limits.RESERVED_BYTES - history_bytes, 0) + reserved_for_steps(job) if job["status"] in UNFINISHED else 0
+    for_cleanup = job_history.RESERVED_FOR_NEW_BYTES if cleanup_of(job).is_reserved else 0
+    total = max(limits.RESERVED_BYTES - history_bytes, 0) + reserved_for_steps(job) + for_cleanup
+    return total if job["status"] in UNFINISHED else 0
 
 
 def reserved_for_steps(job: Record) -> int:

@@ -10,6 +10,7 @@ from cqueue.core import limits, log_entry, receipts
 from cqueue.core import operations as ops
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
 from cqueue.core.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
+from cqueue.core.jobs import NEVER, Cleanup, Options, Parents
 from cqueue.core.operations import (
     Dequeue,
     DropLimit,
@@ -30,10 +31,10 @@ from cqueue.core.operations import (
 )
 from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers
 from cqueue.simulation.model.children import has_passed_failures
-from cqueue.simulation.model.dependencies import follow_up
+from cqueue.simulation.model.dependencies import follow_up, go_on
 from cqueue.simulation.model.dequeue import dequeue
-from cqueue.simulation.model.enqueue import enqueue
-from cqueue.simulation.model.jobs import CHANGEABLE, Record, is_within, show_job
+from cqueue.simulation.model.enqueue import add, enqueue
+from cqueue.simulation.model.jobs import CHANGEABLE, Record, cleanup_of, is_within, show_job
 from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
 from cqueue.simulation.model.responses import show_queue
@@ -102,7 +103,18 @@ class Model(State):
             settle.sweep_children(self)
             follow_up(self)
         settle.wake_parents(self)
+        for job in [job for job in self.jobs_of(None, "BLOCKED") if cleanup_of(job).failed_id]:
+            go_on(self, job)
         return responses
+
+    def add_cleanup(self, job: Record, queue: str) -> None:
+        """Add the clean-up of a job that has failed in `queue`, if the job asks for one and has none."""
+        if cleanup_of(job).is_reserved:
+            options = Options(expires_in_ms=NEVER, attributes=job["attributes"])
+            new = ops.NewJob(job["cleanup"].type, b'{"job_id":%d}' % job["id"], queue, options)
+            cleanup = add(self, new, [job["id"]], None, is_late=False)
+            cleanup.update(parents=Parents((job["id"],), "run", ()), cleanup=Cleanup(failed_id=job["id"]))
+            job["cleanup"] = Cleanup(new.type, cleanup["id"])
 
     def rank_again(self) -> None:
         """For feature level 7, move the parents that went on in spite of failed children behind the DEAD jobs."""

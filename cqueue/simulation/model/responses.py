@@ -182,6 +182,8 @@ def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]
     waits_for: tuple[int, ...] = job["parents"].waits_for if job["parents"] else ()
     parents = [state.find(parent_id) for parent_id in waits_for]
     reasons = ["blocked"] if waits_for else []
+    if job["cleanup"] and job["cleanup"].failed_id:
+        reasons, waits_for = ["cleanup_waits"], (job["cleanup"].failed_id,)
     if job["is_held_back"]:
         reasons.append("order")
         alike = [other for other in state.ordered_jobs() if other["queue"] == job["queue"]]

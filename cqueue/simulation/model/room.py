@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_7
-from cqueue.core.job_history import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.core.room import FULL, MARGIN, NEW_WORK, PARENTS, Share
-from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes
+from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
 
 
@@ -36,7 +36,7 @@ def admits(state: State, news: list[NewJob], extra_bytes: int = 0, share: Share 
     added_bytes = sum(size for _, size in needs)
     if state.rules < V0_7:
         return make_room(state, added_bytes)
-    needs = [(queue, size + RESERVED_FOR_NEW_BYTES) for queue, size in needs]
+    needs = [(queue, size + reserved_for_new(new)) for (queue, size), new in zip(needs, news, strict=True)]
     return not state.full_quota(needs, share) and can_fit(state, added_bytes)
 
 
@@ -44,7 +44,7 @@ def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share
     """How much of their quotas children may fill: more for an old parent, and the margin if it is the only one."""
     if state.now_ms - parent["created_ms"] < limits.PARENT_WAIT_MS:
         return FULL
-    needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + RESERVED_FOR_NEW_BYTES) for new in news]
+    needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)) for new in news]
     patterns = tuple({pattern for queue, _ in needs for pattern in state.quotas_of(queue)})
     others = [
         job for job in state.jobs if job["origin"] and job["origin"].is_kept and is_within(job["queue"], patterns)

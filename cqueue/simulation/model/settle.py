@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
+from cqueue.core.job_history import STEP_BYTES, tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
     AnswerStep,
@@ -37,7 +37,7 @@ from cqueue.core.operations import (
     Update,
 )
 from cqueue.core.room import FULL, MARGIN
-from cqueue.simulation.model import children, jobs, own_values, rate_limits, room, steps
+from cqueue.simulation.model import children, cleanups, jobs, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
@@ -62,6 +62,9 @@ def settle(state: State, operation: PerJob, reach: Reach | None) -> Record:
         order.sort(key=lambda position: items[position][0])
     by_position = {position: settle_one(state, operation, *items[position], reach) for position in order}
     results = [by_position[position] for position in range(len(items))]
+    for (job_id, _), result in zip(items, results, strict=True) if isinstance(operation, Redrive) else ():
+        if "code" not in result and (job := state.find(job_id)):
+            result["skipped"] = cleanups.skipped_children(state, job)
     if isinstance(operation, Cancel) and state.rules >= V0_5:
         counted = set(operation.ids)
         for job_id, result in zip(operation.ids, results, strict=True):
@@ -134,7 +137,7 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
     """The memory for the result, steps, waits and next jobs in a report, as (queue, bytes)."""
     needs, size = [], 0
     if isinstance(item, Spawning) and not item.step:
-        needs = [(new.queue, jobs.needed_bytes(new) + RESERVED_FOR_NEW_BYTES) for new in item.jobs]
+        needs = [(new.queue, jobs.needed_bytes(new) + jobs.reserved_for_new(new)) for new in item.jobs]
         item = item.conclusion or item.held
     if isinstance(item, Conclusion) and item.result and len(item.result) > limits.SMALL_RESULT_BYTES_MAX:
         size = len(item.result) - jobs.reserved_bytes(job)
@@ -154,7 +157,7 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:
     """Build the successful result of an operation for one job."""
-    return {"status": status, "cancel_requested": is_cancelling, "dependents": 0, "enqueued": ()}
+    return {"status": status, "cancel_requested": is_cancelling, "dependents": 0, "enqueued": (), "skipped": 0}
 
 
 def is_late(state: State, job: Record, operation: PerJob, item: Any, reach: Reach | None) -> bool:
@@ -172,7 +175,7 @@ def may_conclude_late(state: State, job: Record) -> bool:
     The setting `accept_late_conclude` of the queue of the lease decides, even if the job is now a dead letter.
     """
     since = events_since_lease(job)
-    if since is None:
+    if since is None or jobs.cleanup_of(job).job_id:
         return False
     if state.rules < V0_4:
         return job["status"] != "DEAD" and bool(state.settings(job["queue"])["accept_late_conclude"])
@@ -554,7 +557,8 @@ def cancel(state: State, job: Record, _item: Cancel) -> str | None:
 def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     """Restart a dead, cancelled or expired job, or stop a blocked job from waiting for dependencies that ended."""
     if returns_to_source(state, job):
-        return update(state, job, Changes(queue=job["dead_letter_source"], from_step=operation.from_step))
+        changes = Changes(queue=job["dead_letter_source"], from_step=operation.from_step)
+        return update(state, job, changes, force=operation.force)
     waits_for = job["parents"].waits_for if job["parents"] else ()
     ended = [parent_id for parent_id in waits_for if state.outcome(parent_id) in {None, *FINISHED}]
     may_return = job["status"] in {"DEAD", "CANCELLED", "EXPIRED"} or (job["status"] == "BLOCKED" and ended)
@@ -563,8 +567,9 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
         return redrive_waiting(state, job, operation.from_step) if may_repair else "not_dead"
     if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
-    if not steps.has_step(job, operation.from_step, state.rules):
-        return "step_not_found"
+    code = cleanups.why_no_redrive(state, job, force=operation.force)
+    if code or not steps.has_step(job, operation.from_step, state.rules):
+        return code or "step_not_found"
     if operation.from_step:
         state.forget_steps(job, operation.from_step)
     if job["status"] in FINISHED:
@@ -602,10 +607,13 @@ def purge(state: State, job: Record, operation: Purge | None = None) -> str | No
         parent = state.find(job["origin"].parent_id)
         if parent and parent["status"] != "CONCLUDED":
             return "needed_by_parent"
+    if state.status(jobs.cleanup_of(job).job_id) not in {None, *FINISHED} and not (operation and operation.force):
+        return "cleanup_pending"
     if state.rules >= V0_3:
         mine = (job["id"], job["queue"])
         state.unique_keys = [key for key in state.unique_keys if (key["job_id"], key["queue"]) != mine]
     state.delete(job)
+    cleanups.withdraw(state, {**job}, "purged")
     return None
 
 

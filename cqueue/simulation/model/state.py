@@ -13,7 +13,7 @@ from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.room import MARGIN, NEW_WORK, Share
 from cqueue.core.settings import QueueSettings
-from cqueue.simulation.model import children, jobs, own_values, steps
+from cqueue.simulation.model import children, cleanups, jobs, own_values, steps
 from cqueue.simulation.model.jobs import (
     FINISHED,
     REDRIVABLE,
@@ -345,6 +345,11 @@ class State:
         self.join_order(job)
         if self.rules >= V0_4:
             self.notify_later(job, "DEAD")
+        self.add_cleanup(job, source)
+
+    def add_cleanup(self, job: Record, queue: str) -> None:
+        """Add the clean-up of a job that has failed in `queue`, if it asks for one. `Model` knows how to add jobs."""
+        raise NotImplementedError
 
     def way_of_dead(self, name: str) -> list[str]:
         """The chain of queues that a job passes if it keeps failing: `name`, its dead-letter queue, and so on."""
@@ -373,6 +378,8 @@ class State:
         # A dead letter has failed, also for dependents that an older feature level let wait for its conclusion.
         has_failed = bool(job["dead_letter_source"]) and self.rules >= V0_4
         self.notify_later(job, "DEAD" if has_failed and status == "CONCLUDED" else status)
+        if status != "CONCLUDED":
+            self.add_cleanup(job, job["queue"])
         self.make_deletable(job)
 
     def revive(self, job: Record, status: str) -> None:
@@ -391,6 +398,8 @@ class State:
                 self.restore_children(job)
         self.wait_again(job, "redrive", status)
         self.join_order(job)
+        if not job["dead_letter_source"]:
+            cleanups.withdraw(self, job, "redriven")
 
     def restore_children(self, job: Record) -> None:
         """Schedule notifications that revive the dependent jobs which were cancelled because `job` had failed."""

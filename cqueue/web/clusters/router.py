@@ -406,6 +406,7 @@ class Router(Forwarder):
             part.matched += total.matched
             part.refused = dict(Counter(total.refused) + Counter(part.refused))
             part.cancelled_dependents += total.cancelled_dependents
+            part.skipped_children += total.skipped_children
             total = part
             environ[AUDIT_FIELDS]["jobs"] = total.matched
             if len(found) == 1:

@@ -70,6 +70,8 @@ KINDS: Final[dict[str, Kind]] = {
     "not_dead": Kind(409, "The job is not dead"),
     "step_exists": Kind(409, "The step has another value"),
     "step_not_found": Kind(409, "The job has no such step"),
+    "cleanup_begun": Kind(409, "The clean-up of the job has begun"),
+    "cleanup_pending": Kind(409, "The clean-up of the job has not ended"),
     "steps_full": Kind(409, "The job has too many steps"),
     "unique_key_taken": Kind(409, "Another job has this unique key"),
     "in_progress": Kind(409, "The job is held by a consumer"),

@@ -104,11 +104,15 @@ _TYPES: Final[dict[str, Any]] = {
     "FailureAnswer.jobs": fields.Id,
     "HistoryAnswer.range": _like(str, None, "hour"),
     "JobAnswer.cancelled_dependents": _CANCELLED,
+    "JobAnswer.cleanup_id": fields.Id,
+    "JobAnswer.cleanup_of": fields.Id,
     "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that moved it to its dead-letter queue", "mail"),
     "JobAnswer.enqueued": fields.Id,
     "JobAnswer.last_error": _like(
         str, "the line that names its newest error; empty: that has no text", "ValueError: no address"
     ),
+    "JobAnswer.on_failure": fields.TypeName,
+    "JobAnswer.skipped_children": fields.Count,
     "JobAnswer.waiting_for": fields.StepName,
     "LimitAnswer.name": fields.LimitName,
     "LineAnswer.text": _like(str, None, "page 1 of 3"),
@@ -120,6 +124,7 @@ _TYPES: Final[dict[str, Any]] = {
     "QueueAnswer.rates": _like(dict[str, float], None, dict.fromkeys(EVENTS, 0.35)),
     "ResultAnswer.cancelled_dependents": _CANCELLED,
     "ResultAnswer.enqueued": fields.Id,
+    "ResultAnswer.skipped_children": fields.Count,
     "ScheduleAnswer.next": _SLOT,
     "SeriesAnswer.queue": fields.QueueName | None | UnsetType,
     "SeriesAnswer.type": fields.TypeName | None | UnsetType,

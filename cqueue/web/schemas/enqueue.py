@@ -48,6 +48,7 @@ class PositionBody(Struct, forbid_unknown_fields=True, gc=False):
 
 TYPES: Final[dict[str, Any]] = {
     "priority": fields.Priority,
+    "on_failure": fields.TypeName,
     "expires_in_seconds": fields.SecondsAboveZero,
     "lease_seconds": fields.LeaseSeconds,
     "max_attempts": fields.Attempts,
@@ -110,7 +111,7 @@ def _body(name: str, base: type[Struct], options: Iterable[str], doc: str) -> An
 TemplateBody: Final = _body(
     "TemplateBody",
     PlainBody,
-    ("priority", *RunOptions.__annotations__),
+    ("priority", "on_failure", *RunOptions.__annotations__),
     "The job that a schedule enqueues. The schedule determines when it runs.",
 )
 EnqueueBody: Final = _body(
@@ -273,6 +274,7 @@ def _options(
         debounce_ms,
         "" if new.order_key is UNSET else fields.check_printable(new.order_key, f"{pointer}/order_key"),
         attributes_of(new.attributes, f"{pointer}/attributes"),
+        "" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
         **{name: fields.check_printable(getattr(new, name) or "", f"{pointer}/{name}") for name in TEXTS},
     )
     return None if options == _NO_OPTIONS else options
@@ -404,5 +406,6 @@ def template_fields(job: NewJob) -> dict[str, Any]:
         "tags": options.tags or None,
         "order_key": options.order_key or None,
         "attributes": shown_attributes(options.attributes),
+        "on_failure": options.on_failure or None,
         **{name: getattr(options, name) or None for name in TEXTS},
     }

@@ -135,6 +135,8 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         died_from_ms=None if body.died_from is UNSET else fields.at_ms(body.died_from, f"{pointer}/died_from"),
         is_asleep=body.asleep,
         has_failed_parent=body.parent_failed,
+        # A cancel of many jobs would otherwise reach the clean-ups that it has just caused.
+        without_cleanups=verb is Cancel and body.type is UNSET and body.types is UNSET,
         parent_id=body.parent_id or 0,
         gather=body.gather or "",
     )
@@ -180,6 +182,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
     after: if present, send this id as `after` in the repeated request.
     refused: how many jobs match but were not changed, by error code.
     cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
+    skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
     """
 
     matched: fields.Count
@@ -187,6 +190,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
     after: fields.Id | UnsetType = UNSET
     refused: Annotated[dict[str, int], Meta(examples=[{"unique_key_taken": 1}])] = {}
     cancelled_dependents: fields.Count = 0
+    skipped_children: fields.Count = 0
 
 
 class ChangesBody(Struct, forbid_unknown_fields=True):

@@ -16,6 +16,7 @@ from cqueue.core.jobs import (
     CONCLUDED,
     FINISHED,
     IN_PROGRESS,
+    NO_CLEANUP,
     SCHEDULED,
     TEXTS,
     Details,
@@ -23,7 +24,7 @@ from cqueue.core.jobs import (
     Job,
     JobLog,
 )
-from cqueue.core.results import Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
+from cqueue.core.results import Done, Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
 from cqueue.web.schemas.queues import totals_of
@@ -155,6 +156,9 @@ def _show_details(answer: Any, details: Details) -> None:
         answer.depends_on, answer.on_parent_failure = details.parents.ids, details.parents.on_failure
     answer.parent_id = details.origin and details.origin.parent_id
     answer.payload_updated = details.origin is not None and details.origin.is_updated
+    cleanup = details.cleanup or NO_CLEANUP
+    answer.on_failure, answer.cleanup_id = cleanup.type or None, cleanup.job_id or None
+    answer.cleanup_of = cleanup.failed_id or None
     if details.order is not None:
         answer.order_key = details.order.key
     answer.attributes = shown_attributes(details.attributes) or UNSET
@@ -199,10 +203,12 @@ def show_group_keys(answer: Any, keys: GroupKeys) -> None:
         answer.shared_limit, answer.limit_weight = keys.shared, keys.weight
 
 
-def job_json(job: Job, cancelled_dependents: int = 0, enqueued: tuple[int, ...] = ()) -> bytes:
-    """Encode one job, with the number of dependents that the request cancelled and the ids of jobs that it added."""
+def job_json(job: Job, outcome: Done | None = None) -> bytes:
+    """Encode one job. The `outcome` of a change says which other jobs the request cancelled, added or skipped."""
     answer: Any = answers_of([job])[0]
-    answer.cancelled_dependents, answer.enqueued = cancelled_dependents, enqueued
+    if outcome is not None:
+        answer.cancelled_dependents, answer.enqueued = outcome.dependents, outcome.enqueued
+        answer.skipped_children = outcome.skipped
     return _encode(answer)
 
 

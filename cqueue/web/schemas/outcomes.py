@@ -42,7 +42,9 @@ def result_answer(job_id: int, outcome: Outcome) -> ResultAnswer:
     """Convert the outcome for one job."""
     if isinstance(outcome, Refusal):
         return ResultAnswer(job_id, None, outcome.code)
-    return ResultAnswer(job_id, outcome.status, None, outcome.cancel_requested, outcome.dependents, outcome.enqueued)
+    return ResultAnswer(
+        job_id, outcome.status, None, outcome.cancel_requested, outcome.dependents, outcome.enqueued, outcome.skipped
+    )
 
 
 NextAnswer = JobAnswer | list[JobAnswer] | None

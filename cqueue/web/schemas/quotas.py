@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import asdict, astuple
 
 from cqueue.client import models
 from cqueue.core import limits
@@ -39,7 +39,7 @@ def changed_json(found: Quotas, pattern: str, max_bytes: int) -> bytes:
     """The quota that was just set, with warnings. Another admin may have deleted it since."""
     quota = next((each for each in found.quotas if each.pattern == pattern), QuotaState(pattern, max_bytes, 0, 0, 0))
     warnings = tuple(_warnings(found, quota))
-    return msgspec.json.encode(QuotaAnswer(*astuple(quota), warnings))
+    return msgspec.json.encode(QuotaAnswer(**asdict(quota), warnings=warnings))
 
 
 def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:

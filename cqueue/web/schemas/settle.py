@@ -271,15 +271,19 @@ class NothingBody(Struct, forbid_unknown_fields=True, gc=False):
 
 
 class PurgeBody(NothingBody):
-    """`force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`."""
+    """`force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`."""
 
     force: fields.Flag = False
 
 
 class RedriveBody(NothingBody):
-    """With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job."""
+    """With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
+
+    `force` starts a job again even if its clean-up has begun. It excludes a filter.
+    """
 
     from_step: fields.StepName | UnsetType = UNSET
+    force: fields.Flag = False
 
 
 class ManyBody(Struct, forbid_unknown_fields=True):
@@ -424,6 +428,10 @@ class OperatorVerb:
             for name, value in (("ids", body.ids), ("jobs", body.jobs)):
                 if value is not UNSET:
                     raise request_body.invalid_field("/filter", f"`{name}` is set, too; send only one of them")
+            if self._operation is Redrive and "force" in options:
+                raise request_body.invalid_field(
+                    "/force", "it would repeat undone work of any job that matches: send `ids`"
+                )
             after = 0 if body.after is UNSET else body.after
             operation = partial(Purge, **options, by_filter=True) if self._operation is Purge else operation
             return Filter(operation, jobs_of(self._operation, body.filter, "/filter", after, force="force" in options))
@@ -603,9 +611,10 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
         "too_many_queues",
         "queue_full",
         "step_not_found",
+        "cleanup_begun",
         body=RedriveBody,
     ),
-    "purge": OperatorVerb("Deletes a job.", Purge, "in_progress", body=PurgeBody),
+    "purge": OperatorVerb("Deletes a job.", Purge, "in_progress", "cleanup_pending", body=PurgeBody),
     "update": UpdateVerb(
         "Changes a waiting job.",
         "in_progress",
@@ -615,5 +624,6 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
         "too_many_queues",
         "queue_full",
         "step_not_found",
+        "cleanup_begun",
     ),
 }

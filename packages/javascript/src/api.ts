@@ -369,6 +369,8 @@ export interface EnqueueBody {
   queue?: string;
   /** 0 is served first */
   priority?: number;
+  /** printable */
+  on_failure?: string;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;
@@ -693,6 +695,7 @@ export interface FilterBody {
  * after: if present, send this id as `after` in the repeated request.
  * refused: how many jobs match but were not changed, by error code.
  * cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
+ * skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
  */
 export interface FilteredAnswer {
   /** how many */
@@ -703,6 +706,8 @@ export interface FilteredAnswer {
   refused?: Record<string, number>;
   /** how many */
   cancelled_dependents?: number;
+  /** how many */
+  skipped_children?: number;
 }
 
 /**
@@ -810,6 +815,14 @@ export interface JobAnswer {
   parent_id?: number;
   payload_updated?: boolean;
   enqueued?: number[];
+  /** printable */
+  on_failure?: string;
+  /** a job's id */
+  cleanup_id?: number;
+  /** a job's id */
+  cleanup_of?: number;
+  /** how many */
+  skipped_children?: number;
 }
 
 /** The jobs handed out. */
@@ -1092,12 +1105,12 @@ export interface ProgressManyBody {
   jobs?: ProgressBodyOfMany[];
 }
 
-/** `force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`. */
+/** `force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`. */
 export interface PurgeBody {
   force?: boolean;
 }
 
-/** Ids, jobs, or a filter. `force` deletes a job even if a consumer holds it. That consumer's requests about the job then get `gone`. */
+/** Ids, jobs, or a filter. `force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`. */
 export interface PurgeManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1252,13 +1265,22 @@ export interface QuotasAnswer {
   quotas: QuotaAnswer[];
 }
 
-/** With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job. */
+/**
+ * With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
+ *
+ * `force` starts a job again even if its clean-up has begun. It excludes a filter.
+ */
 export interface RedriveBody {
   /** the name of a step */
   from_step?: string;
+  force?: boolean;
 }
 
-/** Ids, jobs, or a filter. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job. */
+/**
+ * Ids, jobs, or a filter. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
+ *
+ * `force` starts a job again even if its clean-up has begun. It excludes a filter.
+ */
 export interface RedriveManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1267,6 +1289,7 @@ export interface RedriveManyBody {
   after?: number;
   /** the name of a step */
   from_step?: string;
+  force?: boolean;
 }
 
 /**
@@ -1343,6 +1366,8 @@ export interface ResultAnswer {
   /** how many other jobs are cancelled because they depend on it */
   cancelled_dependents?: number;
   enqueued?: number[];
+  /** how many */
+  skipped_children?: number;
 }
 
 /** The outcome for each job, in request order, and the next job to work on (a list if `next` had a `count`). */
@@ -1636,6 +1661,8 @@ export interface TemplateAnswer {
   order_key?: string;
   /** by name */
   attributes?: Record<string, Attribute>;
+  /** printable */
+  on_failure?: string;
 }
 
 /** The job that a schedule enqueues. The schedule determines when it runs. */
@@ -1650,6 +1677,8 @@ export interface TemplateBody {
   queue?: string;
   /** 0 is served first */
   priority?: number;
+  /** printable */
+  on_failure?: string;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;

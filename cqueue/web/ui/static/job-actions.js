@@ -24,7 +24,7 @@ export function actions(job, why, text, path, refresh) {
     may("POST /jobs/{id}/redrive") && awaited?.failed > 0 && !canRestart && button("Redrive failed children", act("Redrive", "redrive", undefined, `The failed children of job ${job.id} are started again`)),
     may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} has no delay any more`)),
     may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, path, refresh)),
-    may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
+    may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 || job.cleanup_id ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
     may("POST /jobs/{id}/end-lease") && job.status === "IN_PROGRESS" && button("End lease…", () => endLease(job, path, refresh)),
     may("POST /jobs/{id}/cancel") && (isWaiting || job.status === "IN_PROGRESS") && !job.cancel_requested && button("Cancel…", () => cancel(job, path, refresh), { kind: "danger-quiet" }),
     enqueueButton("Enqueue another", optionsOf(job), payload),
@@ -67,13 +67,14 @@ const FORGETS = "this step and all later ones are forgotten, and run again; late
 
 function redrive(job, path, refresh) {
   const from = firstStep(job);
+  const force = h("input", { type: "checkbox" });
   openDialog({
     title: `Redrive job ${job.id}?`,
-    fields: [field("Go on from", from, FORGETS)],
+    fields: [field("Go on from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Even if its clean-up has begun, and may have undone its steps")],
     submit: "Redrive",
     onSubmit: async () => {
-      await change("POST", `${path}/redrive`, from.value ? { from_step: from.value } : undefined);
-      toast(`Job ${job.id} is started again`);
+      const { skipped_children: skipped } = await change("POST", `${path}/redrive`, { ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
+      toast(`Job ${job.id} is started again${skipped ? `, without ${many(skipped, "failed job")} whose clean-up has begun` : ""}`);
       refresh();
     },
   });

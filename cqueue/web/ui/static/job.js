@@ -37,6 +37,7 @@ const REASONS = {
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
   children: ({ until }, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
+  cleanup_waits: () => "It is a clean-up, and starts when the children of the failed job have ended.",
   step_errors: () => "It has errors of steps, so only workers of version 0.6 or later get it.",
   backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
@@ -197,6 +198,8 @@ function about(job, changes) {
     h("div", { class: "card-head" }, h("h2", {}, "About")),
     facts([
       ["Queue", queueLink(job.queue)],
+      job.on_failure && ["Clean-up", ...(job.cleanup_id ? links([job.cleanup_id]).flat(Infinity) : [`${job.on_failure}, if it fails`])],
+      job.cleanup_of && ["Cleans up after", ...links([job.cleanup_of]).flat(Infinity)],
       job.parent_id && ["Child of", ...links([job.parent_id]).flat(Infinity)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
       ["Type", jobsLink({ type: job.type }, job.type), job.type === UNTYPED && h("span", { class: "hint" }, " that of jobs without one")],

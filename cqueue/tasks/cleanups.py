@@ -1,0 +1,51 @@
+"""`FailedJob`: what a clean-up, which another task names in `on_failure`, learns about the job that has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from cqueue.client.job_fields import Job, Status
+from cqueue.tasks.calls import TaskOfCall
+from cqueue.worker.context import Context, is_async
+from cqueue.worker.outcomes import Dead
+
+
+@dataclass(frozen=True, slots=True)
+class FailedJob:
+    """The job whose work a clean-up undoes.
+
+    status: `DEAD`, `CANCELLED` or `EXPIRED`. A job in a dead-letter queue counts as `DEAD`.
+    arguments: its arguments by name, in the types of its task. They are plain JSON if they do not fit these types.
+    error: the text of its last error, or why it was cancelled; None if there is no text.
+    steps: the results of its stored steps by name, as plain JSON. A step can have had its effect without being stored.
+    """
+
+    id: int
+    type: str = ""
+    status: Status = "DEAD"
+    arguments: dict[str, Any] = field(default_factory=dict)
+    error: str | None = None
+    steps: dict[str, Any] = field(default_factory=dict)
+
+
+def clean_up(function: Callable[..., Any], context: Context, tasks: Mapping[str, TaskOfCall]) -> Any:
+    """Call a clean-up with the job that has failed, which is its only parent. `tasks` are the app's tasks by name."""
+
+    async def clean_up_async() -> Any:
+        return await function(_failed_job((await context.parents_async())[0], tasks))
+
+    return clean_up_async() if is_async(function) else function(_failed_job(context.parents()[0], tasks))
+
+
+def _failed_job(job: Job, tasks: Mapping[str, TaskOfCall]) -> FailedJob:
+    """Describe a job for its clean-up. This never fails because of the job's payload, which may have killed the job."""
+    arguments = job.payload if isinstance(job.payload, dict) else {}
+    if job.type in tasks:
+        with suppress(Dead):
+            arguments = tasks[job.type].signature().arguments_of(job.payload)
+    error = job.errors[-1].error if job.errors else None
+    steps = {step.name: step.value for step in job.steps if not step.timed_out}
+    return FailedJob(job.id, job.type, "DEAD" if job.dead_letter_source else job.status, arguments, error, steps)

@@ -1,0 +1,211 @@
+"""A job with `on_failure` gets one clean-up when it fails, and cannot run again unnoticed once that has begun."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pytest
+
+from cqueue.core import operations as ops
+from cqueue.core.feature_level import V0_6, V0_7, level_of
+from cqueue.core.jobs import Attribute, DependsOn, Options, Unique
+from cqueue.simulation import invariants
+from tests.core.driver import LEASE_MS, Driver
+from tests.simulation.compared import Compared
+
+UNDONE: Final = Options(on_failure="undo")
+
+
+@pytest.fixture
+def shop() -> Iterator[Compared]:
+    """A cluster whose answers are compared with those of the model."""
+    queue = Compared()
+    yield queue
+    queue.compare()
+    queue.restart()
+    assert invariants.check(queue.machine) == []
+
+
+def take(queue: Compared, kind: str) -> tuple[int, int]:
+    """The id and the lease token of the next job of this type."""
+    [job] = queue.dequeue(types=(kind,))
+    return job.id, job.lease_token
+
+
+def dead_order(queue: Compared) -> None:
+    """Let job 1 die. Its clean-up is job 2."""
+    queue.enqueue("order", on_failure="undo")
+    queue.fail(*take(queue, "order"), retryable=False)
+
+
+def start_child(queue: Compared, parent: tuple[int, int], kind: str, options: Options | None = None) -> None:
+    """Give a leased job one child."""
+    queue.settle(ops.Spawn([ops.Spawning(*parent, [ops.NewJob(kind, b"null", options=options)], "parts")]))
+
+
+ENDS: Final[dict[str, Callable[[Compared], Any]]] = {
+    "fails": lambda queue: queue.fail(*take(queue, "order")),
+    "loses its worker": lambda queue: (take(queue, "order"), queue.pass_time(LEASE_MS)),
+    "is cancelled": lambda queue: queue.cancel(1),
+    "expires": lambda queue: queue.pass_time(9_000),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_job_that_ends_without_success_gets_one_cleanup(shop: Compared, end: str) -> None:
+    """The clean-up has the job's attributes, depends on the job, and does not expire with its queue's setting."""
+    attributes = {"tenant": Attribute("String", "ada")}
+    shop.set_queue(expires_in_ms=9_000, retention_jobs=0)
+    shop.enqueue("order", on_failure="undo", max_attempts=1, attributes=attributes)
+    ENDS[end](shop)
+    shop.pass_time(60_000)
+
+    cleanup = shop.job(2)
+    assert (cleanup.type, cleanup.status, cleanup.payload) == ("undo", "QUEUED", b'{"job_id":1}')
+    assert (shop.details(2).attributes, shop.job(1).cleanup.job_id, shop.status(3)) == (attributes, 2, "not_found")
+    shop.conclude(*take(shop, "undo"))
+    assert shop.status(1) == "gone"
+
+
+def test_a_success_and_a_purge_start_no_cleanup(shop: Compared) -> None:
+    """Neither does a job that a debounced enqueue replaces; it gets the `on_failure` of the new request."""
+    shop.enqueue("order", "order", on_failure="undo")
+    shop.conclude(*take(shop, "order"))
+    shop.purge(2)
+    for kind in ("undo", "refund"):
+        shop.enqueue("order", on_failure=kind, unique=Unique("k"), debounce_ms=0)
+    assert (shop.job(3).cleanup.type, shop.status(4)) == ("refund", "not_found")
+
+
+def test_the_cleanup_waits_for_the_lease_and_for_all_descendants(shop: Compared) -> None:
+    """A cancelled child ends at once, while the grandchild still runs."""
+    shop.enqueue("order", on_failure="undo")
+    order = take(shop, "order")
+    start_child(shop, order, "ship")
+    start_child(shop, ship := take(shop, "ship"), "label")
+    shop.release(*ship, 60_000, "parts")
+    label = take(shop, "label")
+
+    shop.cancel(1)
+    assert shop.status(4) == "not_found"
+    shop.release(*order)
+    shop.pass_time(1)
+    assert (shop.statuses(1, 2, 3, 4), shop.explain(4).reasons) == (
+        ["CANCELLED", "CANCELLED", "IN_PROGRESS", "BLOCKED"],
+        ["cleanup_waits"],
+    )
+    shop.conclude(*label)
+    assert shop.status(4) == "QUEUED"
+
+
+def test_the_cleanup_starts_when_the_link_to_a_running_grandchild_is_purged(shop: Compared) -> None:
+    """The purge cancels the grandchild, whose end could no longer reach the clean-up."""
+    shop.enqueue("order", on_failure="undo")
+    start_child(shop, order := take(shop, "order"), "ship")
+    start_child(shop, ship := take(shop, "ship"), "label")
+    take(shop, "label")
+    for job in (ship, order):
+        shop.fail(*job, retryable=False)
+    assert shop.status(4) == "BLOCKED"
+    shop.purge(2)
+    assert shop.status(4) == "QUEUED"
+
+
+def test_a_late_conclusion_is_refused_once_there_is_a_cleanup(shop: Compared) -> None:
+    """Although the queue accepts late conclusions."""
+    shop.set_queue(accept_late_conclude=True)
+    shop.enqueue("order", on_failure="undo", max_attempts=1)
+    order = take(shop, "order")
+    shop.pass_time(LEASE_MS)
+    assert shop.conclude(*order) == "lease_lost"
+
+
+def test_a_redrive_cancels_a_cleanup_that_has_not_begun(shop: Compared) -> None:
+    """That clean-up can never run, and a second failure adds a new one."""
+    dead_order(shop)
+    assert (shop.redrive(1), shop.status(2), shop.redrive(2)) == ("QUEUED", "CANCELLED", "not_dead")
+    shop.cancel(1)
+    assert (shop.status(3), shop.redrive(2)) == ("QUEUED", "not_dead")
+
+
+def test_a_redrive_needs_force_once_the_cleanup_has_begun(shop: Compared) -> None:
+    """Even that is refused while the clean-up runs. A clean-up that has failed can be redriven itself."""
+    dead_order(shop)
+    undo, forced = take(shop, "undo"), ops.Redrive([1], force=True)
+    assert shop.settle(forced) == "cleanup_begun"
+    shop.fail(*undo, retryable=False)
+    assert (shop.redrive(1), shop.redrive(2)) == ("cleanup_begun", "QUEUED")
+    assert (shop.settle(forced), shop.status(2)) == ("QUEUED", "CANCELLED")
+
+
+def test_a_dead_letter_is_cleaned_up_in_the_queue_in_which_it_failed(shop: Compared) -> None:
+    """It gets no second clean-up in the dead-letter queue, and leaving that queue counts as a redrive."""
+    shop.set_queue(dead_letter_queue="failed")
+    shop.enqueue("order", on_failure="undo", unique=Unique("k"))
+    shop.fail(*take(shop, "order"), retryable=False)
+    shop.conclude(*take(shop, "undo"))
+    shop.enqueue("order", queue="failed", unique=Unique("k"), debounce_ms=0)
+    assert (shop.cancel(1), shop.redrive(1), shop.status(3)) == ("CANCELLED", "QUEUED", "not_found")
+
+    assert (shop.update(1, queue="other"), shop.redrive(1)) == ("cleanup_begun", "cleanup_begun")
+    assert (shop.settle(ops.Redrive([1], force=True)), shop.job(1).queue) == ("QUEUED", "default")
+
+
+def test_a_parent_that_is_redriven_skips_children_whose_cleanup_has_begun(shop: Compared) -> None:
+    """The outcome counts them. A dependent with such a clean-up stays cancelled, too."""
+    shop.enqueue("order")
+    start_child(shop, order := take(shop, "order"), "ship", UNDONE)
+    shop.enqueue("mail", on_failure="undo", depends_on=DependsOn((1,)))
+    shop.fail(*take(shop, "ship"), retryable=False)
+    shop.fail(*order, retryable=False)
+    for _ in range(2):
+        shop.conclude(*take(shop, "undo"))
+
+    [settled] = shop.perform(ops.Redrive([1]))
+    assert (settled.outcomes[0].skipped, shop.statuses(1, 2, 3)) == (1, ["QUEUED", "DEAD", "CANCELLED"])
+
+
+def test_a_child_does_not_run_again_beside_the_cleanup_of_its_parent(shop: Compared) -> None:
+    """A redrive of the parent runs both again."""
+    shop.enqueue("order", on_failure="undo")
+    start_child(shop, order := take(shop, "order"), "ship")
+    shop.fail(*take(shop, "ship"), retryable=False)
+    shop.fail(*order, retryable=False)
+    assert shop.redrive(2) == "cleanup_begun"
+    assert shop.settle(ops.Redrive([2], force=True)) == "QUEUED"
+    shop.fail(*take(shop, "ship"), retryable=False)
+    assert (shop.redrive(1), shop.statuses(2, 3)) == ("QUEUED", ["QUEUED", "CANCELLED"])
+
+
+def test_a_failed_job_is_purged_only_with_force_until_its_cleanup_has_ended(shop: Compared) -> None:
+    """The clean-up is then cancelled, because it could not read the job."""
+    dead_order(shop)
+    assert shop.purge(1) == "cleanup_pending"
+    shop.settle(ops.Purge([1], force=True))
+    assert shop.statuses(1, 2) == ["gone", "CANCELLED"]
+
+
+def test_a_full_cluster_and_a_full_quota_have_room_for_the_cleanups(shop: Compared) -> None:
+    """It was counted at the enqueue."""
+    shop.enqueue("order", "order", on_failure="undo", attributes={"tenant": Attribute("String", "ada")})
+    shop.perform(ops.SetQuota("*", 1 << 20))
+    state = shop.machine.state
+    taken = state.taken_bytes, state.accounts.quotas["*"].bytes
+    shop.perform(ops.SetBounds(2, taken[0]), ops.SetQuota("*", taken[1]), ops.Cancel([1, 2]))
+
+    assert shop.statuses(3, 4) == ["QUEUED", "QUEUED"]
+    assert (state.taken_bytes <= taken[0], state.accounts.quotas["*"].bytes <= taken[1]) == (True, True)
+
+
+def test_a_search_can_leave_out_cleanups(shop: Compared) -> None:
+    """A cancel by filter uses that, or it would cancel the clean-ups that it has just caused."""
+    dead_order(shop)
+    assert [job.id for job in Driver.page(shop, without_cleanups=True).jobs] == [1]
+
+
+def test_cleanups_need_feature_level_7() -> None:
+    """A new leader may still write entries of the level before."""
+    new = ops.NewJob("order", b"null", options=UNDONE)
+    assert {level_of(ops.Enqueue([new])), level_of(ops.Spawn([ops.Spawning(1, 1, [new])]))} == {V0_7}
+    assert Driver(V0_6).perform(ops.Enqueue([new]))[0].code == "not_upgraded"

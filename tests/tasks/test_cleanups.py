@@ -1,0 +1,71 @@
+"""A task that another names in `on_failure` gets the job that has failed."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+
+import pytest
+from click.testing import CliRunner
+
+from cqueue import App, FailedJob, Refused, context
+from cqueue.cli import main
+from cqueue.testing import LocalQueue
+
+
+def test_a_cleanup_gets_the_arguments_error_and_steps_of_the_failed_job(app: App, q: LocalQueue) -> None:
+    """Arguments that do not fit the task, and so have killed the job, stay plain JSON."""
+    seen: list[FailedJob] = []
+
+    @app.task
+    def undo(failed: FailedJob) -> None:
+        seen.append(failed)
+
+    @app.task
+    async def undo_async(failed: FailedJob) -> None:
+        seen.append(failed)
+
+    @app.task(on_failure=undo, final=LookupError)
+    def order(price: Decimal) -> None:
+        context().step("charge", str, price)
+        raise LookupError("out of stock")
+
+    dead, cancelled = order.enqueue(Decimal(7)), order.using(on_failure=undo_async).enqueue(Decimal(8))
+    cancelled.cancel()
+    unfit = q.enqueue({"price": "much"}, type="order", on_failure="undo")
+    app.worker().run(until_empty=True)
+
+    first, second, third = sorted(seen, key=lambda failed: failed.id)
+    assert (first.id, first.status, first.arguments, first.steps) == (dead.id, "DEAD", {"price": 7}, {"charge": "7"})
+    assert (first.error or "").rstrip().endswith("LookupError: out of stock")
+    assert second == FailedJob(cancelled.id, "order", "CANCELLED", {"price": Decimal(8)})
+    assert (third.id, third.arguments) == (unfit.id, {"price": "much"})
+
+
+def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App) -> None:
+    """The mistake would otherwise show only when a job has failed."""
+
+    @app.task(max_attempts=9)
+    def patient(failed: FailedJob) -> None: ...
+
+    @app.task
+    def blind() -> None: ...
+
+    for cleanup, why in ((patient, "cannot have the option max_attempts"), (blind, "one argument"), (print, "a task")):
+        with pytest.raises(TypeError, match=why):
+            app.task(on_failure=cleanup)
+
+
+def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQueue) -> None:
+    """A second cancel does not reach the clean-up of the first, and a filter cannot be forced."""
+    order = q.enqueue(type="order", on_failure="undo")
+    assert [q.cancel_where(queue="default").matched for _ in range(2)] == [1, 0]
+    cleanup = q.dequeue()
+    assert cleanup is not None
+    assert (cleanup.cleanup_of, q.get(order).cleanup_id) == (order.id, cleanup.id)
+    q.conclude(cleanup)
+
+    assert q.redrive_where(status="CANCELLED").refused == {"cleanup_begun": 1}
+    assert "select the jobs by ID" in CliRunner().invoke(main, ["redrive", "--queue", "default", "--force"]).output
+    with pytest.raises(Refused, match="needs `force`"):
+        q.redrive(order)
+    assert q.redrive(order, force=True).status == "QUEUED"
