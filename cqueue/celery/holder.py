@@ -15,6 +15,7 @@ import logging
 import os
 import signal
 import socket
+from collections import deque
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -30,7 +31,7 @@ from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Entry, Plan, Reason
 from cqueue.worker.courier import Courier
-from cqueue.worker.intake import Intake
+from cqueue.worker.intake import Intake, Prefetch
 from cqueue.worker.keeper_process import answer_s_of
 from cqueue.worker.lease_keeper import HeldJobs, KeeperNotice
 from cqueue.worker.leases import Leases
@@ -48,8 +49,12 @@ LOST_MAX: Final = 5
 """A task is not run again after this many of its workers have died."""
 MARK_AFTER_S: Final = 0.02
 """When a running task without `acks_late` gets its step. A shorter task needs none, which saves a request."""
-GATHER_S: Final = 0.01
+GATHER_S: Final = 0.02
 """How long outcomes wait for further ones, so that they share a request, while Celery has enough other tasks."""
+AHEAD_SHARE: Final = 0.25
+"""The holder takes this share of what a `Worker` would prefetch, beyond Celery's limit: the tasks of about 60 ms."""
+STRANDED_S: Final = 0.25
+"""Jobs that were taken ahead return to the queue after this time, because a slow task has come before them."""
 WATCH_S: Final = 0.1
 LINE_BYTES_MAX: Final = 2**24
 
@@ -83,6 +88,9 @@ class Holder:
         self._numbers = count()
         self._delivered: dict[int, Attempt] = {}
         """The jobs that Celery has, by the number of their lease."""
+        self._ahead: deque[Attempt] = deque()
+        """The jobs that wait here until Celery has room, so that short tasks need few requests."""
+        self._rate, self._jobs_max = Prefetch(self._loop.time()), 0
         self._once: set[Attempt] = set()
         """The running tasks that must not be repeated."""
         self._ended: list[tuple[Attempt, AttemptOutcome]] = []
@@ -103,15 +111,15 @@ class Holder:
             for task in others:
                 task.cancel()
 
-    def send(self, frame: Frame) -> None:
-        """Send a frame to the worker, unless the worker is gone."""
-        if not self._writer.is_closing():
-            self._writer.write(frames.line_of(frame))
+    def send(self, *some: Frame) -> None:
+        """Send frames to the worker, unless the worker is gone."""
+        if some and not self._writer.is_closing():
+            self._writer.write(b"".join(map(frames.line_of, some)))
 
     @property
     def busy(self) -> int:
-        """How many jobs Celery has."""
-        return len(self._delivered)
+        """How many jobs have no outcome yet."""
+        return len(self._delivered) + len(self._ahead)
 
     def interrupt(self, attempt: Attempt, _reason: Reason) -> None:
         """Keep the task of a cancelled job from beginning. Celery cannot ask a running task to stop."""
@@ -124,6 +132,8 @@ class Holder:
     async def _watch(self, worker_pid: int) -> None:
         while True:
             self._leases.check(self._loop.time())
+            if self._ahead and self._ahead[0].taken_s < self._loop.time() - STRANDED_S:
+                self._give_back_ahead()
             if os.getppid() != worker_pid:  # The worker's forks may keep its end of the socket open.
                 with suppress(OSError):
                     self._writer.get_extra_info("socket").shutdown(socket.SHUT_RD)
@@ -140,8 +150,10 @@ class Holder:
             self._end(frame.number, AttemptOutcome(frame.verb, frame.fields), is_requeued=frame.is_requeued)
         elif isinstance(frame, Want):
             is_same, self._want = frame.queues == self._want.queues, frame
+            self._deliver()
             self._note_room()
             if not is_same:
+                self._give_back_ahead()
                 if self._taking is not None:
                     self._taking.cancel()
                 if frame.queues:
@@ -155,22 +167,30 @@ class Holder:
             self.send(Logged(logging.ERROR, error.detail, is_fatal=True))
 
     def _note_room(self) -> None:
-        self._intake.jobs_allowed = self._want.jobs_max - self.busy - len(self._ended) if self._want.queues else 0
+        self._jobs_max = self._want.jobs_max + int(self._rate.ahead(self._loop.time()) * AHEAD_SHARE)
+        self._intake.jobs_allowed = self._jobs_max - self.busy - len(self._ended) if self._want.queues else 0
         self._held.changed.set()
 
     def _put(self, jobs: Sequence[Job]) -> None:
-        lines = []
-        for job in jobs:
-            attempt = self._held.add(job, self._reporter, self._loop.time())
-            if job.queue not in self._want.queues:
-                self._reporter.end(attempt, UNBEGUN)
-                continue
-            self._delivered[number := next(self._numbers)] = attempt
+        now_s = self._loop.time()
+        self._ahead.extend([self._held.add(job, self._reporter, now_s) for job in jobs])
+        self._deliver()
+        self._note_room()
+
+    def _deliver(self) -> None:
+        leased = []
+        while self._ahead and len(self._delivered) < self._want.jobs_max:
+            attempt = self._ahead.popleft()
+            job, number = attempt.job, next(self._numbers)
+            self._delivered[number] = attempt
             steps = {step.name: step.value for step in job.steps if step.name in {REVOKED, REQUEUED}}
             lease = number, attempt.slot, job.lease_token or 0
-            lines.append(Leased(*lease, job.queue, job.attempt, steps, _why_lost(job), Raw(job.payload_json)))
-        if not self._writer.is_closing():
-            self._writer.write(b"".join(map(frames.line_of, lines)))
+            leased.append(Leased(*lease, job.queue, job.attempt, steps, _why_lost(job), Raw(job.payload_json)))
+        self.send(*leased)
+
+    def _give_back_ahead(self) -> None:
+        while self._ahead:
+            self._reporter.end(self._ahead.popleft(), UNBEGUN)
         self._note_room()
 
     def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
@@ -178,12 +198,14 @@ class Holder:
         attempt.ended_s = self._loop.time()
         is_once = attempt in self._once
         self._once.discard(attempt)
-        if is_requeued or (is_once and ending.fields.get("retry_in_seconds") is not None):
+        self._rate.ended(1)
+        self._deliver()
+        if is_requeued or (is_once and "retry_in_seconds" in ending.fields):
             self._courier.start(self._store(attempt, REQUEUED if is_requeued else _begun_step(attempt.job), ending))
             self._note_room()
             return
         self._ended.append((attempt, ending._replace(weight_bytes=len(ending.fields.get("error", "").encode()))))
-        if self.busy <= self._want.jobs_max // 2:
+        if not self._ahead or self.busy <= self._jobs_max // 2:
             self._report()
         elif len(self._ended) == 1:
             self._loop.call_later(GATHER_S, self._report)

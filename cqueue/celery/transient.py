@@ -43,6 +43,9 @@ EVENTS_MAX: Final = 10_000
 """How many events of an exchange wait to be sent. Beyond that, the oldest are dropped."""
 EVENTS_EVERY_S: Final = 0.1
 """The pause between two jobs of events, so that a busy worker sends many events in one job."""
+REVOKES_MAX: Final = 10
+REVOKES_S: Final = 10
+"""A task names the last `REVOKES_MAX` revokes of its process, until none was sent for this long."""
 _AT_ONCE_S: Final = 0.001
 _RETENTION_S_DEFAULT: Final = 604_800
 
@@ -71,13 +74,30 @@ class Transient:
         self._events: defaultdict[str, deque[str]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
         self._has_events, self._sending, self._subscribing = threading.Event(), threading.Lock(), threading.Lock()
         self._sender: threading.Thread | None = None
+        self._revokes: deque[int] = deque(maxlen=REVOKES_MAX)
+        self._revoked_s = 0.0
+        self._passed: deque[int] = deque(maxlen=JOBS_MAX)
+        self._passing = threading.Lock()
 
     # -- broadcasts ----------------------------------------------------------------------------------
 
-    def broadcast(self, exchange: str, *payloads: str) -> None:
-        """Send messages to all processes that have subscribed to an exchange."""
+    def broadcast(self, exchange: str, *payloads: str) -> int:
+        """Send messages to all processes that have subscribed to an exchange. Returns the id of their job."""
         payload = Raw(f"[{','.join(payloads)}]")
-        self._broker.call(jobs.enqueue(payload, queue=self._broadcasts, type=exchange, expires_in_seconds=_AT_ONCE_S))
+        request = jobs.enqueue(payload, queue=self._broadcasts, type=exchange, expires_in_seconds=_AT_ONCE_S)
+        return self._broker.call(request).id
+
+    def note_revoke(self, job_id: int) -> None:
+        """Remember a broadcast that the next tasks of this process must not overtake."""
+        self._revokes.append(job_id)
+        self._revoked_s = time.monotonic()
+
+    @property
+    def recent_revokes(self) -> list[int]:
+        """The broadcasts that a worker has to `pass_on` before a task that is sent now."""
+        if self._revokes and time.monotonic() > self._revoked_s + REVOKES_S:
+            self._revokes.clear()
+        return [*self._revokes]
 
     def broadcast_soon(self, exchange: str, payload: str) -> None:
         """Have a thread send an event, because a worker must not wait for that. During an outage, events are lost."""
@@ -129,23 +149,28 @@ class Transient:
             try:
                 for event in self._broker.events(**wanted):
                     if event.event == "enqueue" and self._subscribers[exchange] and (since is None or event.at > since):
-                        self._pass_on(exchange, event.id)
+                        self.pass_on(event.id)
                     wanted["after"], seen = event.place, event.at
             except CqueueError as error:
                 if error.code == "events_gone":  # The nodes have restarted. Read all that they have, but nothing twice.
                     wanted["after"], since = "0.0", seen or since or started
+                    self._passed.clear()
                 elif isinstance(error, Refused):
                     log.warning("broadcasts_refused", exchange=exchange, why=error.detail)
                     time.sleep(10 * PAUSE_S)
                 time.sleep(PAUSE_S)
 
-    def _pass_on(self, exchange: str, job_id: int) -> None:
-        # The job may be gone already, or not come from Celery.
-        with suppress(Refused, *messages.MALFORMED):
-            payload = self._broker.get(job_id).payload_json
-            for subscriber in list(self._subscribers[exchange]):
-                for message in loads(payload):
-                    subscriber(messages.message_of(message))
+    def pass_on(self, job_id: int) -> None:
+        """Read a job of broadcasts, and call the subscribers, unless that was done. Raises while no node answers."""
+        with self._passing:
+            if job_id in self._passed:
+                return
+            with suppress(Refused, *messages.MALFORMED):  # The job may be gone already, or not come from Celery.
+                job = self._broker.get(job_id)
+                for subscriber in [*self._subscribers.get(job.type, ())] if job.queue == self._broadcasts else ():
+                    for message in loads(job.payload_json):
+                        subscriber(messages.message_of(message))
+            self._passed.append(job_id)
 
     def _shorten_retention(self) -> None:
         """Have the node delete broadcasts and replies soon, unless an operator has chosen how long they are kept."""

@@ -45,6 +45,8 @@ from cqueue.worker.outcomes import CONCLUDED, RELEASED, summary_of
 # Celery also makes connections from the URL alone, such as to hide its password.
 TRANSPORT_ALIASES.update(dict.fromkeys(("cqueue", "cqueues"), "cqueue.celery:Transport"))
 
+AFTER: Final = "after_broadcasts"
+"""The field of a task's payload with the ids of the revokes that its caller has sent just before."""
 REPLY_WAIT_S: Final = 1.0
 """The longest wait for a reply in one request."""
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.reply\..+\.pidbox)?")
@@ -113,12 +115,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if kind == "topic":
             transient.broadcast_soon(exchange, messages.payload_of(message))
         elif kind == "fanout":
-            transient.broadcast(exchange, messages.payload_of(message))
+            job_id = transient.broadcast(exchange, messages.payload_of(message))
             if exchange.endswith(".pidbox"):
-                self._store_revoke(message)
+                self._keep_if_revoke(message, job_id)
         elif not is_task and _REPLY_QUEUE.fullmatch(queue := f"{routing_key}.{exchange}" if exchange else routing_key):
             transient.reply(queue, message, KEPT_S if exchange else RESULT_S)
         else:
+            if revokes := transient.recent_revokes:
+                message[AFTER] = revokes
             for queue in self._queues_of(exchange, routing_key):
                 self._broker.send_task(queue, message)
 
@@ -133,8 +137,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             raise ValueError(f"no queue in task_queues has the exchange {exchange!r} and routing key {routing_key!r}")
         return queues
 
-    def _store_revoke(self, message: Message) -> None:
+    def _keep_if_revoke(self, message: Message, job_id: int) -> None:
         command = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
+        if command["method"].startswith("revoke"):
+            self._transport.transient.note_revoke(job_id)
         if command["method"] == "revoke" and not command.get("destination") and not command.get("pattern"):
             task_ids = command["arguments"]["task_id"]
             self._broker.revoke(task_ids if isinstance(task_ids, list | tuple | set) else [task_ids])
@@ -210,11 +216,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             delivery.give_back()
             return
         try:
-            message = self.Message(messages.message_of(bytes(job.payload)), channel=self)
+            fields = messages.message_of(bytes(job.payload))
+            revokes = [int(job_id) for job_id in fields.get(AFTER, ())]
+            message = self.Message(fields, channel=self)
             message.delivery_info["redelivered"] = job.attempt > 1 or REQUEUED in job.steps
         except messages.MALFORMED:
             delivery.end(outcomes.dead("this job is no Celery task, but a Celery worker takes the jobs of its queue"))
             return
+        with suppress(CqueueError):
+            for job_id in revokes:
+                self._transport.transient.pass_on(job_id)
+        self._transport.deliver_commands()
         message.delivery_tag, delivery.task_id = delivery, message.headers.get("id")
         if job.steps.get(REVOKED) == prefix:
             worker_state.revoked.add(delivery.task_id)
@@ -347,6 +359,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         """Have a message delivered, from any thread. Commands are urgent, so that a revoke overtakes waiting tasks."""
         (self._urgent if is_urgent else self._waiting).append(deliver)
         self._ring()
+
+    def deliver_commands(self) -> None:
+        """Deliver all urgent messages now."""
+        while self._urgent:
+            self._urgent.popleft()()
 
     def _ring(self) -> None:
         if (bell := self._bell) is not None:
