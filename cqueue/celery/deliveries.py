@@ -1,7 +1,7 @@
 """A Celery worker's side of its lease holder: starts that process, receives jobs from it, and sends their outcomes.
 
-Only this side decides whether a task begins or is given back, so a task that was given back never begins. Any thread
-may call the methods, except for `receive`.
+A task either begins or is given back, which is decided under one lock, so a task that was given back never begins. Any
+thread may call the methods, except for `receive`.
 """
 
 from __future__ import annotations
@@ -55,12 +55,10 @@ class Delivery:
     def begin(self, *, may_repeat: bool) -> bool:
         """Record that the task begins. Returns False, and gives the job back, if the lease is not certain any more."""
         deliveries = self._deliveries
-        if self._has_begun:
-            return True
-        if self.job.number not in deliveries.held or not deliveries.is_certain(self.job):
-            self.end(UNBEGUN)
-            return False
-        self._has_begun = deliveries.send_if_held(Begun(self.job.number, may_repeat))
+        with deliveries.lock:
+            if not self._has_begun and deliveries.is_certain(self.job):
+                self._has_begun = deliveries.send_if_held(Begun(self.job.number, may_repeat))
+            self.give_back()
         return self._has_begun
 
     def end(self, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
@@ -69,8 +67,9 @@ class Delivery:
 
     def give_back(self) -> None:
         """Return the job to its queue, unless its task has begun."""
-        if not self._has_begun:
-            self.end(UNBEGUN)
+        with self._deliveries.lock:
+            if not self._has_begun:
+                self.end(UNBEGUN)
 
 
 class Deliveries:
@@ -83,7 +82,7 @@ class Deliveries:
         system.require_unix("A Celery worker with cqueue as its broker")
         self._lease_s, self._pid = start.lease_seconds, os.getpid()
         self.held: dict[int, Delivery] = {}
-        self._lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
+        self.lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(None)
         memory = lease_keeper.create(HELD_MAX + 2 * JOBS_MAX)
@@ -105,12 +104,12 @@ class Deliveries:
 
     def send(self, frame: Frame) -> None:
         """Send a frame. If the holder has died, `receive` notices that."""
-        with self._lock, suppress(OSError):
+        with self.lock, suppress(OSError):
             self.socket.sendall(frames.line_of(frame))
 
     def send_if_held(self, frame: Begun | Ended) -> bool:
         """Send a frame about a job unless the job has an outcome, and return whether it was sent."""
-        with self._lock:
+        with self.lock:
             if frame.number not in self.held:
                 return False
             if isinstance(frame, Ended):

@@ -122,7 +122,7 @@ class Holder:
         return len(self._delivered) + len(self._ahead)
 
     def interrupt(self, attempt: Attempt, _reason: Reason) -> None:
-        """Keep the task of a cancelled job from beginning. Celery cannot ask a running task to stop."""
+        """Keep a task from beginning. Celery cannot ask a running task to stop."""
         if attempt.is_held:
             self._held.slots.answer(attempt.slot, attempt.job.lease_token or 0, KeeperNotice.CANCEL_REQUESTED)
 
@@ -154,6 +154,7 @@ class Holder:
             self._note_room()
             if not is_same:
                 self._give_back_ahead()
+                self._give_back_unread()
                 if self._taking is not None:
                     self._taking.cancel()
                 if frame.queues:
@@ -179,7 +180,7 @@ class Holder:
 
     def _deliver(self) -> None:
         leased = []
-        while self._ahead and len(self._delivered) < self._want.jobs_max:
+        while self._ahead and self._want.queues and len(self._delivered) < self._want.jobs_max:
             attempt = self._ahead.popleft()
             job, number = attempt.job, next(self._numbers)
             self._delivered[number] = attempt
@@ -192,6 +193,13 @@ class Holder:
         while self._ahead:
             self._reporter.end(self._ahead.popleft(), UNBEGUN)
         self._note_room()
+
+    def _give_back_unread(self) -> None:
+        """Give back the jobs of queues that the worker has left. It has given back those that it had read by then."""
+        for attempt in self._delivered.values():
+            if not attempt.begun_s and attempt.job.queue not in self._want.queues:
+                self.interrupt(attempt, "stopping")
+                self._reporter.end(attempt, UNBEGUN)
 
     def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
         attempt = self._delivered.pop(number)

@@ -76,7 +76,8 @@ class Transient:
         self._sender: threading.Thread | None = None
         self._revokes: deque[int] = deque(maxlen=REVOKES_MAX)
         self._revoked_s = 0.0
-        self._passed: deque[int] = deque(maxlen=JOBS_MAX)
+        self._passed: deque[tuple[int, datetime | None]] = deque(maxlen=10 * REVOKES_MAX)
+        """The jobs that were read, with their times: after a restart, a node without a disk uses the same ids again."""
         self._passing = threading.Lock()
 
     # -- broadcasts ----------------------------------------------------------------------------------
@@ -149,28 +150,28 @@ class Transient:
             try:
                 for event in self._broker.events(**wanted):
                     if event.event == "enqueue" and self._subscribers[exchange] and (since is None or event.at > since):
-                        self.pass_on(event.id)
+                        self.pass_on(event.id, event.at)
                     wanted["after"], seen = event.place, event.at
             except CqueueError as error:
                 if error.code == "events_gone":  # The nodes have restarted. Read all that they have, but nothing twice.
                     wanted["after"], since = "0.0", seen or since or started
-                    self._passed.clear()
                 elif isinstance(error, Refused):
                     log.warning("broadcasts_refused", exchange=exchange, why=error.detail)
                     time.sleep(10 * PAUSE_S)
                 time.sleep(PAUSE_S)
 
-    def pass_on(self, job_id: int) -> None:
+    def pass_on(self, job_id: int, at: datetime | None = None) -> None:
         """Read a job of broadcasts, and call the subscribers, unless that was done. Raises while no node answers."""
         with self._passing:
-            if job_id in self._passed:
+            if any(job_id == each and at in {None, each_at} for each, each_at in reversed(self._passed)):
                 return
             with suppress(Refused, *messages.MALFORMED):  # The job may be gone already, or not come from Celery.
                 job = self._broker.get(job_id)
+                at = job.created_at
                 for subscriber in [*self._subscribers.get(job.type, ())] if job.queue == self._broadcasts else ():
                     for message in loads(job.payload_json):
                         subscriber(messages.message_of(message))
-            self._passed.append(job_id)
+            self._passed.append((job_id, at))
 
     def _shorten_retention(self) -> None:
         """Have the node delete broadcasts and replies soon, unless an operator has chosen how long they are kept."""

@@ -188,10 +188,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if subscription := self._broadcasts.pop(consumer_tag, None):
             subscription.cancel()
         if (subscription := self._tasks.pop(consumer_tag, None)) and self.deliveries:
-            self._say_what_is_wanted()
             for delivery in list(self.deliveries.held.values()):
                 if delivery.job.queue == self._broker.prefix + subscription.queue:
                     delivery.give_back()
+            self._say_what_is_wanted()
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any) -> None:  # noqa: ARG002 - kombu's signature
         """Set how many tasks this channel may have, counting the running ones; with 0, as many as possible."""

@@ -142,6 +142,25 @@ def test_a_task_that_was_given_back_never_begins(pool: str, node: Node, client: 
     assert not {"1", "2"} & {*shop.ran}
 
 
+def test_a_stopping_worker_finishes_its_task_and_gives_back_the_others(
+    node: Node, client: Client, open_shop: OpenShop
+) -> None:
+    """At once, and without an attempt. A task does not overtake the revoke that came just before it."""
+    shop = open_shop(url_of(node))
+    worker = shop.worker("prefork")
+    stamped = "add.s(9, 9).set(stamped_headers=['order'], order='7').delay().id"
+    _, revoked = shop(f"app.control.revoke_by_stamped_headers({{'order': '7'}}), {stamped}")
+    assert job_of(client, revoked).result == {"state": "REVOKED"}
+
+    running, waiting = shop("waits.delay('first').id, add.delay(1, 1).id")
+    eventually(lambda: shop.ran and job_of(client, waiting, ["IN_PROGRESS"]))
+    worker.send_signal(signal.SIGTERM)
+    assert job_of(client, waiting, ["QUEUED"]).attempt == 0
+    shop.let_go()
+    assert worker.wait() == 0
+    assert (job_of(client, running).result, shop.ran) == ({"state": "SUCCESS"}, ["first"])
+
+
 def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop: OpenShop) -> None:
     """It blocks all greenlets, and adds a task while the node is down. Other callers get an error then."""
     shop = open_shop(url_of(node), "{'broker_transport_options': {'timeout_s': 2}}")

@@ -73,6 +73,17 @@ def crashes():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+@app.task(name="works", bind=True, ignore_result=True)
+def works(self, number):
+    """Note the beginning, with the worker's name, and the end. One task in 500 takes 25 seconds."""
+    note(f"{number},{self.request.hostname}")
+    time.sleep(0.005 if number % 1000 > 1 else 25)
+    note(f"{number},done")
+
+
+works_late = app.task(name="works_late", bind=True, ignore_result=True, acks_late=True)(works.run.__func__)
+
+
 def outcome(task_id):
     """Wait for the end of a task, and return its state and its result as text."""
     result = app.AsyncResult(task_id)
