@@ -110,14 +110,15 @@ class LocalQueue(Client):
         own = list(worker.settings["queues"])
         others = self._other_queues(target, own)
         while True:
-            worker.configure(queues=dict.fromkeys([*others, *own][:QUEUES_MAX], 1))
+            served = dict.fromkeys([*others, *own][:QUEUES_MAX], 1)
+            worker.configure(queues=served)
             worker.run(until_empty=True)
-            if not (others := self._other_queues(target, ())):
+            if not (others := self._other_queues(target, served)):
                 return
 
-    def _other_queues(self, app: App, own: Container[str]) -> list[str]:
-        """The queues beside `own` in which calls of the app's tasks are ready. Dead letters are not run again."""
-        names = [queue.name for queue in self.iter_queues() if queue.jobs["QUEUED"] and queue.name not in own]
+    def _other_queues(self, app: App, served: Container[str]) -> list[str]:
+        """The queues beside `served` in which calls of the app's tasks are ready. Dead letters are not run again."""
+        names = [queue.name for queue in self.iter_queues() if queue.jobs["QUEUED"] and queue.name not in served]
         return [
             name
             for name in names

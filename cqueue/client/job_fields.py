@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Protocol, TypedDict
 
 import msgspec
 from msgspec import Meta, Struct
@@ -76,6 +76,14 @@ class Position(TypedDict):
     """The index of the earlier job in the request, counted from 0."""
 
 
+class HasId(Protocol):
+    """Refers to a job, as the handle of a task's call does. Only tasks accept it in place of an id."""
+
+    @property
+    def id(self) -> int:
+        """The id of the job."""
+
+
 class RunOptions(TypedDict, total=False):
     """Options of a job, apart from its type, queue, priority and delay."""
 
@@ -127,7 +135,7 @@ class JobOptions(_CommonOptions, total=False):
     """Delay before the job can run."""
     run_at: datetime | str
     """Earliest time to run the job (RFC 3339, with an offset)."""
-    depends_on: Sequence[int | Position]
+    depends_on: Sequence[int | Position | HasId]
     """Jobs that have to be concluded first."""
     on_parent_failure: Literal["cancel", "run", "block"]
     """What to do if one of `depends_on` fails: cancel this job, run it, or keep it blocked; default: cancel."""

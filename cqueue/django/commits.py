@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from importlib import import_module
 from typing import Any, Final
@@ -14,17 +15,31 @@ from cqueue.client.sync_client import Client
 from cqueue.tasks.unsent import Unsent, send
 from cqueue.worker.databases import open_transactions
 
-_waiting: Final[WeakKeyDictionary[Any, WeakKeyDictionary[Callable[[], None], Unsent]]] = WeakKeyDictionary()
+_ROLLBACK: Final = re.compile(r"ROLLBACK TO SAVEPOINT \W?s\d+_x(\d+)")
+"""Django's statement for `savepoint_rollback`. It numbers the savepoints of a connection in turn."""
+_Calls = WeakKeyDictionary[Callable[[], None], tuple[Unsent, int]]
+_waiting: Final[WeakKeyDictionary[Any, _Calls]] = WeakKeyDictionary()
 """For each connection, its waiting calls in order, each under the function that Django calls for it after the commit.
 
-Django holds the only strong reference to such a function, and drops it at a rollback, also to a savepoint. So the calls
-that are left at the commit are those to send.
+Django holds the only strong reference to such a function, and drops it when an `atomic` is rolled back. So the calls
+that are left at the commit are those to send. Each call has the number of the last savepoint before it.
 """
 
 
-def is_in_transaction(alias: str) -> bool:
-    """Whether calls have to wait for a commit. The transaction around a test does not count, as it never commits."""
-    return any(not block._from_testcase for block in connections[alias].atomic_blocks)
+def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
+    """Store the calls of an app as `rows` of the outbox, or keep them until the commit. Returns False for neither.
+
+    The transaction around a test does not count, as it never commits.
+    """
+    connection = connections[alias]
+    is_manual = connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
+    if rows is not None:
+        _outbox().store(rows, alias, None)
+    elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
+        send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
+    else:
+        return False
+    return True
 
 
 def send_after_commit(unsent: Unsent, alias: str) -> None:
@@ -39,18 +54,26 @@ def send_after_commit(unsent: Unsent, alias: str) -> None:
         _send_waiting(connection)
 
     transaction.on_commit(send_all, using=alias)
-    _waiting.setdefault(connection, WeakKeyDictionary())[send_all] = unsent
+    _waiting.setdefault(connection, WeakKeyDictionary())[send_all] = unsent, connection.savepoint_state
+    if _drop_at_rollback not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _drop_at_rollback)  # programs add and remove theirs at the end
+
+
+def _drop_at_rollback(execute: Callable[..., Any], sql: Any, parameters: Any, many: object, context: Any) -> Any:
+    """Run a statement. After that of `savepoint_rollback`, drop the calls since the savepoint; Django would not."""
+    result = execute(sql, parameters, many, context)
+    if isinstance(sql, str) and (rollback := _ROLLBACK.match(sql)):
+        calls = _waiting.get(context["connection"]) or _Calls()
+        for function, (_, savepoint) in list(calls.items()):
+            if savepoint >= int(rollback[1]):
+                del calls[function]
+    return result
 
 
 def _send_waiting(connection: Any) -> bool:
-    calls = list(_waiting.pop(connection, {}).values())
+    calls = [unsent for unsent, _ in _waiting.pop(connection, _Calls()).values()]
     send(calls)
     return bool(calls)
-
-
-def store(jobs: Iterable[bytes], alias: str) -> None:
-    """Insert a row into the outbox for each job, in the open transaction if there is one."""
-    _outbox().store(jobs, alias, None)
 
 
 def _outbox() -> Any:

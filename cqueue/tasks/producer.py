@@ -2,10 +2,9 @@
 
 The first line that applies decides:
 
-`on_commit` names a database, and the app has an outbox    the call becomes a row, which a relay sends
-`on_commit` names a database that is in a transaction      the call is sent after the commit
-a block of `collect` is open                               the call is sent at the end of the block
-otherwise                                                  the call is sent at once
+    the database of `on_commit` has a commit ahead    the call is sent after it, or becomes a row of the outbox
+    a block of `collect` is open                      the call is sent at the end of the block
+    otherwise                                         the call is sent at once
 """
 
 from __future__ import annotations
@@ -41,6 +40,8 @@ class Producer(Clients):
         self._on_commit, self._has_outbox = on_commit, has_outbox
         self.django_outbox = django_alias(on_commit) if has_outbox else None
         """The alias of the Django database whose outbox the app's workers empty; None if there is none."""
+        if on_commit is not False and django_alias(on_commit) is None:
+            import_module("cqueue.tasks.sessions").watch_writes()
         self._hooks: list[EnqueueHook] = []
         self._block: ContextVar[Block | None] = ContextVar("cqueue_block", default=None)
 
@@ -97,7 +98,7 @@ class Producer(Clients):
         if database is False and block is None:
             return None
         unsent = Unsent(self, [call.job for call in calls], key)
-        is_held = database is not False and self._hold_for(database, unsent)
+        is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
         if is_held or (block is not None and block.add([unsent])):
             return [WaitingHandle(call.task, unsent, position) for position, call in enumerate(calls)]
         return None
@@ -113,24 +114,21 @@ class Producer(Clients):
         )
         return handles
 
-    def _hold_for(self, database: OnCommit, unsent: Unsent) -> bool:
-        """Give calls to the transaction or the outbox of a database. Returns False if there is neither."""
+    def _hold_for(self, database: OnCommit, unsent: Unsent, *, is_named: bool) -> bool:
+        """Give calls to the transaction or the outbox of a database. Returns False if they need not wait.
+
+        is_named: whether the calls name the database themselves, and so announce a commit of their session.
+        """
         # The modules for Django and SQLAlchemy import their libraries, so they are loaded only when they are needed.
         alias = django_alias(database)
-        if self._has_outbox:
-            rows = _rows_of(unsent)
-            if alias is None:
-                import_module("cqueue.tasks.sessions").store(rows, database)
-            else:
-                import_module("cqueue.django.commits").store(rows, alias)
-            unsent.why_no_id = "it went into the outbox, from which a relay sends it"
-        elif alias is None:
-            import_module("cqueue.tasks.sessions").send_after_commit(unsent, database)
-        elif (commits := import_module("cqueue.django.commits")).is_in_transaction(alias):
-            commits.send_after_commit(unsent, alias)
-        else:
+        library = import_module("cqueue.tasks.sessions" if alias is None else "cqueue.django.commits")
+        if alias is None and not is_named and not library.has_work_to_commit(database):
             return False
-        return True
+        rows = _rows_of(unsent) if self._has_outbox else None
+        is_held: bool = library.hold(unsent, rows, alias or database)
+        if is_held and rows is not None:
+            unsent.why_no_id = "it went into the outbox, from which a relay sends it"
+        return is_held
 
 
 def django_alias(on_commit: OnCommit) -> str | None:

@@ -1,14 +1,16 @@
-"""Ties calls to the transaction of a SQLAlchemy session, plain or `async`: as `session.add` does with a row."""
+"""Ties calls to the transaction of a SQLAlchemy session, plain or `async`."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from functools import cache
 from typing import Any, Final
+from weakref import WeakSet
 
 import msgspec
-from sqlalchemy import JSON, BigInteger, Column, Table, event
-from sqlalchemy.orm import Session, SessionTransaction, registry
+from sqlalchemy import JSON, BigInteger, Column, Connection, Engine, Table, event
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, registry
 from sqlalchemy.util import await_only
 
 from cqueue import logs
@@ -18,6 +20,8 @@ log = logs.of(__name__)
 
 _KEY: Final = "cqueue"
 """The key of a session's `_Calls` in `Session.info`."""
+_writing: Final[WeakSet[Any]] = WeakSet()
+"""The transactions of connections that have run more than queries, since `watch_writes`."""
 
 
 class _OutboxRow:
@@ -32,17 +36,50 @@ _tables.map_imperatively(
 )
 
 
-def store(jobs: Iterable[bytes], session: object) -> None:
-    """Add a row of the outbox for each job to a session."""
-    _plain(session).add_all(map(_OutboxRow, jobs))
+@cache
+def watch_writes() -> None:
+    """Note from now on which transactions write, for `has_work_to_commit`. SQLAlchemy does not record that."""
+
+    @event.listens_for(Engine, "before_cursor_execute", named=True)
+    def note(*, conn: Connection, statement: str, context: Any, **_: object) -> None:
+        is_query = getattr(getattr(context, "invoked_statement", None), "is_select", False)
+        is_query = is_query or statement.lstrip()[:6].upper() == "SELECT"
+        if not is_query and (transaction := conn.get_transaction()) is not None:
+            _writing.add(transaction)
 
 
-def send_after_commit(unsent: Unsent, session: object) -> None:
-    """Send calls after the session's next commit, unless their transaction or savepoint is rolled back."""
+def has_work_to_commit(session: object) -> bool:
+    """Whether a commit is to be expected: the program has begun a transaction, or has changed something in one.
+
+    A mere query, such as that for `order.id` after a commit, also begins a transaction, but programs do not commit it.
+    """
     plain = _plain(session)
+    if (transaction := plain.get_transaction()) is None:
+        return False
+    if transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or plain.in_nested_transaction():
+        return True
+    has_written = any(connection.get_transaction() in _writing for connection, *_ in transaction._connections.values())
+    return has_written or bool(plain.new or plain.deleted or plain.dirty)
+
+
+def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
+    """Tie calls to the session's next commit, as `rows` of the outbox or else to be sent after the commit.
+
+    Returns False if that commit has just happened, as in a listener for `after_commit`.
+    """
+    plain = _plain(session)
+    transaction = _innermost(plain) or plain.begin()
+    if transaction.parent is None and transaction._state.name == "COMMITTED":
+        return False
     if _KEY not in plain.info:
         plain.info[_KEY] = _Calls(plain)
-    plain.info[_KEY].waiting.append((unsent, _innermost(plain) or plain.begin()))
+    calls: _Calls = plain.info[_KEY]
+    calls.types.update(job["type"] for job in unsent.jobs)
+    if rows is None:
+        calls.waiting.append((unsent, transaction))
+    else:
+        plain.add_all(map(_OutboxRow, rows))
+    return True
 
 
 def _plain(session: Any) -> Session:
@@ -64,6 +101,8 @@ class _Calls:
 
     def __init__(self, session: Session) -> None:
         self.waiting: list[tuple[Unsent, SessionTransaction]] = []
+        self.types: set[str] = set()
+        """The tasks that were called in this transaction, also through the outbox."""
         self._has_committed: dict[SessionTransaction | None, bool] = {}
         event.listen(session, "after_commit", lambda ended: self._has_committed.update({_innermost(ended): True}))
         event.listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
@@ -74,9 +113,9 @@ class _Calls:
         if transaction.parent is not None:
             return
         kept = [unsent for unsent, made_in in self.waiting if self._is_kept(made_in)]
-        if self.waiting and transaction not in self._has_committed:
-            log.warning("calls_dropped", count=len(self.waiting), why="their session was closed without a commit")
-        self.waiting, self._has_committed = [], {}
+        if self.types and transaction not in self._has_committed:
+            log.warning("calls_dropped", types=sorted(self.types), why="their session was closed without a commit")
+        self.waiting, self.types, self._has_committed = [], set(), {}
         extension = sys.modules.get("sqlalchemy.ext.asyncio")
         if kept and extension is not None and extension.async_session(session) is not None:
             await_only(send_async(kept))

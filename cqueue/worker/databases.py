@@ -11,7 +11,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -22,6 +22,8 @@ from typing import Any, Final
 from cqueue.client.models import Job
 from cqueue.worker.context import Around, Context, Entry, Plan
 
+_ACTIVE: Final = 1
+"""The status of a connection whose query is in progress. Source: libpq, `PQtransactionStatus`."""
 _inherited: Final[list[object]] = []
 """The connections of the parent process. They are kept, because closing or freeing one would end it there, too."""
 
@@ -35,6 +37,18 @@ def django_connections() -> list[Any]:
 def open_transactions() -> list[Any]:
     """Those of this thread's Django connections that are inside `transaction.atomic`, as in a `TestCase`."""
     return [connection for connection in django_connections() if connection.in_atomic_block]
+
+
+def cancel_queries() -> None:
+    """End the queries that this thread's Django connections to PostgreSQL wait for, before an exception leaves them.
+
+    Otherwise such a query would run on, and its connection would refuse the queries of the handler's cleanup.
+    """
+    for connection in django_connections():
+        if getattr(getattr(connection.connection, "info", None), "transaction_status", None) == _ACTIVE:
+            with suppress(connection.Database.Error):
+                connection.connection.cancel()
+            connection.close()
 
 
 def is_django_set_up() -> bool:
@@ -93,29 +107,36 @@ class _Connections:
 
     def __init__(self, shared: Sequence[Any], context: Context | None = None, *, is_last_use: bool = False) -> None:
         self._shared, self._context, self._is_last_use = shared, context, is_last_use
+        self._savepoints: list[tuple[Any, str]] = []
 
     def __enter__(self) -> None:
         for connection in self._shared:
             import_module("django.db").connections[connection.alias] = connection
+            self._savepoints.append((connection, connection.savepoint()))
         self._renew()
         if self._context is not None:
             self._context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
 
     def __exit__(self, *_error: object) -> None:
+        for connection, savepoint in self._savepoints:
+            if connection.needs_rollback or not connection.is_usable():  # the test goes on after a failed query
+                connection.needs_rollback = False
+                connection.savepoint_rollback(savepoint)
         self._renew(closes=self._is_last_use)
 
     async def __aenter__(self) -> None:
         # As for a request under ASGI, the coroutine's queries get a thread of their own, which starts with the first.
         sync, self._stack = import_module("asgiref.sync"), AsyncExitStack()
         await self._stack.enter_async_context(sync.ThreadSensitiveContext())
+        self._in_thread = _Connections(self._shared, is_last_use=True)
         if self._shared:
-            await sync.sync_to_async(_Connections(self._shared).__enter__)()
+            await sync.sync_to_async(self._in_thread.__enter__)()
 
     async def __aexit__(self, *_error: object) -> None:
         sync = import_module("asgiref.sync")
         async with self._stack:
             if sync.SyncToAsync.thread_sensitive_context.get() in sync.SyncToAsync.context_to_thread_executor:
-                await sync.sync_to_async(self._renew)(closes=True)
+                await sync.sync_to_async(self._in_thread.__exit__)()
 
     def _renew(self, *, closes: bool = False) -> None:
         for connection in django_connections():

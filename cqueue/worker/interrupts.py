@@ -15,6 +15,7 @@ from typing import Any
 
 from cqueue.system import signals
 from cqueue.worker.context import Context, Entry
+from cqueue.worker.databases import cancel_queries
 from cqueue.worker.outcomes import Cancelled
 
 
@@ -31,6 +32,7 @@ def _call(function: Callable[[Any, Any], Any], work: Any, context: Context) -> A
 
     def raise_if_running() -> None:
         if is_running:
+            cancel_queries()
             raise Cancelled("timed_out")
 
     if threading.current_thread() is threading.main_thread():

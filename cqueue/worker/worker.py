@@ -31,6 +31,7 @@ from cqueue.worker.interrupts import interruptible
 from cqueue.worker.keeper_process import KeeperProcess, answer_s_of
 from cqueue.worker.lifespans import opened_if_plain
 from cqueue.worker.middleware import around_of
+from cqueue.worker.outcomes import Cancelled
 from cqueue.worker.process_pool import DONE, RETIRES, Processes
 from cqueue.worker.processes import (
     EXIT_S,
@@ -480,4 +481,6 @@ def _with_time_limit(entry: Entry, settings: Mapping[str, Any]) -> Entry:
         return entry
     interrupt = settings["interrupt"] if entry.interrupt is None else entry.interrupt
     entry = replace(entry, timeout_s=limit_s + (entry.batching.wait_s if entry.batching else 0), interrupt=interrupt)
+    if interrupt and issubclass(Cancelled, entry.final):
+        entry = replace(entry, may_retry=lambda _job: False)
     return interruptible(entry) if interrupt else entry

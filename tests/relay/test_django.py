@@ -39,7 +39,7 @@ from shop.background import app, backend_pid
 connection.settings_dict["CONN_MAX_AGE"] = None
 own = backend_pid()
 print("the parent has", own, flush=True)
-app.worker(processes=2, concurrency=1).run()
+app.worker(processes=2, concurrency=1, cleanup_s=600).run()
 print("the parent still has it:", backend_pid() == own)
 """
 
@@ -47,7 +47,10 @@ print("the parent still has it:", backend_pid() == own)
 def test_each_process_of_an_app_has_working_connections_of_its_own(
     postgresql: Server, start_node: StartNode, start_command: StartCommand, tmp_path: Path
 ) -> None:
-    """After a query before the fork. No job fails when the database has dropped the connections."""
+    """After a query before the fork. No job fails when the database has dropped the connections.
+
+    A time limit cancels the query that it interrupts, and the task's cleanup can use the database.
+    """
     node = start_node()
     project = Project("django", tmp_path, node, start=start_command, DATABASE="postgres", **postgresql.variables)
     worker = project.start("shell", "-v", "0", "-c", FORKS)
@@ -62,6 +65,11 @@ def test_each_process_of_an_app_has_working_connections_of_its_own(
         for pid in first:
             connection.execute("SELECT pg_terminate_backend(%s, 60000)", (pid,))
         assert connections().isdisjoint(first)
+
+        assert client.wait(client.enqueue(queue="typed", type="slow_query"), START_S).status == "DEAD"
+        connection.execute("SELECT FROM cleaned_up")
+        sleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        eventually(lambda: not connection.execute(sleeping).rowcount)
     assert (worker.stop(), "the parent still has it: True" in worker.log) == (0, True)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, create_engine, text
+from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -197,12 +197,30 @@ def test_a_session_stays_usable_after_a_failed_send(
         note.using(priority=-1).enqueue(1)
     with sessions.begin():
         note.enqueue(2)
+    sessions.execute(text("DELETE FROM cqueue_outbox"))
     note.enqueue(3)
     assert note.using(on_commit=False).enqueue(4).is_sent
     sessions.remove()
-    assert (numbers_in(q), "calls_dropped count=1" in caplog.text) == ([2, 4], True)
+    assert (numbers_in(q), "calls_dropped types=note" in caplog.text) == ([2, 4], True)
     with pytest.raises(TypeError, match=r"on_commit: expected .* but got a sessionmaker"):
         note.using(on_commit=sessionmaker(engine)).enqueue(5)
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+@pytest.mark.usefixtures("q")
+def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *, outbox: bool) -> None:
+    """With the session of an app: before any change, after a query, and in a listener after the commit."""
+    sessions = scoped_session(sessionmaker(engine))
+    note, late = task_of(App(on_commit=sessions, outbox=outbox)), []
+    event.listen(sessions(), "after_commit", lambda ended: late.append(note.using(on_commit=ended).enqueue(4)))
+    assert note.enqueue(1).is_sent
+    sessions.execute(text("SELECT 1"))
+    assert note.enqueue(2).is_sent
+    sessions.commit()
+    assert late[0].is_sent
+    sessions.connection().exec_driver_sql("DELETE FROM cqueue_outbox")
+    assert not note.enqueue(3).is_sent
+    sessions.remove()
 
 
 def test_an_async_session_sends_without_blocking(note: Any, sent: list) -> None:

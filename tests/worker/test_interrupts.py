@@ -41,10 +41,10 @@ def test_a_time_limit_raises_inside_the_function(q: LocalQueue, ready_for_limit:
 
 
 def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: threading.Event) -> None:
-    """Here by the setting of the worker."""
+    """Here by the setting of the worker. `final` includes the exception, so there is no retry."""
     app = App()
 
-    @app.task(batch=2, wait_s=0.01, timeout_s=0.04, max_attempts=1)
+    @app.task(batch=2, wait_s=0.01, timeout_s=0.04, final=Exception)
     def slow(items: list[int]) -> None:
         try:
             spin(ready_for_limit)
@@ -54,6 +54,7 @@ def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: 
     ended: list[list[int]] = []
     handle = slow.enqueue(1)
     q.run_due(app.worker(interrupt=True, cleanup_s=LONG_S))
+    assert handle.status() == "DEAD"
     assert (handle.job().errors[0].error, ended) == ("timed out after 0.05 s", [[1]])
 
 

@@ -4,7 +4,7 @@ import os
 
 from django.db import connection, transaction
 
-from cqueue import App, context
+from cqueue import App, Cancelled, context
 
 app = App(os.environ["CQUEUE_NODES"], queue="typed", django="shop.settings", on_commit=True)
 with_outbox = App(os.environ["CQUEUE_NODES"], queue="typed-outbox", django=True, outbox=True)
@@ -56,6 +56,22 @@ def backend_pid() -> int:
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_backend_pid()")
         return cursor.fetchone()[0]
+
+
+@app.task(final=Exception, timeout_s=3, interrupt=True)
+def slow_query() -> None:
+    """Exceed the time limit in a query of PostgreSQL, and then use the database again."""
+    try:
+        connection.cursor().execute("SELECT pg_sleep(600)")
+    except Cancelled:
+        connection.cursor().execute("CREATE TABLE cleaned_up ()")
+
+
+@app.task(final=Exception)
+def order_twice(number: int) -> None:
+    """Fail in a query, as the number of an order is unique."""
+    for _ in range(2):
+        orders().create(number=number)
 
 
 @with_outbox.task

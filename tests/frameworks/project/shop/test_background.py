@@ -4,7 +4,7 @@ from contextlib import suppress
 from unittest.mock import patch
 
 from asgiref.sync import async_to_sync
-from django.db import transaction
+from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase
 
 import cqueue
@@ -48,6 +48,21 @@ class TransactionTests(TransactionTestCase):
         assert (dropped.is_sent, kept.is_sent, count.enqueue().is_sent) == (False, True, True)
         work()
 
+    def test_savepoints_and_transactions_by_hand(self):
+        """The rollback of such a savepoint drops its calls. Django cannot tell when such a transaction ends."""
+        with transaction.atomic():
+            handles = [count.enqueue()]
+            savepoint = connection.savepoint()
+            handles.append(count.enqueue())
+            transaction.savepoint_rollback(savepoint)
+            handles.append(count.enqueue())
+        assert [handle.is_sent for handle in handles] == [True, False, True]
+        work()
+        transaction.set_autocommit(False)
+        self.addCleanup(transaction.set_autocommit, autocommit=True)
+        with self.assertRaises(transaction.TransactionManagementError):
+            count.enqueue()
+
     def test_a_task_must_not_wait_in_a_transaction(self):
         """As with Django's own tasks."""
         handle = background.sleep_in_transaction.enqueue()
@@ -66,6 +81,13 @@ class InsideTestTests(TestCase):
         assert all(handle.is_sent for handle in handles)
         work()
         assert [handle.result() for handle in handles] == [Order.objects.count()] * 3
+
+    def test_the_test_goes_on_after_a_failed_query_of_a_task(self):
+        """With its own rows."""
+        Order.objects.create(number=1)
+        handle = background.order_twice.enqueue(2)
+        work()
+        assert (handle.status(), Order.objects.count()) == ("DEAD", 1)
 
     def test_calls_in_savepoints_of_the_test_are_run(self):
         """Also those that a task makes."""
