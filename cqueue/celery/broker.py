@@ -84,14 +84,19 @@ class Broker(Client):
         files = settings.ca_file, settings.cert_file, settings.key_file, settings.token_file
         credentials = Connection(nodes, settings.token, *files).completed().credentials
         super().__init__(*nodes, **credentials, timeout_s=settings.timeout_s, answer_s=ANSWER_S)
+        self._patient = Client(*nodes, **credentials, timeout_s=settings.timeout_s)
         self.settings, self.prefix = settings, settings.queue_name_prefix
         self.connection = {**credentials, "nodes": self._policy.nodes}
         """The arguments for another client."""
 
-    def call(self, request: Request[T]) -> T:
-        """Send a request. A running task waits for an outage to end, because its retry or its chain would be lost."""
+    def call(self, request: Request[T], *, is_search: bool = False) -> T:
+        """Send a request. A running task waits for an outage to end, because its retry or its chain would be lost.
+
+        is_search: whether the node goes through all jobs, which can take longer than `ANSWER_S`.
+        """
+        client = self._patient if is_search else self
         try:
-            return self.run(request._replace(timeout_s=TIMEOUT_S_MAX) if is_in_task() else request)
+            return client.run(request._replace(timeout_s=TIMEOUT_S_MAX) if is_in_task() else request)
         except CqueueError as error:
             raise OperationalError(f"{error.detail} ({error.code})") from error
 
@@ -112,13 +117,14 @@ class Broker(Client):
                     self.call(jobs.answer_many(job_ids, REVOKED, self.prefix))
                 continue
             for tag in tags:
-                self.call(jobs.sweep(target, {"filter": {"tags": {TASK_ID: tag}, "statuses": _UNFINISHED}, **answer}))
+                which = {"tags": {TASK_ID: tag}, "statuses": _UNFINISHED}
+                self.call(jobs.sweep(target, {"filter": which, **answer}), is_search=True)
 
     def _search(self, tags: set[str], cluster: str | None) -> Iterator[list[int]]:
         """Read all unfinished jobs of a cluster, and yield the ids of those with one of these values of `TASK_ID`."""
         wanted = {"status": _UNFINISHED, "payload": False, "limit": JOBS_MAX, "cluster": cluster, "cursor": None}
         while True:
-            page = self.call(Request("GET", query("/jobs", wanted), read_page))
+            page = self.call(Request("GET", query("/jobs", wanted), read_page), is_search=True)
             if found := [job.id for job in page.jobs if job.tags.get(TASK_ID) in tags]:
                 yield found
             if page.next is None:

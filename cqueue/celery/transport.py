@@ -99,7 +99,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if _REPLY_QUEUE.fullmatch(queue) or self._broadcast_bindings(queue):
             return len(self._transport.transient.replies.pop(queue, ()))
         waiting = jobs.purge_where(queue=self._broker.prefix + queue, statuses=["QUEUED", "SCHEDULED"])
-        return self._broker.call(waiting).matched
+        return self._broker.call(waiting, is_search=True).matched
 
     def _broadcast_bindings(self, queue: str) -> list[Any]:
         return [each for each in self.state.queue_bindings(queue) if self.typeof(each.exchange).type != "direct"]

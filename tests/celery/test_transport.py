@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,9 @@ import pytest
 from cqueue import Client
 from tests.celery.conftest import VERSIONS, OpenShop, holder_of, job_of, url_of
 from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, START_S, Node
+from tests.cluster.harness import CQUEUE, START_S, Node, Ports
+from tests.node.https import DevCa
+from tests.node.two_clusters import Two
 from tests.support import eventually
 
 pytestmark = [pytest.mark.celery, pytest.mark.cluster]
@@ -202,6 +205,25 @@ def test_a_token_for_some_queues_is_enough_and_never_shown(
     assert token not in shown + worker.log
     assert "retention_not_set" in worker.log
     assert shop("add.delay('x' * 2_000_000, '')").endswith("(body_too_large)")
+
+
+def test_several_clusters_with_tls_are_one_broker(
+    ports: Ports, cleanup: ExitStack, open_shop: OpenShop, tmp_path: Path
+) -> None:
+    """All queues of the application are in the other cluster: tasks, revokes, commands and replies get there."""
+    ca = DevCa(tmp_path / "tls")
+    two = Two(tmp_path, ports, ca, **ca.flags)
+    for node in (two.north, two.south):
+        cleanup.callback(node.close)
+    two.start_ready()
+    options = {"queue_name_prefix": "south-", "ca_file": ca.ca}
+    shop = open_shop(url_of(two.north).replace("://", "s://"), repr({"broker_transport_options": options}))
+    kept, one, *many = shop("[add.delay(number, 0).id for number in range(8)]")
+    assert shop(f"app.control.revoke({one!r}), app.control.revoke({many!r})") == [None, None]
+    shop.worker()
+    assert [shop(f"outcome({each!r})").split()[0] for each in (kept, one, many[-1])] == ["SUCCESS", *["REVOKED"] * 2]
+    assert len(shop(f"app.control.ping(timeout={START_S}, limit=1)")) == 1
+    assert shop.ran == ["0"]
 
 
 def test_only_direct_exchanges_route_tasks(node: Node, client: Client, open_shop: OpenShop) -> None:
