@@ -9,6 +9,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from django.apps import apps
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections, transaction
 
 from cqueue.client.sync_client import Client
@@ -34,7 +35,10 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
     connection = connections[alias]
     is_manual = connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
     if rows is not None:
-        _outbox().store(rows, alias, None)
+        try:
+            _outbox().store(rows, alias, None)
+        except SynchronousOnlyOperation:
+            raise SynchronousOnlyOperation("the outbox is a table: in a coroutine, await enqueue_async") from None
     elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
     else:

@@ -41,7 +41,7 @@ class Producer(Clients):
         self.django_outbox = django_alias(on_commit) if has_outbox else None
         """The alias of the Django database whose outbox the app's workers empty; None if there is none."""
         if on_commit is not False and django_alias(on_commit) is None:
-            import_module("cqueue.tasks.sessions").watch_writes()
+            import_module("cqueue.tasks.sessions").watch_transactions()
         self._hooks: list[EnqueueHook] = []
         self._block: ContextVar[Block | None] = ContextVar("cqueue_block", default=None)
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 import msgspec
 from sqlalchemy import JSON, BigInteger, Column, Connection, Engine, Table, event
@@ -20,8 +23,16 @@ log = logs.of(__name__)
 
 _KEY: Final = "cqueue"
 """The key of a session's `_Calls` in `Session.info`."""
+_WRITE: Final = re.compile(
+    r"\b(?:(?:INSERT|MERGE|REPLACE)(?:\s+\w+){0,2}\s+INTO|DELETE\s+FROM|UPDATE(?:\s+\S+){1,3}\s+SET)\b"
+    r"|^\s*(?:INSERT|UPDATE|DELETE|CALL|CREATE|ALTER|DROP|TRUNCATE)\b",
+    re.IGNORECASE,
+)
+"""Statements that write. All others count as reads: a call is rather sent early than lost for want of a commit."""
 _writing: Final[WeakSet[Any]] = WeakSet()
-"""The transactions of connections that have run more than queries, since `watch_writes`."""
+"""The transactions of connections that have run such a statement."""
+_last_begun: Final[ContextVar[ref[Session]]] = ContextVar("cqueue_session")
+"""The session that has last begun a transaction in this asyncio task, or in the task that has started this one."""
 
 
 class _OutboxRow:
@@ -37,14 +48,14 @@ _tables.map_imperatively(
 
 
 @cache
-def watch_writes() -> None:
-    """Note from now on which transactions write, for `has_work_to_commit`. SQLAlchemy does not record that."""
+def watch_transactions() -> None:
+    """Note from now on where transactions begin, and which of them write. SQLAlchemy records neither."""
+    event.listen(Session, "after_transaction_create", lambda session, _: _last_begun.set(ref(session)))
 
     @event.listens_for(Engine, "before_cursor_execute", named=True)
-    def note(*, conn: Connection, statement: str, context: Any, **_: object) -> None:
-        is_query = getattr(getattr(context, "invoked_statement", None), "is_select", False)
-        is_query = is_query or statement.lstrip()[:6].upper() == "SELECT"
-        if not is_query and (transaction := conn.get_transaction()) is not None:
+    def note(*, conn: Connection, statement: str, **_: object) -> None:
+        transaction = conn.get_transaction()
+        if transaction is not None and transaction not in _writing and _WRITE.search(statement):
             _writing.add(transaction)
 
 
@@ -53,13 +64,13 @@ def has_work_to_commit(session: object) -> bool:
 
     A mere query, such as that for `order.id` after a commit, also begins a transaction, but programs do not commit it.
     """
-    plain = _plain(session)
-    if (transaction := plain.get_transaction()) is None:
+    plain = _existing(session)
+    if plain is None or (transaction := plain.get_transaction()) is None:
         return False
     if transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or plain.in_nested_transaction():
         return True
     has_written = any(connection.get_transaction() in _writing for connection, *_ in transaction._connections.values())
-    return has_written or bool(plain.new or plain.deleted or plain.dirty)
+    return has_written or bool(plain.new or plain.deleted) or any(map(plain.is_modified, plain.dirty))
 
 
 def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
@@ -67,7 +78,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
 
     Returns False if that commit has just happened, as in a listener for `after_commit`.
     """
-    plain = _plain(session)
+    plain = _existing(session) or _plain(session)
     transaction = _innermost(plain) or plain.begin()
     if transaction.parent is None and transaction._state.name == "COMMITTED":
         return False
@@ -80,6 +91,20 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
     else:
         plain.add_all(map(_OutboxRow, rows))
     return True
+
+
+def _existing(session: Any) -> Session | None:
+    """The `Session` that the calling code works with, or None if a scoped session has not made one for that code."""
+    if not hasattr(session, "registry"):
+        return _plain(session)
+    with suppress(RuntimeError):  # outside of Flask's application context, or of an event loop
+        if session.registry.has():
+            return _plain(session)
+        # `asyncio.gather` and `wait_for` run a call in a new task, which a scope of `current_task` does not know.
+        begun, scopes = _last_begun.get(lambda: None)(), session.registry.registry
+        if begun is not None and isinstance(scopes, dict):
+            return begun if any(getattr(each, "sync_session", None) is begun for each in [*scopes.values()]) else None
+    return None
 
 
 def _plain(session: Any) -> Session:

@@ -87,6 +87,7 @@ async def send_async(waiting: Iterable[Unsent]) -> None:
 def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any], Callable[[Any], None]]]:
     """Yield each request with its sender, and with the function that the caller gives its result or error to."""
     groups = deque(list(group) for _, group in groupby(waiting, _group_of))
+    left_out = 0
     errors: list[CqueueError] = []
     given_up: set[tuple[Sender, str | None]] = set()
     """The queues for which the client has tried in vain for its whole timeout. Their later calls do not wait again."""
@@ -97,6 +98,7 @@ def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any],
         queues = {(sender, job.get("queue")) for job in jobs}
         if queues <= given_up:
             _lose(group, "an earlier call for its queue could not be sent")
+            left_out += len(jobs)
             continue
         try:
             request = _request_of(jobs, group[0].key, is_combined=len(group) > 1)
@@ -115,10 +117,17 @@ def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any],
             if not isinstance(outcome, Refused):
                 given_up |= queues
     if errors:
-        last = errors.pop()
-        for earlier in errors:
-            last.add_note(f"An earlier call has failed, too: {earlier}")
-        raise last
+        raise _last_of(errors, left_out)
+
+
+def _last_of(errors: list[CqueueError], left_out: int) -> CqueueError:
+    """The last error, with notes about the earlier errors, and about the number of calls that were not tried."""
+    *earlier, last = errors
+    for error in earlier:
+        last.add_note(f"An earlier call has failed, too: {error}")
+    if left_out:
+        last.add_note(f"{left_out:,} later calls for the same queues were not sent either")
+    return last
 
 
 def _group_of(unsent: Unsent) -> object:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import Engine, create_engine, event, text
-from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context
@@ -140,7 +140,8 @@ def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue) -> No
     with pytest.raises(Unavailable) as raised:
         enqueue()
     assert (raised.value.code, numbers_in(q)) == ("queue_full", [1, 6])
-    assert ["priority" in line for line in raised.value.__notes__] == [True, True]
+    *refused, later = raised.value.__notes__
+    assert (["priority" in line for line in refused], later[:13]) == ([True, True], "1 later calls")
 
 
 def test_more_calls_than_one_request_holds(app: App, note: Any, q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -214,11 +215,12 @@ def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *,
     note, late = task_of(App(on_commit=sessions, outbox=outbox)), []
     event.listen(sessions(), "after_commit", lambda ended: late.append(note.using(on_commit=ended).enqueue(4)))
     assert note.enqueue(1).is_sent
-    sessions.execute(text("SELECT 1"))
+    for read in ("/* update */ SELECT 1", "WITH a AS (SELECT 1) SELECT * FROM a", "PRAGMA busy_timeout = 1"):
+        sessions.execute(text(read))
     assert note.enqueue(2).is_sent
     sessions.commit()
     assert late[0].is_sent
-    sessions.connection().exec_driver_sql("DELETE FROM cqueue_outbox")
+    sessions.connection().exec_driver_sql("WITH a AS (SELECT 1) UPDATE cqueue_outbox SET job = job")
     assert not note.enqueue(3).is_sent
     sessions.remove()
 
@@ -233,6 +235,24 @@ def test_an_async_session_sends_without_blocking(note: Any, sent: list) -> None:
 
     asyncio.run(main())
     assert sent == [(AsyncClient, 2)]
+
+
+def test_asyncio_tasks_use_the_scoped_session_of_the_task_that_starts_them(q: LocalQueue) -> None:
+    """A call makes no session of its own, which nothing would remove."""
+    sessions = async_scoped_session(async_sessionmaker(), asyncio.current_task)
+    note = task_of(App(on_commit=sessions))
+
+    async def main() -> None:
+        await asyncio.gather(note.enqueue_async(1))
+        for number, end in ((2, sessions.rollback), (3, sessions.commit)):
+            await sessions.begin()
+            await asyncio.gather(note.enqueue_async(number))
+            await end()
+        await sessions.remove()
+
+    asyncio.run(main())
+    note.enqueue(4)
+    assert (numbers_in(q), sessions.registry.registry) == ([1, 3, 4], {})
 
 
 def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
