@@ -73,7 +73,6 @@ nav:
       - Schedules: schedules.md
       - Dependencies: dependencies.md
       - Limits and fairness: limits-and-fairness.md
-      - Shared limits: limits.md
       - What happens to a job: job-changes.md
   - Operations:
       - Deployment: deployment.md

@@ -165,6 +165,9 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
         output.words(f"failed children that do not run again, because their clean-up has begun: {skipped:,}")
 
 
+_used_option: Final = click.option(
+    "--used", type=int, metavar="COST", help="Cost that the job has really had, which replaces its estimate."
+)
 conclude = _for_held(
     "conclude",
     """Conclude jobs.
@@ -173,7 +176,7 @@ conclude = _for_held(
     """,
     ("cqueue conclude 17:3 --result '{\"sent\": true}'", "conclude job 17, if lease token 3 is still valid"),
     ("cqueue conclude 17 18 19", "conclude three jobs, whichever consumer holds them"),
-    options=[_json_option("--result", "Result of the job, a JSON value.")],
+    options=[_json_option("--result", "Result of the job, a JSON value."), _used_option],
 )
 fail = _for_held(
     "fail",
@@ -194,6 +197,7 @@ fail = _for_held(
             help="Do not retry: the job becomes DEAD.",
         ),
         _seconds_option("--retry-in-seconds", help="Delay before the next attempt, instead of the backoff."),
+        _used_option,
     ],
 )
 release = _for_held(
@@ -210,6 +214,9 @@ release = _for_held(
         click.option(
             "--wait-for", metavar="STEP", help="End the delay, by default a year, when the job has this step."
         ),
+        _seconds_option("--pause-seconds", help="The job was throttled: pause its limit for this long."),
+        click.option("--pause-queue", is_flag=True, default=None, help="Pause the job's whole queue instead."),
+        _used_option,
     ],
 )
 extend = _for_held(

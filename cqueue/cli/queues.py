@@ -104,6 +104,8 @@ def _record_of(queue: Queue) -> Pairs:
     pairs += [
         (event, f"{total:,}  {queue.rates.get(event, 0.0):.1f}/s") for event, total in queue.totals.items() if total
     ]
+    pairs += [("cost", f"{queue.cost_rate:.1f}/s")] if queue.cost_rate else []
+    pairs += [(reason, end or "now") for reason, end in queue.limited_by.items()]
     if queue.push is not None:
         pairs += [("push", queue.push.state), ("push_until", queue.push.until), ("push_error", queue.push.last_error)]
     settings = {name: getattr(queue.settings, name) for name in queue.settings.__struct_fields__}
@@ -271,11 +273,11 @@ def limit() -> None:
     ],
 )
 @click.argument("name", metavar="NAME")
-@field_options(calls.Units, "max_in_progress", "rate_per_second", "rate_burst")
+@field_options(calls.Units, *calls.Units.__annotations__)
 @change_options
 def set_limit(nodes: NodeOptions, name: str, *, as_json: bool, **settings: Any) -> None:
     """Create the limit NAME, or replace its settings. Omitted settings are switched off."""
-    given: Any = {setting: value for setting, value in settings.items() if value is not None}
+    given: Any = {setting: value for setting, value in settings.items() if value}
     ask_each(nodes, [calls.set_limit(name, **given)], _limit_record_of, as_json=as_json)
 
 
@@ -288,7 +290,7 @@ def list_limits(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
     The list includes limits that jobs refer to but that are not set. Such a limit does not hold back any job.
     """
     raw, found = all_items(nodes, calls.list_limits, "limits", **freshness)
-    rows = ([value for _, value in _limit_record_of(each)] for each in found)
+    rows = ([value for _, value in _limit_record_of(each)][: len(_LIMIT_COLUMNS)] for each in found)
     output.table(_LIMIT_COLUMNS, rows, wide="limit", json=raw if as_json else None)
 
 
@@ -311,7 +313,7 @@ def delete_limits(nodes: NodeOptions, names: tuple[str, ...]) -> None:
 
 
 def _limit_record_of(found: Limit) -> Pairs:
-    """The fields of a limit, in the order of `_LIMIT_COLUMNS`."""
+    """The fields of a limit, which begin with those of `_LIMIT_COLUMNS`."""
     return [
         ("name", found.name),
         ("in_use", found.in_use),
@@ -319,4 +321,7 @@ def _limit_record_of(found: Limit) -> Pairs:
         ("rate_per_second", f"{found.rate_per_second:g}"),
         ("rate_burst", found.rate_burst),
         ("waiting_until", found.waiting_until),
+        ("cost_per_second", f"{found.cost_per_second:.12g}"),
+        ("cost_burst", found.cost_burst),
+        ("consumers_adjust", found.consumers_adjust),
     ]

@@ -249,6 +249,21 @@ def _why(found: Explanation, job: Job | None) -> str:
 
 
 _READY: Final = frozenset(("next", "behind"))
+LIMITS: Final = {
+    "in_progress_limit": "its queue has reached its limit of jobs in progress",
+    "rate_limit": "its queue has reached its rate limit",
+    "key_in_progress_limit": "its limit key has reached its limit of jobs in progress",
+    "key_rate_limit": "its limit key has reached its rate limit",
+    "shared_in_progress_limit": "its shared limit has too few free units",
+    "shared_rate_limit": "its shared limit has reached its rate",
+    "cost_limit": "its queue has reached its limit on cost",
+    "key_cost_limit": "its limit key has reached its limit on cost",
+    "shared_cost_limit": "its shared limit has reached its limit on cost",
+    "throttled": "a job was throttled, and has paused the queue",
+    "key_throttled": "a job was throttled, and has paused its limit key",
+    "shared_throttled": "a job was throttled, and has paused its shared limit",
+}
+"""Why a limit holds back a job, in words."""
 _REASONS: Final = {
     "cleanup_waits": "it is a clean-up, and starts when the children of the failed job have ended",
     "step_errors": "it has errors of steps, so only workers of version 0.6 or later get it",
@@ -263,12 +278,7 @@ _REASONS: Final = {
     "parent_failed": "one of those has failed: redrive that one, or this one to run without it",
     "queue_paused": "its queue is paused",
     "expires_first": "it expires before that",
-    "in_progress_limit": "its queue has reached its limit of jobs in progress",
-    "rate_limit": "its queue has reached its rate limit",
-    "key_in_progress_limit": "its limit key has reached its limit of jobs in progress",
-    "key_rate_limit": "its limit key has reached its rate limit",
-    "shared_in_progress_limit": "its shared limit has too few free units",
-    "shared_rate_limit": "its shared limit has reached its rate",
+    **LIMITS,
     "delayed": "it is delayed",
     "asleep": "it waits for an answer, or sleeps",
     "children": "it waits for its children",

@@ -14,7 +14,7 @@ from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, ask, connect, items_of, pages, read_options, with_body
 from cqueue.cli.command import Command, number_option
 from cqueue.cli.job_selection import queue_option
-from cqueue.cli.show import LIST_DEFAULT
+from cqueue.cli.show import LIMITS, LIST_DEFAULT
 from cqueue.client import queries
 from cqueue.errors import Refused
 
@@ -164,6 +164,13 @@ def _expired(one: Attention) -> str:
     return f"{_jobs(one.expired) if one.expired else 'jobs'} expired{last}"
 
 
+def _limited(one: Attention) -> str:
+    ends = [
+        f"{LIMITS.get(name, name)}{f', until {_exact(end)}' if end else ''}" for name, end in one.limited_by.items()
+    ]
+    return f"the oldest job is held back: {'; '.join(ends)}"
+
+
 _TO_REACH_NODES: Final = frozenset(("urls", "token_file", "ca", "cert", "key"))
 """The connection options that are copied from the running command into a command that it suggests."""
 _REASONS: Final[Mapping[str, Callable[[Attention], str]]] = {
@@ -174,6 +181,7 @@ _REASONS: Final[Mapping[str, Callable[[Attention], str]]] = {
     "nearly_full": lambda one: f"nearly full: {_jobs(one.depth)} waiting",
     "paused": lambda one: f"paused, {_jobs(one.depth)} waiting",
     "late": lambda one: f"the oldest job waits for {output.age(one.oldest_age_seconds or 0)}",
+    "limited": _limited,
     "no_consumer": lambda one: f"{_jobs(one.ready)} ready, and no consumer has taken one for a minute",
 }
 

@@ -111,6 +111,8 @@ class RunOptions(TypedDict, total=False):
     """Units of the shared limit that the job uses; default: 1."""
     limit_key: str
     """Key that groups jobs for the queue's per-key limits on concurrency and rate."""
+    cost: Annotated[int, Meta(ge=0, le=1_000_000_000)]
+    """Estimate of what the job uses of the limits on cost, such as tokens; default: 0."""
     order_key: str
     """Key for strict order: jobs with the same key run one at a time."""
     attributes: Mapping[str, str | AttributeOptions | Attribute]
@@ -321,6 +323,8 @@ class Job(Struct, frozen=True):
     """For a child job, whether an update has replaced the payload that its parent gave it."""
     enqueued: tuple[int, ...] = ()
     """In the response to a conclude, release or progress with `enqueue`: the ids of the added jobs."""
+    cost: int = 0
+    """The estimate that the job pays to its limits on cost each time that it is handed out."""
     on_failure: str | None = None
     """The type of the clean-up that is added if this job fails."""
     cleanup_id: int | None = None

@@ -123,6 +123,7 @@ def conclude(
     result: Any = UNSET,
     enqueue: Iterable[NewJob] = (),
     run_seconds: Seconds | None = None,
+    used: int | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -130,9 +131,10 @@ def conclude(
 
     `enqueue` lists up to 1,000 new jobs, which are added if, and only if, this call concludes the job.
     `run_seconds` tells the statistics how long the work took; the rest of the time since the dequeue counts as waiting.
+    `used` is the cost that the job has really had, which replaces its estimated `cost` in its limits.
     """
     fields = ({} if result is UNSET else {"result": result}) | _brought(enqueue)
-    return _settle(job, "conclude", fields | _ran(run_seconds), lease_token, key)
+    return _settle(job, "conclude", fields | _ran(run_seconds, used), lease_token, key)
 
 
 def conclude_many(jobs: Iterable[WhichJob | Settled], *, key: str | None = None) -> Request[list[Outcome]]:
@@ -147,6 +149,7 @@ def fail(
     retryable: bool | None = None,
     retry_in_seconds: Seconds | None = None,
     run_seconds: Seconds | None = None,
+    used: int | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -155,10 +158,10 @@ def fail(
     error: the error text, which is stored with the attempt.
     retryable: with False, the job becomes DEAD at once.
     retry_in_seconds: the delay before the retry, instead of the job's backoff.
-    run_seconds: how long the work took, as in `conclude`.
+    run_seconds, used: how long the work took and what it has cost, as in `conclude`.
     """
     fields = without_none({"error": error, "retryable": retryable, "retry_in_seconds": retry_in_seconds})
-    return _settle(job, "fail", fields | _ran(run_seconds), lease_token, key)
+    return _settle(job, "fail", fields | _ran(run_seconds, used), lease_token, key)
 
 
 def fail_many(
@@ -180,10 +183,13 @@ def release(
     delay_seconds: Seconds | None = None,
     wait_for: str | None = None,
     begun: bool | None = None,
+    pause_seconds: Seconds | None = None,
+    pause_queue: bool | None = None,
     enqueue: Iterable[NewJob] = (),
     children: str | None = None,
     offset: int | None = None,
     run_seconds: Seconds | None = None,
+    used: int | None = None,
     lease_token: int | None = None,
     key: str | None = None,
 ) -> Request[Job]:
@@ -194,13 +200,18 @@ def release(
         step, but at most for `delay_seconds`, or else for 366 days.
     begun: pass False if no work on the job has begun. The job then counts as never handed out, both for rate
         limits and for the expiry that its queue sets.
+    pause_seconds: the job was throttled, so pause its limit key or shared limit, or else its queue, for this long.
+    pause_queue: pass True to pause the queue in any case.
     enqueue: up to 1,000 new jobs to add with the release.
     children: a step name. The new jobs become children under this step, and the job waits until they have all ended.
     offset: how many children of that step earlier `progress` calls have added.
-    run_seconds: how long the work took, as in `conclude`.
+    run_seconds, used: how long the work took and what it has cost, as in `conclude`.
     """
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
-    return _settle(job, "release", fields | _brought(enqueue, children, offset) | _ran(run_seconds), lease_token, key)
+    fields |= without_none({"pause_seconds": pause_seconds, "pause_queue": pause_queue})
+    return _settle(
+        job, "release", fields | _brought(enqueue, children, offset) | _ran(run_seconds, used), lease_token, key
+    )
 
 
 def release_many(
@@ -209,10 +220,13 @@ def release_many(
     delay_seconds: Seconds | None = None,
     wait_for: str | None = None,
     begun: bool | None = None,
+    pause_seconds: Seconds | None = None,
+    pause_queue: bool | None = None,
     key: str | None = None,
 ) -> Request[list[Outcome]]:
     """Return several jobs to the queue; the attempts do not count. The arguments are those of `release`."""
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
+    fields |= without_none({"pause_seconds": pause_seconds, "pause_queue": pause_queue})
     return _settle_many(jobs, "release", fields, key)
 
 
@@ -288,8 +302,8 @@ def _reported(
     return without_none({"percent": percent, "note": note, "log": log, "steps": named})
 
 
-def _ran(run_seconds: Seconds | None) -> dict[str, Any]:
-    return without_none({"run_seconds": run_seconds})
+def _ran(run_seconds: Seconds | None, used: int | None) -> dict[str, Any]:
+    return without_none({"run_seconds": run_seconds, "used": used})
 
 
 def _brought(jobs: Iterable[NewJob], children: str | None = None, offset: int | None = None) -> dict[str, Any]:

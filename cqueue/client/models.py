@@ -244,6 +244,8 @@ class Queue(Struct, frozen=True):
     oldest_age_seconds: how long the longest-waiting job has been QUEUED.
     push: the state of the URL that the queue pushes its jobs to.
     bytes: the memory that the queue's jobs take.
+    cost_rate: the `cost` that its jobs have paid per second, over the last minute or two.
+    limited_by: the limits that hold back its oldest QUEUED job, named as in an `Explanation`, and until when.
     """
 
     name: str
@@ -257,6 +259,8 @@ class Queue(Struct, frozen=True):
     oldest_age_seconds: float | None = None
     push: Push | None = None
     bytes: int = 0
+    cost_rate: float = 0
+    limited_by: dict[str, datetime | None] = {}
 
 
 class QueuePage(Struct, frozen=True):
@@ -267,10 +271,11 @@ class QueuePage(Struct, frozen=True):
 
 
 class Limit(Struct, frozen=True):
-    """A concurrency and rate limit that jobs of several queues share. Each job uses `limit_weight` units of it.
+    """A limit on concurrency, rate and cost that jobs of several queues share. Each job uses `limit_weight` units.
 
     in_use: the units that jobs in progress use.
-    waiting_until: when the rate allows the next unit, or None if it does so now.
+    waiting_until: when the rate, the cost and a pause allow the next unit, or None if they do so now.
+    consumers_adjust: whether reports on jobs may pause the limit, and correct the cost that a job has paid to it.
     unset: jobs name this limit, but it does not exist and so limits nothing. Only lists show such limits.
     """
 
@@ -281,6 +286,9 @@ class Limit(Struct, frozen=True):
     in_use: int
     waiting_until: datetime | None = None
     unset: bool = False
+    cost_per_second: float = 0
+    cost_burst: int = 0
+    consumers_adjust: bool = False
 
 
 class LimitPage(Struct, frozen=True):
@@ -474,6 +482,7 @@ class Attention(Struct, frozen=True, kw_only=True):
     ready, expired: the numbers of its QUEUED and EXPIRED jobs, if a reason concerns these jobs.
     expired_at: when a job last expired.
     parent_failed: how many of its jobs are BLOCKED by a job that has failed.
+    limited_by: the limits that hold back its oldest QUEUED job, named as in an `Explanation`, and until when.
     """
 
     queue: str
@@ -486,6 +495,7 @@ class Attention(Struct, frozen=True, kw_only=True):
     expired: int = 0
     expired_at: datetime | None = None
     parent_failed: int = 0
+    limited_by: dict[str, datetime | None] = {}
     cluster: str | None = None
 
 

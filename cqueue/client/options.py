@@ -128,6 +128,8 @@ class Settled(TypedDict, total=False):
     """For `conclude`: the job's result, as any JSON value."""
     run_seconds: Seconds
     """For `conclude`, `fail` and `release`: how long the work on the job took, for the statistics."""
+    used: int
+    """For `conclude`, `fail` and `release`: the cost that the job has really had, which replaces its estimate."""
     error: str
     """For `fail`: what went wrong."""
     retryable: bool

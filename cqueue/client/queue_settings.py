@@ -48,6 +48,10 @@ class QueueSettings(Struct, frozen=True):
     accept_late_conclude: bool = False
     dead_letter_queue: str = ""
     labels: dict[str, str] = {}
+    cost_per_second: float = 0
+    cost_burst: int = 0
+    key_cost_per_second: float = 0
+    key_cost_burst: int = 0
 
 
 class Settings(TypedDict, total=False):
@@ -107,3 +111,11 @@ class Settings(TypedDict, total=False):
     """The queue that gets the jobs that would be DEAD here; empty: none."""
     labels: Mapping[str, str | None]
     """Texts about the queue, for people and programs."""
+    cost_per_second: float
+    """How much `cost` of jobs is allowed per second. 0: no limit."""
+    cost_burst: int
+    """How much unused `cost` is saved up. 0: as much as in one second."""
+    key_cost_per_second: float
+    """`cost_per_second` for each `limit_key`."""
+    key_cost_burst: int
+    """`cost_burst` for each `limit_key`."""

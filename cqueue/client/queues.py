@@ -91,6 +91,12 @@ class Units(TypedDict, total=False):
     """Most units of jobs to hand out per second; 0 means no limit."""
     rate_burst: int
     """Most units to hand out at once after an idle time; 0 means one second's worth."""
+    cost_per_second: float
+    """Most cost of jobs to allow per second; 0 means no limit."""
+    cost_burst: int
+    """Most unused cost to save up; 0 means one second's worth."""
+    consumers_adjust: bool
+    """Let consumers pause the limit, and correct the cost that their jobs have paid to it."""
 
 
 def set_limit(name: str, *, key: str | None = None, **settings: Unpack[Units]) -> Request[Limit]:

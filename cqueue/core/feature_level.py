@@ -21,6 +21,7 @@ from msgspec.structs import FieldInfo, astuple, fields, replace
 from cqueue.core import operations as ops
 from cqueue.core.jobs import GroupKeys, Options
 from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+from cqueue.core.settings import LimitSettings
 
 S = TypeVar("S", bound=Struct)
 
@@ -38,8 +39,8 @@ V0_7: Final = 7
 _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
     **dict.fromkeys((ops.Enqueue, ops.Conclude, ops.Fail, ops.Release, ops.Extend), (1, 1, 1, 1)),
     **dict.fromkeys((ops.Progress, ops.Cancel, ops.Redrive, DropQueue), (1, 1, 1, 1)),
-    ops.Conclusion: (4, 4, 4, 4),  # `run_ms` needs no level, because lower levels ignore it
-    ops.FailedAttempt: (6, 6, 6, 6),
+    ops.Conclusion: (5, 5, 5, 5),  # `run_ms` and `used` need no level, because lower levels ignore them
+    ops.FailedAttempt: (7, 7, 7, 7),
     ops.Extension: (3, 3, 3, 3),
     ops.Held: (2, 2, 2, 3),
     SetBounds: (2, 2, 2, 3),
@@ -66,11 +67,14 @@ Level 5 reads all but `_ADDED_BY_6` and `_ADDED_BY_7`.
 """
 _ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
     **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Report, ops.Update)},
-    ops.Held: fields(ops.Held)[-2:],
+    ops.Held: fields(ops.Held)[-5:-3],
 }
 """The fields that level 6 has added at the end of these operations and parts."""
 _ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {
-    kind: fields(kind)[-1:] for kind in (ops.Purge, ops.Redrive, Options)
+    **{kind: fields(kind)[-1:] for kind in (ops.Purge, ops.Redrive)},
+    Options: fields(Options)[-2:],
+    **{kind: fields(kind)[-3:] for kind in (ops.Held, LimitSettings)},
+    SetQueue: fields(SetQueue)[-4:],
 }
 """The same for level 7."""
 _LATER: Final = [
@@ -89,8 +93,10 @@ def level_of(operation: ops.Operation) -> int:
     while isinstance(operation, ops.Idempotent | ops.Scoped):
         operation = operation.operation
     if isinstance(operation, ops.Spawn):
-        return V0_7 if any(new.options and new.options.on_failure for new in operation.new_jobs) else V0_6
-    if isinstance(operation, ops.Outage | ops.SetQuota | ops.DropQuota):
+        return V0_7 if any(_sets_any(new.options, _ADDED_BY_7) for new in operation.new_jobs) else V0_6
+    if isinstance(operation, ops.Outage | ops.SetQuota | ops.DropQuota) or (
+        isinstance(operation, SetLimit) and _sets_any(operation.settings, _ADDED_BY_7)
+    ):
         return V0_7
     parts: list[object] = []
     if isinstance(operation, ops.Enqueue | ops.SetSchedule):
@@ -201,7 +207,7 @@ def _job(new: ops.NewJob) -> tuple[Any, ...]:
 def _first_fields(part: Struct) -> tuple[Any, ...]:
     values, count = astuple(part), _FIRST.get(type(part))
     if isinstance(part, ops.Conclusion | ops.FailedAttempt):
-        return values[:-1]  # A worker repeats its report without `run_ms` if an older node refuses that field.
+        return values[:-2]  # A worker repeats its report without `run_ms` and `used` if an older node refuses them.
     if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
         return values[:count]
     for added in (_ADDED_BY_7, _ADDED_BY_6):

@@ -44,6 +44,7 @@ Property = Literal[
     "unique_seconds",
     "depends_on",
     "on_failure",
+    "cost",
     "progress",
     "log",
     "errors",
@@ -101,6 +102,7 @@ _DEBOUNCE: Final[tuple[Property, ...]] = (
     "shared_limit",
     "lease_seconds",
     "on_failure",
+    "cost",
 )
 _TEXTS: Final[tuple[Any, ...]] = TEXTS
 _REDRIVE: Final = Rule(restarts=("attempt", "expires_in_seconds", "unique_seconds"))

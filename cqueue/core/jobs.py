@@ -99,6 +99,8 @@ DEFAULT_QUEUE: Final = "default"
 
 Amount = Annotated[int, Meta(ge=0, le=2**53)]
 """A time, a duration or a count. The limit leaves room to add several of them within 64 bits."""
+Cost = Annotated[int, Meta(ge=0, le=limits.COST_MAX)]
+"""What a job uses of the limits on cost, in a unit that its user chooses, such as the tokens of a language model."""
 
 
 class Backoff(Struct, array_like=True, frozen=True, gc=False):
@@ -369,6 +371,7 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
     order_key: str = ""
     attributes: dict[str, Attribute] | None = None
     on_failure: str = ""
+    cost: Cost = 0
 
     @property
     def is_ready_at_once(self) -> bool:
@@ -490,6 +493,7 @@ class Job(Struct, array_like=True, gc=False):
         group_keys: fairness and limit key, and shared limit; None: none of them.
         attempts_allowed: the queue's `max_attempts` when the job was last handed out or, if it never was, when it
             ended. Only shown to clients.
+        cost: the estimate that it pays to its limits on cost each time that it is handed out.
     """
 
     id: int
@@ -514,6 +518,7 @@ class Job(Struct, array_like=True, gc=False):
     details: Details | None = None
     group_keys: GroupKeys | None = None
     attempts_allowed: int = 0
+    cost: int = 0
 
     @property
     def tags(self) -> dict[str, str]:

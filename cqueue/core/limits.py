@@ -67,6 +67,12 @@ FEED_CHANGES_MAX = 1_000
 """Changes in one answer of the change feed."""
 SEARCHES_MAX = 100
 """The most tag searches of dequeues whose matching jobs a queue caches. The least recently used search is dropped."""
+COST_MAX = 1_000_000_000
+"""The highest cost of a job, and the highest rate and burst of cost."""
+DEBT_MS_MAX = 3_600_000
+"""The balance of a limit on cost falls below zero by at most the rate of this time."""
+PAUSE_MS_MAX = 3_600_000
+"""A throttled job pauses its limit for at most this long."""
 PARENTS_MAX = 1_000
 """Jobs that one job may depend on."""
 ENQUEUE_PARENTS_MAX = 50_000

@@ -20,7 +20,7 @@ from msgspec import Meta, Struct, defstruct
 from msgspec.structs import fields
 
 from cqueue.core import limits
-from cqueue.core.jobs import DEFAULT_QUEUE, Amount, Backoff, Job, Options
+from cqueue.core.jobs import DEFAULT_QUEUE, Amount, Backoff, Cost, Job, Options
 from cqueue.core.settings import LimitSettings, PushState, QueueSettings, Weight
 
 Reach = tuple[str, ...]
@@ -72,14 +72,16 @@ if TYPE_CHECKING:
         def __init__(self, queue: str, **changes: object) -> None: ...
 
 else:
-    _SETTINGS = [each for each in fields(QueueSettings) if each.name not in {"is_explicit", "labels"}]
+    _SETTINGS = [(each.name, each.type | None, None) for each in fields(QueueSettings) if each.name != "is_explicit"]
+    _LABELS_AT = [name for name, _, _ in _SETTINGS].index("labels")
     SetQueue = defstruct(
         "SetQueue",
         [
             ("queue", QueueName),
-            *((each.name, each.type | None, None) for each in _SETTINGS),
+            *_SETTINGS[:_LABELS_AT],
             ("labels", dict[str, str | None] | None, None),
             ("reach", Reach | None, None),
+            *_SETTINGS[_LABELS_AT + 1 :],
         ],
         module=__name__,
         namespace={
@@ -251,13 +253,15 @@ class Conclusion(Struct, array_like=True, frozen=True, gc=False):
     """One job to conclude, with its `result` (JSON text).
 
     run_ms: how long the handler ran under this lease, for the statistics; None: since the hand-out. Feature levels
-    below 7 ignore it.
+    below 7 ignore it, and `used`.
+    used: the cost that the job has really had under this lease, which replaces its estimate; None: the estimate stays.
     """
 
     id: int
     lease_token: int | None = None
     result: bytes | None = None
     run_ms: Amount | None = None
+    used: Cost | None = None
 
 
 class Conclude(Struct, array_like=True, frozen=True, tag=3):
@@ -269,7 +273,7 @@ class Conclude(Struct, array_like=True, frozen=True, tag=3):
 class FailedAttempt(Struct, array_like=True, frozen=True, gc=False):
     """The report of one failed attempt.
 
-    retry_in_ms: the delay before the retry; with None, the backoff decides. run_ms: see `Conclusion`.
+    retry_in_ms: the delay before the retry; with None, the backoff decides. run_ms, used: see `Conclusion`.
     """
 
     id: int
@@ -278,6 +282,7 @@ class FailedAttempt(Struct, array_like=True, frozen=True, gc=False):
     retryable: bool = True
     retry_in_ms: Amount | None = None
     run_ms: Amount | None = None
+    used: Cost | None = None
 
 
 class Fail(Struct, array_like=True, frozen=True, tag=5):
@@ -309,6 +314,10 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
 
     is_unbegun: no handler has begun the job, so its hand-out is undone; see `transitions.undo_hand_out`. Such a job has
     neither a delay nor waits. Below feature level 6, this is an ordinary release.
+
+    used: see `Conclusion`.
+    pause_ms: unless 0, the job was throttled, and pauses its limit for this long; see `queue_limits.pause`. Such a job
+    has neither a delay nor waits. pauses_queue: the pause is for the whole queue.
     """
 
     id: int
@@ -317,6 +326,9 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     wait_for: str = ""
     waits: tuple[NewWait, ...] = ()
     is_unbegun: bool = False
+    used: Cost | None = None
+    pause_ms: Amount = 0
+    pauses_queue: bool = False
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):

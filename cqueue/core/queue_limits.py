@@ -1,32 +1,34 @@
-"""Applies rate and concurrency limits: of queues, of limit keys, and those that jobs of several queues share.
+"""Applies limits on concurrency, rate and cost: of queues, of limit keys, and those that jobs of several queues share.
 
 `structures.limiters` computes what a limit lets through. This module applies that to the queues, and sets the timers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from cqueue.core.job_history import SHARED_LIMIT_BYTES
-from cqueue.core.jobs import WITH_ERRORS, GroupKeys, Job, shared_key
+from cqueue.core.jobs import IN_PROGRESS, WITH_ERRORS, GroupKeys, Job, shared_key
 from cqueue.core.queues import Queue
 from cqueue.core.settings import LimitSettings
 from cqueue.core.state import State
-from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit, bucket_for
+from cqueue.core.structures.budgets import paused
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit
 from cqueue.core.structures.ready_queue import Tag
 
 
 def refill(state: State, queue: Queue) -> None:
-    """Update the token bucket of a queue whose rate limit allows the next job now."""
-    queue.bucket = bucket_for(queue.settings, queue.bucket, state.now_ms)
+    """Update the token bucket and the budget of a queue, which allow the next job now."""
+    queue.refill(state.now_ms)
     plan_refill(state, queue)
     state.mark_open(queue)
 
 
 def plan_refill(state: State, queue: Queue) -> None:
-    """Schedule the time at which the rate limit of `queue` allows the next job, if it does not now."""
-    due_ms = 0 if queue.bucket is None else queue.bucket.next_ms()
+    """Schedule the time at which the rate limit and the budget of `queue` allow the next job, if they do not now."""
+    due_ms = queue.opens_ms
     if due_ms or queue.refill_due_ms:
         queue.refill_due_ms = state.refills.move(queue.name, queue.refill_due_ms, due_ms)
 
@@ -51,29 +53,72 @@ def plan_key_refill(state: State, queue: Queue, limiter: KeyLimiter) -> None:
         limiter.planned_ms = state.key_refills.move((queue.name, limiter.key), limiter.planned_ms, limiter.due_ms)
 
 
-def take(state: State, queue: Queue, group_keys: GroupKeys) -> None:
+def take(state: State, queue: Queue, group_keys: GroupKeys, cost: int) -> None:
     """Charge a job that is being leased to its limit key or shared limit. Call this before it leaves the ready jobs."""
     if group_keys.shared:
         limit = state.shared_limits[group_keys.shared]
         if limit.bucket is not None:
             limit.bucket.spend(group_keys.weight, state.now_ms)
+        limit.budget = limit.budget and limit.budget.pay(cost, 0, state.now_ms)
         _use(state, limit, group_keys.weight)
     elif group_keys.limit:
-        update_key(state, queue, group_keys.limit, partial(KeyLimiter.hand_out, now_ms=state.now_ms))
+        update_key(state, queue, group_keys.limit, partial(KeyLimiter.hand_out, cost=cost, now_ms=state.now_ms))
 
 
-def refund(state: State, queue: Queue, group_keys: GroupKeys | None) -> None:
-    """Return the tokens that a still leased job took from each of its rate limits, up to the burst of each limit."""
-    if queue.bucket is not None:
-        queue.bucket.refund(1, state.now_ms)
+def pay(state: State, queue: Queue, jobs: int, cost: int, paid: int = 0) -> None:
+    """Take the tokens of so many jobs from a queue, or return them if negative, and replace `paid` by `cost`."""
+    queue.totals["cost"] += cost - paid
+    if queue.bucket is not None or queue.budget is not None:
+        if queue.bucket is not None:
+            queue.bucket.refund(-jobs, state.now_ms)
+        queue.budget = queue.budget and queue.budget.pay(cost, paid, state.now_ms)
         plan_refill(state, queue)
+
+
+def correct(state: State, job: Job, used: int, *, is_unbegun: bool = False) -> None:
+    """Replace the estimated cost of a still leased job by what the job has used, in all its limits.
+
+    is_unbegun: no handler has begun the job, so its rate limits get their tokens back, too, up to their bursts.
+    """
+    queue, group_keys, jobs, now_ms = state.queues[job.queue], job.group_keys, -is_unbegun, state.now_ms
+    pay(state, queue, jobs, used, job.cost)
     if group_keys is not None and group_keys.shared:
         limit = state.shared_limits[group_keys.shared]
-        if limit.bucket is not None:
-            limit.bucket.refund(group_keys.weight, state.now_ms)
-            update_limit(state, limit)
+        if limit.bucket is not None and is_unbegun:
+            limit.bucket.refund(group_keys.weight, now_ms)
+        if limit.budget is not None and (is_unbegun or limit.settings.consumers_adjust):
+            limit.budget = limit.budget.pay(used, job.cost, now_ms)
+        update_limit(state, limit)
     elif group_keys is not None and group_keys.limit:
-        update_key(state, queue, group_keys.limit, partial(KeyLimiter.refund, now_ms=state.now_ms))
+        update_key(state, queue, group_keys.limit, lambda limiter: limiter.pay(jobs, used, job.cost, now_ms))
+
+
+def pause(state: State, job: Job, pause_ms: int, *, pauses_queue: bool) -> None:
+    """Pause the limit key of a still leased job, or its shared limit if consumers may do that, or else its queue."""
+    queue, group_keys = state.queues[job.queue], None if pauses_queue else job.group_keys
+    limit = state.shared_limits[group_keys.shared] if group_keys is not None and group_keys.shared else None
+    if limit is not None and limit.settings.consumers_adjust:
+        limit.budget = paused(limit.budget, pause_ms, state.now_ms)
+        update_limit(state, limit)
+    elif group_keys is not None and group_keys.limit:
+        update_key(state, queue, group_keys.limit, lambda limiter: limiter.pause(pause_ms, state.now_ms))
+    else:
+        queue.budget = paused(queue.budget, pause_ms, state.now_ms)
+        plan_refill(state, queue)
+
+
+def limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, int]]:
+    """Yield (reason, end time) for each limit that holds back a ready job. The time is 0 if a lease must end first."""
+    if 0 < queue.settings.max_in_progress <= queue.counts[IN_PROGRESS]:
+        yield "in_progress_limit", 0
+    if queue.bucket is not None and not queue.bucket.room(state.now_ms):
+        yield "rate_limit", queue.bucket.next_ms()
+    if queue.budget is not None:
+        yield from queue.budget.reasons("", state.now_ms)
+    if job.limit_key and isinstance(queue.ready, FairQueue):
+        yield from queue.ready.keys.limiters[job.limit_key].reasons()
+    if job.group_keys is not None and job.group_keys.shared:
+        yield from state.shared_limits[job.group_keys.shared].reasons(job.group_keys.weight, state.now_ms)
 
 
 def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:

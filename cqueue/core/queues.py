@@ -15,6 +15,7 @@ from cqueue.core.job_history import labels_bytes
 from cqueue.core.jobs import BLOCKED, SCHEDULED, STATUSES, WITH_ERRORS, Event, Job, Status
 from cqueue.core.operations import SetQueue
 from cqueue.core.settings import PushNote, QueueSettings
+from cqueue.core.structures.budgets import Budget, budget_for
 from cqueue.core.structures.containers import Counts, Jobs, TimeCounts, TimerWheel
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.keyed_jobs import Turns
@@ -22,8 +23,8 @@ from cqueue.core.structures.limiters import ROOM_MAX, TokenBucket, bucket_for, c
 from cqueue.core.structures.ready_queue import ReadyJobs
 
 DEFAULTS = QueueSettings()
-COUNTED = ("enqueue", *get_args(Event))
-"""The keys of `totals`: the events of `cqueue.core.jobs`, and enqueue."""
+COUNTED = ("enqueue", *get_args(Event), "cost")
+"""The keys of `totals`: the events of `cqueue.core.jobs`, enqueue, and the cost that jobs have paid."""
 Switch = Literal["ageing", "expiry"]
 """A queue setting whose switching on or off must be applied to every ready job; see `cqueue.core.switches`."""
 _LATER = frozenset((SCHEDULED, BLOCKED))
@@ -54,6 +55,8 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     pauses: list[tuple[int, int]] = []
     unreached: list[tuple[Switch, int, int]] = []
     expired_ms: int = 0
+    budget: Budget | None = None
+    unreached_keys: list[str] = []
 
 
 class Queue:
@@ -73,7 +76,8 @@ class Queue:
             them.
         retention_due_ms: when to check next for finished jobs to delete; 0 if no check is scheduled.
         bucket: token bucket, if there is a rate limit.
-        refill_due_ms: when the rate limit allows the next job; 0: now, or there is none.
+        budget: the balance of cost and the pause after a throttled job, if there are any.
+        refill_due_ms: when the rate limit and the budget allow the next job; 0: now.
         push: state of the push target; None: not reported.
         pauses: beginnings and ends of the pauses that matter to its waiting jobs; the last end is 0 while it is paused.
         first_waits: the ready jobs that the queue's expiry applies to, by ready time; None if the queue has no expiry.
@@ -81,6 +85,7 @@ class Queue:
         expiry_due_ms: when the first job of `first_waits` expires; 0 if there is none, or the queue is paused.
         expired_ms: when a job last expired; 0: never.
         unreached: {setting that was switched on or off: ids of the jobs to which the change is not applied yet}.
+        unreached_keys: the limit keys to which a change of the limits is not applied yet, the next one last.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
@@ -102,6 +107,8 @@ class Queue:
         self.unreached: dict[Switch, range] = {}
         self.retention_due_ms = 0
         self.bucket: TokenBucket | None = None
+        self.budget: Budget | None = None
+        self.unreached_keys: list[str] = []
         self.refill_due_ms = 0
         self.push: PushNote | None = None
         self._totals_before = self._totals_before_that = dict(self.totals)
@@ -179,10 +186,12 @@ class Queue:
     @property
     def is_limited(self) -> bool:
         """Whether a limit of the queue can hold back ready jobs."""
-        return self.bucket is not None or self.settings.max_in_progress > 0
+        return self.bucket is not None or self.budget is not None or self.settings.max_in_progress > 0
 
     def room(self, now_ms: int) -> int:
-        """How many jobs the queue's rate and concurrency limits let out now. Call this only if `is_limited`."""
+        """How many jobs the queue's limits let out now, if these jobs cost nothing. Call this only if `is_limited`."""
+        if self.budget is not None and self.budget.opens_ms > now_ms:
+            return 0
         held_max = self.settings.max_in_progress
         room = max(held_max - self.counts["IN_PROGRESS"], 0) if held_max else ROOM_MAX
         return room if self.bucket is None else min(room, self.bucket.room(now_ms))
@@ -210,9 +219,21 @@ class Queue:
         self.settings = settings = replace(self.settings, **changed, is_explicit=is_explicit)
         if isinstance(self.ready, FairQueue):
             self.ready.change(settings)
-        self.bucket = bucket_for(settings, self.bucket, now_ms)
+        self.refill(now_ms)
         if operation.push_url is not None:
             self.push = None
+
+    def refill(self, now_ms: int) -> None:
+        """Bring the token bucket and the budget up to `now_ms` and to the settings."""
+        self.bucket = bucket_for(self.settings, self.bucket, now_ms)
+        self.budget = budget_for(self.settings.cost_milli, self.settings.cost_burst, self.budget, now_ms)
+
+    @property
+    def opens_ms(self) -> int:
+        """When the token bucket and the budget allow the next job; 0 if they did when they were last updated."""
+        return max(
+            0 if self.bucket is None else self.bucket.next_ms(), 0 if self.budget is None else self.budget.opens_ms
+        )
 
     def dump(self) -> QueueRecord:
         """The queue for a snapshot."""
@@ -230,6 +251,8 @@ class Queue:
             self.pauses,
             [(switch, ids.start, ids.stop) for switch, ids in sorted(self.unreached.items())],
             self.expired_ms,
+            self.budget,
+            self.unreached_keys,
         )
 
     @classmethod
@@ -245,6 +268,7 @@ class Queue:
         queue.retention_due_ms = record.retention_due_ms
         queue.push, queue.pauses, queue.expired_ms = record.push, record.pauses, record.expired_ms
         queue.unreached = {switch: range(start, stop) for switch, start, stop in record.unreached}
+        queue.budget, queue.unreached_keys = record.budget, record.unreached_keys
         if record.bucket is not None:
             queue.bucket = TokenBucket(record.settings.rate_milli, record.settings.rate_burst, *record.bucket)
         if record.turns is not None:

@@ -168,6 +168,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     ready_ms: the earliest time at which one of the QUEUED jobs became ready; 0 if no job is QUEUED.
     expired_ms: when a job last expired; 0 if none ever did.
     bytes: the memory that the queue takes.
+    limited_by: {reason: end, or 0} for the limits that hold back the oldest QUEUED job; see `Explanation`.
     """
 
     queue: str
@@ -182,6 +183,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     ready_ms: int = 0
     expired_ms: int = 0
     bytes: int = 0
+    limited_by: dict[str, int] = {}
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):
@@ -206,7 +208,7 @@ class LimitState(Struct, array_like=True, frozen=True, tag=20):
     """The settings and current use of a rate or concurrency limit that jobs of several queues share.
 
     in_use: the sum of the weights (units) of the leased jobs.
-    until_ms: when the rate allows the next unit; 0 if it does so now, or if the limit has no rate.
+    until_ms: when the rate, the balance of cost and a pause allow the next unit; 0 if they do so now.
     is_set: False if jobs name the limit although it was not defined.
     """
 

@@ -7,13 +7,15 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct, field
 
 from cqueue.core import limits
-from cqueue.core.jobs import BACKOFF_DEFAULT, Amount, Backoff
+from cqueue.core.jobs import BACKOFF_DEFAULT, Amount, Backoff, Cost
 
 COUNT_MAX: Final = 1_000_000_000
 """The highest number of jobs in a setting: more than any cluster holds."""
 RATE_MAX: Final = 1_000_000
 Burst = Annotated[int, Meta(ge=0, le=2**32)]
 """The size of a token bucket. The bound keeps its content, in fractions of a job, within a snapshot's 64 bits."""
+CostRate = Annotated[int, Meta(ge=0, le=limits.COST_MAX * 1_000)]
+"""A cost in 1,000 s. The bound keeps a debt, in fractions of a unit, within a snapshot's 64 bits."""
 Weight = Annotated[int, Meta(ge=1, le=limits.WEIGHT_MAX)]
 PushState = Literal["taking", "failing", "backing_off", "refused"]
 """State of a push target: it accepted the last job, failed, asked for a pause, or the node may not call its address."""
@@ -96,17 +98,38 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     """Whether a client created the queue or changed its settings, so that it stays when empty. No client sets this."""
     dead_letter_queue: Annotated[str, about("The queue that gets the jobs that would be DEAD here; empty: none.")] = ""
     labels: Annotated[dict[str, str], about("Texts about the queue, for people and programs.")] = {}
+    cost_milli: Annotated[
+        CostRate, about("How much `cost` of jobs is allowed per second. 0: no limit.", limits.COST_MAX)
+    ] = 0
+    cost_burst: Annotated[
+        Cost, about("How much unused `cost` is saved up. 0: as much as in one second.", limits.COST_MAX)
+    ] = 0
+    key_cost_milli: Annotated[CostRate, about("`cost_per_second` for each `limit_key`.", limits.COST_MAX)] = 0
+    key_cost_burst: Annotated[Cost, about("`cost_burst` for each `limit_key`.", limits.COST_MAX)] = 0
+
+
+KEY_LIMITS: Final = ("key_max_in_progress", "key_rate_milli", "key_rate_burst", "key_cost_milli", "key_cost_burst")
+"""The settings of a queue that apply to each of its limit keys."""
+
+
+def key_limits_of(settings: QueueSettings) -> tuple[int, ...]:
+    """The values of `KEY_LIMITS`."""
+    return tuple([getattr(settings, name) for name in KEY_LIMITS])
 
 
 class LimitSettings(Struct, array_like=True, frozen=True):
     """The settings of a limit that jobs of several queues share. A rate or maximum of 0 sets no limit.
 
-    The fields are as in `QueueSettings`, but count units: each job uses as many units as its weight.
+    The fields are as in `QueueSettings`, but `max_in_progress` and the rate count units: each job uses as many units as
+    its weight. consumers_adjust: whether reports on jobs may pause the limit and correct its balance of cost.
     """
 
     max_in_progress: Amount = 0
     rate_milli: Amount = 0
     rate_burst: Burst = 0
+    cost_milli: CostRate = 0
+    cost_burst: Cost = 0
+    consumers_adjust: bool = False
 
 
 class PushNote(Struct, array_like=True, frozen=True):

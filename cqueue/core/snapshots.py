@@ -200,8 +200,10 @@ def _load_state(snapshot: Snapshot) -> State:
     state.order_keys.load(state.jobs, snapshot.firsts)
     for record in snapshot.limits:
         queue_limits.update_limit(state, state.shared_limits.load(record))
-    for queue in state.queues.values():
-        _load_plans(state, queue)
+    for stored in snapshot.queues:
+        if stored.turns is not None:
+            state.queues[stored.name].as_fair().keys.keep_outdated(stored.turns)
+        _load_plans(state, state.queues[stored.name])
     for pattern, max_bytes in snapshot.quotas.items():
         state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())
     return state
@@ -312,7 +314,7 @@ def _load_plans(state: State, queue: Queue) -> None:
         state.retention.add(queue.retention_due_ms, [queue.name])
     if state.rules >= V0_5:
         expiry.build(state, queue)
-    if queue.unreached:
+    if queue.unreached or queue.unreached_keys:
         state.switching.add(queue.name)
     plan_refill(state, queue)
     state.settings_changed(queue)

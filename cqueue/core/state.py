@@ -60,7 +60,7 @@ class State:
         retention: when to check the finished jobs of a queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
-        switching: names of the queues in which a change of ageing or expiry has not been applied to all jobs yet.
+        switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
         statistics: what happened lately; None until the first entry of feature level 3.

@@ -2,6 +2,8 @@
 
 One log entry must not take long, however many jobs wait. So a switch is applied to the ready jobs in the order of their
 ids, `limits.SWEEP_JOBS_MAX` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
+
+A change of the limits for each key reaches the keys in the same way, by their names, from feature level 7 on.
 """
 
 from __future__ import annotations
@@ -9,11 +11,13 @@ from __future__ import annotations
 from itertools import islice, takewhile
 
 from cqueue.core import expiry, limits
-from cqueue.core.feature_level import V0_6
+from cqueue.core.feature_level import V0_3, V0_6, V0_7
 from cqueue.core.job_changes import unindexed
+from cqueue.core.queue_limits import refresh_key
 from cqueue.core.queues import Queue, Switch
-from cqueue.core.settings import QueueSettings
+from cqueue.core.settings import QueueSettings, key_limits_of
 from cqueue.core.state import State
+from cqueue.core.structures.fair_queue import FairQueue
 
 
 def begin(state: State, queue: Queue, before: QueueSettings) -> None:
@@ -28,11 +32,31 @@ def begin(state: State, queue: Queue, before: QueueSettings) -> None:
     _remember(state, queue)
 
 
+def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
+    """Start to apply the queue's limits for each key to its keys, if they have changed since the settings `before`."""
+    has_changed = state.rules < V0_3 or key_limits_of(before) != key_limits_of(queue.settings)
+    if has_changed:
+        queue.unreached_keys = queue.ready.keys.change_limits()[::-1] if isinstance(queue.ready, FairQueue) else []
+        _reach_keys(state, queue)
+        _remember(state, queue)
+
+
+def _reach_keys(state: State, queue: Queue) -> None:
+    keys = queue.unreached_keys
+    for _ in range(min(len(keys), limits.SWEEP_JOBS_MAX) if state.rules >= V0_7 else len(keys)):
+        key = keys.pop()
+        if isinstance(queue.ready, FairQueue):
+            refresh_key(state, queue, key)
+
+
 def go_on(state: State) -> None:
     """Apply one unfinished switch to its next batch of jobs, in the queue whose name sorts first."""
     queue = state.queues[min(state.switching)]
-    switch = min(queue.unreached)
-    _reach(state, queue, switch, queue.unreached[switch])
+    if queue.unreached_keys:
+        _reach_keys(state, queue)
+    else:
+        switch = min(queue.unreached)
+        _reach(state, queue, switch, queue.unreached[switch])
     _remember(state, queue)
 
 
@@ -54,7 +78,7 @@ def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
 
 
 def _remember(state: State, queue: Queue) -> None:
-    if queue.unreached:
+    if queue.unreached or queue.unreached_keys:
         state.switching.add(queue.name)
     else:
         state.switching.discard(queue.name)

@@ -31,7 +31,6 @@ from cqueue.core.jobs import (
     Job,
 )
 from cqueue.core.operations import Conclusion
-from cqueue.core.queue_limits import plan_refill
 from cqueue.core.queues import Queue
 from cqueue.core.state import State
 from cqueue.core.steps import end_waits
@@ -184,7 +183,9 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
             queue.ready_times.remove(ready_ms, 1)
     if queue.first_waits is not None:
         expiry.leave(state, queue, jobs)
+    cost = 0
     for token, job in enumerate(jobs, state.next_token):
+        cost += job.cost
         if job.details is not None:
             _begin_lease(state, job, job.details)
             queue.count_step_errors(job, -1)
@@ -203,9 +204,8 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     queue.counts[QUEUED] -= len(jobs)
     queue.counts[status] += len(jobs)
     queue.totals["hand_out"] += len(jobs)
-    if queue.bucket is not None:
-        queue.bucket.spend(len(jobs), now_ms)
-        plan_refill(state, queue)
+    if cost or queue.bucket is not None or queue.budget is not None:
+        queue_limits.pay(state, queue, len(jobs), cost)
     if state.statistics is not None:
         state.statistics.handed_out(queue.name, consumer, len(jobs), now_ms)
     state.emit("hand_out", jobs)
@@ -226,9 +226,9 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
 def undo_hand_out(state: State, job: Job) -> None:
     """Release a job that no handler has begun, so that the job has used up nothing.
 
-    The job's rate limits get their tokens back, and its wait for a first consumer continues from the original start.
+    The job's limits get its tokens and cost back, and its wait for a first consumer continues from the original start.
     """
-    queue_limits.refund(state, state.queues[job.queue], job.group_keys)
+    queue_limits.correct(state, job, 0, is_unbegun=True)
     if job.cancel_requested:
         finish(state, job, "cancel")
     else:

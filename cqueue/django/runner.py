@@ -141,7 +141,9 @@ class TaskRunner:
             finally:
                 context.end_steps()
         except BaseException as error:
-            if isinstance(error, Suspended) or (isinstance(error, Cancelled) and context.reason is not None):
+            if isinstance(error, Suspended | GivenBack) or (
+                isinstance(error, Cancelled) and context.reason is not None
+            ):
                 raise
             failure = self._failure_of(error, job)
             if isinstance(failure, Retry) and context.has_attempts_left:

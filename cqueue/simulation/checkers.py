@@ -56,7 +56,7 @@ from cqueue.simulation.model import Model, show
 from cqueue.simulation.model.jobs import show_job
 from cqueue.simulation.model.responses import answer
 from cqueue.simulation.model.settle import items_of
-from cqueue.simulation.rule_checkers import OrderChecker, Policies, Slots, Unfinished
+from cqueue.simulation.rule_checkers import Balances, OrderChecker, Policies, Slots, Unfinished
 from cqueue.simulation.workload import Request, decode, encode, number_of
 
 Position = tuple[int, int]
@@ -88,7 +88,7 @@ class Replay:
         self._done_ms: dict[int, int] = {}
         self._leases: dict[int, int] = {}
         self._taken: dict[str, list[int]] = {}
-        self._rules = (Policies(), OrderChecker(), Unfinished(), Slots())
+        self._rules = (Policies(), Balances(), OrderChecker(), Unfinished(), Slots())
 
     def follow(self, entries: dict[int, bytes], reads: list[Request]) -> None:
         """Replay the `entries` after `index`, and check the `reads` at their indexes."""

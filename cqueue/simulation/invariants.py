@@ -406,13 +406,22 @@ def _rate_limits_hold(machine: StateMachine) -> Iterator[str]:
             yield f"queue {queue.name} has {'no' if queue.bucket is None else 'a'} token bucket, against its settings"
         if queue.bucket is not None and queue.bucket.parts < 0:
             yield f"queue {queue.name} has handed out more than its rate allows"
-        if queue.refill_due_ms != (0 if queue.bucket is None else queue.bucket.next_ms()):
+        if queue.refill_due_ms != queue.opens_ms:
             yield f"queue {queue.name} may hand out again at another time than {queue.refill_due_ms}"
     for queue, limiter in limiters(machine.state):
         if limiter.is_forgettable:
             yield f"limit key {limiter.key} of queue {queue.name} is stored without need"
         if limiter.bucket is not None and limiter.bucket.parts < 0:
             yield f"limit key {limiter.key} of queue {queue.name} has handed out more than its rate allows"
+
+
+def _balances_are_bounded(machine: StateMachine) -> Iterator[str]:
+    """No balance of cost is above its burst or deeper in debt than an hour's rate, and no pause is longer than that."""
+    state = machine.state
+    for owner in (*state.queues.values(), *state.shared_limits, *(limiter for _, limiter in limiters(state))):
+        budget = owner.budget
+        if budget is not None and (budget.spent < 0 or budget.opens_ms > state.now_ms + limits.DEBT_MS_MAX):
+            yield f"{budget} is out of bounds"
 
 
 def _shared_limits_hold(machine: StateMachine) -> Iterator[str]:
@@ -711,6 +720,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _accounts_add_up,
     _searches_are_current,
     _rate_limits_hold,
+    _balances_are_bounded,
     _shared_limits_hold,
     _push_targets_are_current,
     _unique_keys_have_holders,

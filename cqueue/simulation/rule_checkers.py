@@ -13,9 +13,11 @@ from cqueue.core import limits
 from cqueue.core.feature_level import V0_5, V0_6
 from cqueue.core.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
 from cqueue.core.operations import (
+    Conclude,
     Dequeue,
     DropLimit,
     DropQuota,
+    Fail,
     Idempotent,
     Operation,
     Plan,
@@ -261,6 +263,7 @@ class Policies:
     _leased: the jobs that were leased before the entry, by lease token.
     _waiting: the ready jobs, as {(id, last lease token): (queue, fairness key)}.
     _passed: for each waiting fairness key, how often each other key was served while it waited.
+    _changing: the queues in which a change of the limits had not reached all keys before the entry.
     """
 
     def __init__(self) -> None:
@@ -269,19 +272,21 @@ class Policies:
         self._passed: dict[tuple[str, str], Counter[str]] = {}
         self._waiting: dict[tuple[int, int], tuple[str, str]] = {}
         self._shared_limits = SharedLimits()
+        self._changing: set[str] = set()
 
     def check(self, machine: StateMachine, operations: Operations, _results: Results) -> Iterator[str]:
         """Yield the violations of an entry with these operations, which was just applied."""
         plain = [each.operation if isinstance(each, Idempotent) else each for each in operations]
-        for name in {each.queue for each in plain if isinstance(each, SetQueue)}:
+        for name in {each.queue for each in plain if isinstance(each, SetQueue)} | self._changing:
             self._reset(name)
         jobs = list(machine.state.jobs)
         leased = [job for job in jobs if job.status == IN_PROGRESS]
         index = machine.applied_index
         new = sorted((job for job in leased if job.started_index == index), key=lambda job: job.lease_token)
         self._note_refunds(machine, plain, leased)
-        if new and not any(isinstance(each, SetQueue) for each in plain):
+        if new and not self._changing and not any(isinstance(each, SetQueue) for each in plain):
             yield from self._limits(machine, leased, new)
+        self._changing = {queue.name for queue in machine.state.queues.values() if queue.unreached_keys}
         yield from self._shared_limits.check(machine, plain, leased, new)
         ready = [job for job in jobs if job.status == QUEUED and not job.limiter_key]
         dequeues = [each for each in plain if isinstance(each, Dequeue)]
@@ -330,6 +335,62 @@ class Policies:
                     passed[job.fairness_key] += 1
                     if passed[job.fairness_key] > weights.get(job.fairness_key, 1) // weights.get(key, 1) + 1:
                         yield f"{job.fairness_key!r} was served again before {key!r} in the queue {queue}"
+
+
+class Balances:
+    """Checks that no job is handed out while one of its limits on cost must be in debt.
+
+    Before each hand-out, the estimates that were paid in any period are at most one burst and the rate of that period.
+    An estimate counts as refunded if its lease ended in an entry whose reports may have corrected it.
+
+    _paid: (time, cost) of the payments to each limit since any limit was last changed.
+    _leased: the jobs that were leased before the entry, by lease token.
+    _was_changing: whether a change of limits had not reached all keys before the entry.
+    """
+
+    def __init__(self) -> None:
+        self._paid: dict[tuple[str, ...], list[tuple[int, int]]] = {}
+        self._leased: dict[int, Job] = {}
+        self._was_changing = False
+
+    def check(self, machine: StateMachine, operations: Operations, _results: Results) -> Iterator[str]:
+        """Yield the violations of an entry with these operations, which was just applied."""
+        plain = [each.operation if isinstance(each, Idempotent | Scoped) else each for each in operations]
+        before = self._leased
+        self._leased = {job.lease_token: copy(job) for job in machine.state.jobs if job.status == IN_PROGRESS}
+        was_changing = self._was_changing
+        self._was_changing = any(queue.unreached_keys for queue in machine.state.queues.values())
+        if was_changing or any(isinstance(each, SetQueue | SetLimit | DropLimit) for each in plain):
+            self._paid = {}
+            return
+        for token, job in before.items() if any(map(_may_correct, plain)) else ():
+            for name in _cost_limits(machine, job) if token not in self._leased else ():
+                self._paid.setdefault(name, []).append((machine.now_ms, -job.cost))
+        for token, job in sorted(self._leased.items()):
+            for name, (rate_milli, burst) in _cost_limits(machine, job).items() if token not in before else ():
+                paid = self._paid.setdefault(name, [])
+                for since_ms, cost in _too_fast([*paid, (machine.now_ms, 0)], rate_milli, burst or rate_milli // 1_000):
+                    yield f"job {job.id} was handed out although {name} has paid {cost} since {since_ms}"
+                paid.append((machine.now_ms, job.cost))
+
+
+def _cost_limits(machine: StateMachine, job: Job) -> dict[tuple[str, ...], tuple[int, int]]:
+    """The rate in 1,000 s and the burst of each limit on cost that covers a job."""
+    queue = machine.state.queues.get(job.queue)
+    settings = QueueSettings() if queue is None else queue.settings
+    found: dict[tuple[str, ...], tuple[int, int]] = {("queue", job.queue): (settings.cost_milli, settings.cost_burst)}
+    if job.limit_key:
+        found["key", job.queue, job.limit_key] = settings.key_cost_milli, settings.key_cost_burst
+    if job.group_keys is not None and (limit := machine.state.shared_limits.defined.get(job.group_keys.shared)):
+        found["shared", limit.name] = limit.settings.cost_milli, limit.settings.cost_burst
+    return found
+
+
+def _may_correct(operation: Operation) -> bool:
+    operation = operation.operation if isinstance(operation, Scoped) else operation
+    if isinstance(operation, Conclude | Fail):
+        return any(each.used is not None for each in operation.jobs)
+    return isinstance(operation, Release | Spawn) or _may_refund(operation)
 
 
 def _may_refund(operation: Operation) -> bool:

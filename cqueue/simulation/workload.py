@@ -374,6 +374,7 @@ class OperationGenerator:
             order_key=rng.choice(ORDER_KEYS),
             attributes=rng.choice(ATTRIBUTES),
             on_failure=rng.choice(("", "", "B")) if self._with_children else "",
+            cost=rng.choice((0, 5, 5, 40)) if self._with_children else 0,
             **texts,
         )
 
@@ -404,10 +405,12 @@ class OperationGenerator:
         shown = [(job_id, rng.choice((token, token, None))) for job_id, token in held]
         draw = 0.0 if self._only_original else rng.random()
         if draw < 0.4:  # noqa: PLR2004
-            return ops.Conclude([ops.Conclusion(*each, None, _run_ms(each[0])) for each in shown])
+            return ops.Conclude([ops.Conclusion(*each, None, _run_ms(each[0]), self._used()) for each in shown])
         if draw < 0.6:  # noqa: PLR2004
             wait_ms, again = rng.choice((None, 0, 400, 3_000)), self._chance(0.8)
-            return ops.Fail([ops.FailedAttempt(*each, None, again, wait_ms, _run_ms(each[0])) for each in shown])
+            return ops.Fail(
+                [ops.FailedAttempt(*each, None, again, wait_ms, _run_ms(each[0]), self._used()) for each in shown]
+            )
         if draw < 0.75:  # noqa: PLR2004
             return ops.Release([self._released(*each) for each in shown])
         if draw < 0.8:  # noqa: PLR2004
@@ -444,12 +447,29 @@ class OperationGenerator:
         others = (ops.Purge(ids), ops.Purge(family, by_filter=True), ops.Update(family, ops.Changes(payload=b"1")))
         return self._rng.choice((*(ops.Cancel(ids), ops.Redrive(self._parents)) * 3, *others, *again))
 
+    def _used(self) -> int | None:
+        """The cost that a consumer reports."""
+        return self._rng.choice((None, None, 0, 9, 80)) if self._with_children else None
+
+    def _cost_limit(self) -> Operation:
+        """Set or remove a limit on cost. The limits of keys also change while keys are busy."""
+        rng = self._rng
+        rate_milli, burst = rng.choice((0, 30_000, 200_000)), rng.choice((0, 50))
+        shared = LimitSettings(rng.choice((0, 4)), rng.choice((0, 9_000)), 2, rate_milli, burst, self._chance(0.7))
+        of_keys = SetQueue(self._queue(), key_cost_milli=rate_milli, key_cost_burst=burst)
+        return rng.choice(
+            (SetQueue(self._queue(), cost_milli=rate_milli, cost_burst=burst), of_keys, SetLimit("api", shared))
+        )
+
     def _released(self, job_id: int, token: int | None) -> ops.Held:
         rng, delays_ms = self._rng, (0, 0, 400, 3_000)
         if self._chance(0.3):
             return ops.Held(job_id, token, is_unbegun=True)
+        if self._with_children and self._chance(0.3):
+            pause_ms = rng.choice((50, 400))
+            return ops.Held(job_id, token, used=self._used(), pause_ms=pause_ms, pauses_queue=self._chance(0.2))
         if self._chance(0.6):
-            return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)))
+            return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)), used=self._used())
         groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]
         waits = [ops.NewWait(names, rng.choice(delays_ms), *rng.choices((0, 1), k=2)) for names in groups]
         return ops.Held(job_id, token, waits=tuple(waits))
@@ -495,6 +515,8 @@ class OperationGenerator:
         if self._chance(0.15):
             self._paused.append(self._queue())
             return SetQueue(self._paused[0], paused=True)
+        if self._with_children and self._chance(0.25):
+            return self._cost_limit()
         return rng.choice(
             (
                 SetQueue(self._queue(), max_attempts=rng.choice((1, 5)), lease_ms=rng.choice((1_000, 3_000))),

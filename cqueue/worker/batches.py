@@ -45,6 +45,13 @@ class BatchContext(Context):
         for member in self.members:
             member.log(text)
 
+    def used(self, cost: float) -> None:
+        """Divide this cost between the jobs of the batch, in proportion to their estimates."""
+        estimates = [member.job.cost or 1 for member in self.members]
+        total = sum(estimates)
+        for member, estimate in zip(self.members, estimates, strict=True):
+            member.used(cost * estimate / total)
+
     def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
         """Raise `Dead`: next jobs are added with the result of a single job, so a batch cannot have any."""
         raise Dead("next jobs are added with the result of one job, so the function of a batch cannot have them")

@@ -7,6 +7,7 @@ except for the log: see `Context.take_reports`.
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
 from collections import deque
@@ -32,6 +33,7 @@ from cqueue.worker.stored_steps import NewStep
 
 NOTE_CHARS_MAX: Final = 1_024
 """The longest note in a progress report. Source: docs/api/jobs.md#report-on-a-job."""
+COST_MAX: Final = 1_000_000_000
 PERCENT_MAX: Final = 100
 LOG_REPORT_LINES_MAX: Final = 100
 """The maximum number of log lines in one report. Source: docs/api/jobs.md#report-on-a-job."""
@@ -122,7 +124,7 @@ class Context(StepAndWaitMethods):
 
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
-        *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result"),
+        *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
     )
 
     def __init__(
@@ -142,6 +144,8 @@ class Context(StepAndWaitMethods):
         self.has_seen_doubt = self._is_in_doubt = False
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
+        self.used_cost: int | None = None
+        """The sum of what the handler has passed to `used`; None if it has passed nothing."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
         self.at_time_limit: Callable[[], None] | None = None
@@ -228,6 +232,17 @@ class Context(StepAndWaitMethods):
         if not self._is_log_due:
             self._is_log_due = True
             self._link.send_within(LOG_WITHIN_S, self._slot, self._job)
+
+    def used(self, cost: float) -> None:
+        """Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate.
+
+        Raises:
+            ValueError: `cost` is negative, or no number.
+        """
+        if not 0 <= cost < math.inf:
+            raise ValueError("cost: expected a number from 0 on")
+        with _creating:
+            self.used_cost = min((self.used_cost or 0) + math.ceil(cost), COST_MAX)
 
     def enqueue_next(self, jobs: Iterable[NewJob]) -> None:
         """Enqueue these jobs together with the handler's result: exactly once, and only if this attempt succeeds.

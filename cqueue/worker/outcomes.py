@@ -9,9 +9,12 @@ Outcomes are sent in batches, so each must be valid: results are encoded here, a
 
 from __future__ import annotations
 
+import math
 import os
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, NotRequired, TypedDict
 
@@ -31,6 +34,9 @@ UPGRADE_S: Final = 300.0
 """How long a job is delayed when the nodes are too old to accept its wait or its delayed release."""
 RETRY_S_MAX: Final = 31_622_400
 """The longest delay of a retry, and the longest wait: 366 days. Source: docs/api/jobs.md#report-on-a-job."""
+PAUSE_S_DEFAULT: Final = 5.0
+PAUSE_S_MIN: Final = 0.1
+"""The pause after a throttled job is at least this long, so that `Retry-After: 0` makes no worker spin."""
 
 Verb = Literal["conclude", "fail", "release"]
 
@@ -88,6 +94,36 @@ class GivenBack(Exception):
     def __init__(self, in_seconds: float) -> None:
         super().__init__()
         self.in_seconds = in_seconds
+        self.fields: dict[str, Any] = {"delay_seconds": in_seconds}
+        """The fields of the release."""
+
+
+class Throttled(GivenBack):
+    """Raise this in a handler or step if a provider asks to slow down. The other jobs of the same limit then wait, too.
+
+    The job keeps its place, and uses up no attempt. Its limit key or shared limit is paused, or else its queue.
+
+    Args:
+        seconds: the length of the pause, an hour at most. It may be the text of a header `Retry-After`, with seconds or
+            a date. With None, or a text that is neither, the pause has 5 seconds.
+        whole_queue: pause the job's queue, even if the job has a limit key or a shared limit.
+    """
+
+    def __init__(self, seconds: Seconds | str | None = None, *, whole_queue: bool = False) -> None:
+        super().__init__(min(max(_pause_s(seconds), PAUSE_S_MIN), RETRY_S_MAX))
+        self.fields = {"pause_seconds": self.in_seconds, "pause_queue": whole_queue}
+
+
+def _pause_s(given: Seconds | str | None) -> float:
+    if isinstance(given, str):
+        from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import, and rarely needed
+
+        with suppress(ValueError, TypeError):
+            return (parsedate_to_datetime(given) - datetime.now(UTC)).total_seconds()
+    with suppress(ValueError):
+        seconds = math.nan if given is None else float(given if isinstance(given, str) else seconds_of(given))
+        return PAUSE_S_DEFAULT if math.isnan(seconds) else seconds
+    return PAUSE_S_DEFAULT
 
 
 class Wait(TypedDict):
@@ -166,11 +202,14 @@ def _is_simple(wait: Wait) -> bool:
 def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
     """Simplify an outcome that a node has refused, for another try. Returns None if it cannot be simplified.
 
+    A pause becomes the delay of this one job.
     Several waits become one plain wait, if there is one. Any other wait becomes a delayed release, so the next attempt
     waits again. A delayed release, which nodes before version 0.4 do not know, becomes a failure with a long delay. A
     failure first gets a shorter error, and then loses its other fields.
     """
     others = dict(ending.fields)
+    if "pause_seconds" in others:
+        return AttemptOutcome("release", {"delay_seconds": others["pause_seconds"]})
     if simple := list(filter(_is_simple, others.get("waits", ()))):
         return waiting(simple[:1])
     if "wait_for" in others or "waits" in others:
@@ -197,6 +236,9 @@ def text_of(text: str) -> str:
 def raised(error: BaseException, final: tuple[type[Exception], ...] = ()) -> AttemptOutcome:
     """The outcome of a handler that raised `error`. After an exception of a class in `final`, there is no retry."""
     try:
+        # A `TaskGroup` raises the exceptions of its tasks as a group.
+        while isinstance(error, BaseExceptionGroup) and error.split(Throttled)[1] is None:
+            error = error.exceptions[0]
         return _failed_by(error, final)
     except Exception:  # noqa: BLE001 - the exception's own `__str__` may raise anything
         return failed(summary_of(error))
@@ -209,13 +251,12 @@ def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> Atte
         case Retry():
             return failed(str(error), retry_in_seconds=float(error.in_seconds or 0))
         case GivenBack():
-            return AttemptOutcome("release", {"delay_seconds": error.in_seconds})
+            return AttemptOutcome("release", error.fields)
         case Suspended():
             return waiting(error.waits)
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
             return failed(str(error), retryable=False)
         case _:
-            # A `TaskGroup` raises the exceptions of its tasks as a group.
             is_final = BaseExceptionGroup("", [error]).split((*final, Dead))[1] is None
             return failed(traceback_of(error), **({"retryable": False} if is_final else {}))
 

@@ -27,7 +27,7 @@ from cqueue.errors import Refused
 from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, length_name
-from cqueue.worker.courier import NO_ROOM, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
+from cqueue.worker.courier import NEW_FIELDS, NO_ROOM, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
 from cqueue.worker.intake import Intake
 from cqueue.worker.lease_keeper import IDS_EACH
 from cqueue.worker.leases import Leases
@@ -152,6 +152,8 @@ class Reporter:
         line = attempt.line(ending.fields)
         if attempt.begun_s and ending is not UNBEGUN:
             line["run_seconds"] = int((attempt.ended_s - attempt.begun_s) * 1000 + 0.5) / 1000
+        if attempt.context.used_cost is not None:
+            line["used"] = attempt.context.used_cost
         if ending.verb == "conclude" and attempt.context.next_jobs:
             del line["id"]
             self._courier.start(self._conclude_with_jobs(attempt, line))
@@ -256,8 +258,9 @@ class Reporter:
         try:
             self._leases.settled(attempt, await self._courier.deliver(attempt, request, "conclude"))
         except Undelivered as why:
-            if why.code == NOT_UPGRADED and fields.pop("run_seconds", None) is not None:
-                await self._conclude_with_jobs(attempt, fields)
+            older = {name: value for name, value in fields.items() if name not in NEW_FIELDS}
+            if why.code == NOT_UPGRADED and older != fields:
+                await self._conclude_with_jobs(attempt, older)
             elif why.code in LOST:
                 self._leases.settled(attempt, Outcome(attempt.job.id, code=why.code))
             elif why.code in NO_ROOM:

@@ -24,7 +24,7 @@ from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
 from cqueue.client.values import check_arrival, decode_as, encode, is_plain
-from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, summary_of
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
 from cqueue.worker.step_flow import Flow, Host, inside
@@ -256,7 +256,7 @@ class Steps:
         """Record that a step's function has raised. Returns the seconds until its retry, or None for no retry."""
         if self.flow.host.reason is not None:  # The stop may have caused the error, so the next worker runs the step.
             raise Cancelled(self.flow.host.reason) from error
-        if error is self.flow.left:
+        if error is self.flow.left or isinstance(error, Throttled):
             raise error
         record, before = record_of(error), self.stored.errors.get(name)
         tries = 1 + (before.tries if before else 0)

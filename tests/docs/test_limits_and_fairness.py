@@ -1,4 +1,4 @@
-"""Runs the tutorials on limits and fairness."""
+"""Runs the tutorial on limits and fairness."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from tests.docs.examples import DOCS, said
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq")
-@pytest.mark.parametrize("name", ["limits-and-fairness.md", "limits.md"])
-def test_each_command_prints_what_the_tutorial_shows(tmp_path: Path, name: str) -> None:
+def test_each_command_prints_what_the_tutorial_shows(tmp_path: Path) -> None:
     """They run in their order, with an empty queue."""
-    page = (DOCS / name).read_text(encoding="utf-8")
+    page = (DOCS / "limits-and-fairness.md").read_text(encoding="utf-8")
     examples = re.findall(r"^```sh\n(.*?)^```\n```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     assert len(examples) == page.count("```sh\n")
     with testing.queue() as q:

@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, CqueueError, Dead, Retry, Worker } from "cqueue-client";
+import { Client, CqueueError, Dead, Retry, Throttled, Worker } from "cqueue-client";
 
 const camel = (name) => name.replace(/_s$/, "_seconds").replaceAll(/_(\w)/g, (_, letter) => letter.toUpperCase());
 const camelKeys = (fields) => Object.fromEntries(Object.entries(fields).map(([name, value]) => [camel(name), value]));
@@ -215,6 +215,8 @@ const actions = {
   echo: (_, job) => job.payload,
   return: (value) => value,
   retry: (error) => Promise.reject(new Retry(error, { inSeconds: 0 })),
+  throttled: (seconds) => Promise.reject(new Throttled(seconds)),
+  used: (cost, _job, context) => context.used(cost),
   dead: (error) => Promise.reject(new Dead(error)),
   throw: (error, job) => (job.attempt === 1 ? Promise.reject(new TypeError(error)) : undefined),
 };

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue import AsyncClient, Cancelled, Client, Context, Dead, Job, Retry, Worker
+from cqueue import AsyncClient, Cancelled, Client, Context, Dead, Job, Retry, Throttled, Worker
 from cqueue.errors import CqueueError
 
 TENANT: Final[ContextVar[str | None]] = ContextVar("tenant", default=None)
@@ -359,6 +359,8 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "echo": lambda _value, job, _context: job.payload,
     "return": lambda value, _job, _context: value,
     "retry": lambda value, _job, _context: fail(Retry(value, in_seconds=0)),
+    "throttled": lambda value, _job, _context: fail(Throttled(value)),
+    "used": lambda value, _job, context: context.used(value),
     "dead": lambda value, _job, _context: fail(Dead(value)),
     "throw": lambda value, job, _context: fail(TypeError(value), when=job.attempt == 1),
 }

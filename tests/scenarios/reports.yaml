@@ -385,3 +385,17 @@
           - {when: '"error":".{4200}', always: true, status: 422, json: {code: invalid_field, detail: "/jobs/0/error: too long"}}
     - {work: {queues: $queue}, types: {fails: [{progress: [40]}, {log: a line}, {throw_long: 5000}]}}
     - {get: [$added], gives: {status: SCHEDULED, progress: {percent: 40}, errors: [{error: {like: x. the end}}]}}
+
+- name: A throttled step pauses the key of its job, and what a handler has used replaces its estimate
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"key_cost_per_second": 1}']}
+    - {enqueue: [1, {queue: $queue, type: throttled, limit_key: ada, max_attempts: 1, cost: 9000}], as: throttled}
+    - {enqueue: [1, {queue: $queue, type: costly, limit_key: bob}], as: costly}
+    - work: {queues: $queue, until_empty: false, concurrency: 1, prefetch: 0}
+      types: {throttled: [{catch: [{step_of: [ask, [{throttled: 600}], 3, 0]}]}], costly: [{used: 400}, {used: 500}]}
+    - {get: [$costly], gives: {status: CONCLUDED}, eventually: true}
+    - {stop: []}
+    - {enqueue: [1, {queue: $queue, type: later, limit_key: bob}], as: later}
+    - {get: [$throttled], gives: {status: QUEUED, attempt: 0}}
+    - {send: [GET, /jobs/$throttled.id/explain, ""], gives: {reasons: [next, key_throttled]}}
+    - {send: [GET, /jobs/$later.id/explain, ""], gives: {reasons: [next, key_cost_limit]}}

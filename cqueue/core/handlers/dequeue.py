@@ -151,6 +151,8 @@ class _LeasedJobs:
 
     def take(self, queue: Queue, count: int) -> bool:
         """Lease up to `count` jobs of a queue. Returns whether it delivered all of them."""
+        if count > 1 and queue.settings.cost_milli:  # each job may put the queue in debt
+            return all(self.take(queue, 1) for _ in range(count))
         if self.is_full:
             return False
         state, operation = self._state, self._operation
@@ -213,7 +215,7 @@ class _LeasedJobs:
             if self._room < 0 and (taken or self.jobs):
                 break
             if job.group_keys is not None:
-                queue_limits.take(state, queue, job.group_keys)
+                queue_limits.take(state, queue, job.group_keys, job.cost)
             fair.hand_out(job)
             taken.append(job)
         return [state.writable(job) for job in taken] if state.shown else taken

@@ -205,7 +205,7 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
     if options.priority is not None:
         job.priority = options.priority
     job.max_attempts = options.max_attempts or job.max_attempts
-    job.lease_ms = options.lease_ms or job.lease_ms
+    job.lease_ms, job.cost = options.lease_ms or job.lease_ms, options.cost
     run_at_ms = max(state.now_ms + options.delay_ms, options.run_at_ms)
     if run_at_ms > state.now_ms:
         job.status, job.due_ms = SCHEDULED, run_at_ms

@@ -38,12 +38,12 @@ from cqueue.core.jobs import (
 )
 from cqueue.core.operations import Reach, reaches
 from cqueue.core.queries import GetChildren, ListJobs
+from cqueue.core.queue_limits import limits_reached
 from cqueue.core.queues import Queue
 from cqueue.core.results import Explanation, Graph, History, Node, Page, Refusal, Room, first_page
 from cqueue.core.state import State
 from cqueue.core.steps import awaited_names
 from cqueue.core.structures.containers import NEVER_MS
-from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.error_lines import failure_id
 
 _NO_PAYLOAD: Final = b"null"
@@ -221,7 +221,7 @@ def explain(state: State, job: Job) -> Explanation:
         reasons.append("behind" if ahead else "next")
         attended_ms = _attended_ms(state, queue)
         reasons += ["step_errors"] if job.ready_type != job.type else []
-        for reason, passes_ms in _limits_reached(state, queue, job):
+        for reason, passes_ms in limits_reached(state, queue, job):
             reasons.append(reason)
             until_ms = max(until_ms, passes_ms)
     if job.status not in FINISHED and job.status != IN_PROGRESS and 0 < expires_ms(state, job) <= until_ms:
@@ -256,21 +256,6 @@ def _attended_ms(state: State, queue: Queue) -> int:
     if any(recent.get(event) for event in BY_CONSUMERS):
         return state.now_ms
     return (state.now_ms // MINUTE_MS - 1) * MINUTE_MS
-
-
-def _limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, int]]:
-    """Yield (reason, end time) for each limit that holds back a ready job. The time is 0 if a lease must end first."""
-    if 0 < queue.settings.max_in_progress <= queue.counts[IN_PROGRESS]:
-        yield "in_progress_limit", 0
-    if queue.bucket is not None and not queue.bucket.room(state.now_ms):
-        yield "rate_limit", queue.bucket.next_ms()
-    limiter = queue.ready.keys.limiters.get(job.limit_key) if isinstance(queue.ready, FairQueue) else None
-    if limiter is not None and 0 < queue.settings.key_max_in_progress <= limiter.held:
-        yield "key_in_progress_limit", 0
-    if limiter is not None and limiter.is_refilling:
-        yield "key_rate_limit", limiter.due_ms
-    if job.group_keys is not None and job.group_keys.shared:
-        yield from state.shared_limits[job.group_keys.shared].reasons(job.group_keys.weight, state.now_ms)
 
 
 def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...]]:

@@ -16,6 +16,7 @@ from cqueue.core.handlers.job_queries import children_of, explain, graph_of, his
 from cqueue.core.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
 from cqueue.core.matching import count_wanted
 from cqueue.core.operations import Reach, reaches
+from cqueue.core.queue_limits import limits_reached
 from cqueue.core.queues import COUNTED, Queue
 from cqueue.core.results import Refusal, Result, first_page
 from cqueue.core.schedules import Schedule
@@ -99,7 +100,7 @@ def _left(state: State, query: asked.CountLeft) -> results.Left:
 
 def queue_state(state: State, queue: Queue) -> results.QueueState:
     """A queue as shown to clients, without its push secret."""
-    settings = queue.settings
+    settings, oldest = queue.settings, state.jobs[queue.ready.oldest()] if len(queue.ready) else None
     return results.QueueState(
         queue.name,
         replace(settings, push_secret="") if settings.push_secret else settings,
@@ -107,12 +108,13 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
         dict(queue.totals),
         queue.recent(),
         MINUTE_MS + state.now_ms % MINUTE_MS,
-        state.jobs[queue.ready.oldest()].created_ms if len(queue.ready) else 0,
+        0 if oldest is None else oldest.created_ms,
         state.now_ms,
         queue.push,
         queue.ready_times.first,
         queue.expired_ms,
         queue.account.bytes,
+        {} if oldest is None else dict(limits_reached(state, queue, oldest)),
     )
 
 
@@ -162,7 +164,8 @@ def _is_unset(state: State, limit: SharedLimit, reach: Reach | None) -> bool:
 def limit_state(state: State, limit: SharedLimit) -> results.LimitState:
     """A limit as shown to clients."""
     is_set = limit.name in state.shared_limits.defined
-    return results.LimitState(limit.name, limit.settings, limit.in_use, limit.refills_ms(1, state.now_ms), is_set)
+    until_ms = max([end_ms for _, end_ms in limit.reasons(1, state.now_ms)], default=0)
+    return results.LimitState(limit.name, limit.settings, limit.in_use, until_ms, is_set)
 
 
 def is_accessible(schedule: Schedule, reach: Reach | None) -> bool:

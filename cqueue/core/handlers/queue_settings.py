@@ -10,13 +10,11 @@ from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.id_ranges import TIMED_TOKENS
 from cqueue.core.job_history import labels_bytes, tags_chars
 from cqueue.core.operations import DropLimit, DropQueue, DropQuota, NotePush, SetBounds, SetLimit, SetQueue, SetQuota
-from cqueue.core.queue_limits import change_limit, plan_refill, refresh_key
-from cqueue.core.queues import Queue
+from cqueue.core.queue_limits import change_limit, plan_refill
 from cqueue.core.results import Accepted, LimitState, QueueState, Refusal
 from cqueue.core.retention import check_queues, delete_job, delete_queue, plan_check
-from cqueue.core.settings import PushNote, QueueSettings
+from cqueue.core.settings import PushNote
 from cqueue.core.state import State
-from cqueue.core.structures.fair_queue import FairQueue
 
 
 def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
@@ -43,7 +41,7 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         expiry.follow_pauses(state, queue)
         switches.begin(state, queue, before)
         expiry.plan(state, queue)
-    _apply_key_limits(state, queue, before)
+    switches.change_key_limits(state, queue, before)
     state.settings_changed(queue)
     if not queue.settings.paused:
         # Jobs may have been held back by the previous settings.
@@ -52,15 +50,6 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     if queue.is_forgettable:
         delete_queue(state, queue)
     return shown
-
-
-def _apply_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
-    """Apply the queue's per-key rate and concurrency limits to its limit keys, if these settings have changed."""
-    if isinstance(queue.ready, FairQueue) and (
-        state.rules < V0_3 or _key_limits(before) != _key_limits(queue.settings)
-    ):
-        for key in queue.ready.keys.change_limits():
-            refresh_key(state, queue, key)
 
 
 def closes_circle(state: State, queue: str, target: str) -> bool:
@@ -94,10 +83,6 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")
     state.accounts.of(name).grow(later=grown_bytes)
     return labels
-
-
-def _key_limits(settings: QueueSettings) -> tuple[int, int, int]:
-    return settings.key_max_in_progress, settings.key_rate_milli, settings.key_rate_burst
 
 
 def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:

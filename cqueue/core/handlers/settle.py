@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import cleanups, limits, room, transitions
+from cqueue.core import cleanups, limits, queue_limits, room, transitions
 from cqueue.core import operations as ops
 from cqueue.core.children import open_groups
 from cqueue.core.expiry import as_answer, left
@@ -295,6 +295,7 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
         and item.lease_token == job.lease_token < entry_token
         and job.due_ms > now_ms
         and job.details is None
+        and item.used is None
         for item, job in zip(items, jobs, strict=True)
     ]
 
@@ -357,9 +358,16 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
         return
     if job.status != IN_PROGRESS and state.rules >= V0_4:
         _undo_failure(state, job)
+    _correct_cost(state, job, item.used)
     if not job.cancel_requested:
         transitions.note_runs(state, [item])
     transitions.finish(state, job, "cancel" if job.cancel_requested else "conclude", result=item.result)
+
+
+def _correct_cost(state: State, job: Job, used: int | None) -> None:
+    """Apply the cost in a report that is about to end a lease. A lease that was lost keeps its charge."""
+    if used is not None and job.status == IN_PROGRESS and state.rules >= V0_7:
+        queue_limits.correct(state, job, used)
 
 
 def _undo_failure(state: State, job: Job) -> None:
@@ -376,6 +384,7 @@ def _undo_failure(state: State, job: Job) -> None:
 
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
+    _correct_cost(state, job, item.used)
     if item.run_ms is not None and state.rules >= V0_7 and state.statistics is not None and not job.cancel_requested:
         state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and state.rules >= V0_3:
@@ -404,14 +413,18 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if item.is_unbegun and state.rules >= V0_6:
         transitions.undo_hand_out(state, job)
         return None
-    if job.cancel_requested:
-        transitions.finish(state, job, "cancel")
-        return None
-    waits = wanted_waits(item)
+    waits = () if job.cancel_requested else wanted_waits(item)
     wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
     if isinstance(wait_ms, Refusal):
         return wait_ms
-    transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms)
+    is_throttled = item.pause_ms > 0 and state.rules >= V0_7
+    _correct_cost(state, job, (item.used or 0) if is_throttled else item.used)
+    if is_throttled:
+        queue_limits.pause(state, job, item.pause_ms, pauses_queue=item.pauses_queue)
+    if job.cancel_requested:
+        transitions.finish(state, job, "cancel")
+        return None
+    transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms, keeps_wait=is_throttled)
     expire_when_due(state, job, job.due_ms)
     job.attempt -= 1
     return None

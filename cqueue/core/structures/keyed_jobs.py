@@ -13,15 +13,18 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice, repeat
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cqueue.core.accounts import Account
 from cqueue.core.job_history import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.jobs import GroupKeys, Job
-from cqueue.core.settings import QueueSettings
+from cqueue.core.settings import KEY_LIMITS, QueueSettings, key_limits_of
+from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.containers import Counts, Jobs, Sharded
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ready_queue import UNKNOWN, Lines, Rank, Ranking, Search, Tag
@@ -34,12 +37,16 @@ class Turns(Struct, array_like=True, frozen=True):
     """The state of `QueueKeys` in a snapshot, without what can be derived from the jobs.
 
     flows: (fairness key, turn, since). buckets: (limit key, parts, at_ms), by key.
+    budgets: (limit key, budget), by key.
+    outdated: (limit key, values of `KEY_LIMITS`) for the keys that a change of the limits has not reached yet.
     """
 
     now: int
     joined: int
     flows: list[tuple[str, int, int]]
     buckets: list[tuple[str, int, int]]
+    budgets: list[tuple[str, Budget]] = []
+    outdated: list[tuple[str, tuple[int, ...]]] = []
 
 
 class Flow(Struct, eq=False, gc=False):
@@ -141,7 +148,7 @@ class QueueKeys:
         """Apply `change` to a limiter, and keep the totals of memory and of jobs that may be handed out correct."""
         self._account(limiter, -1)
         if limiter.settings is not self.limits and limiter.is_idle:
-            limiter.bucket = None  # it was full, and may have another size now
+            limiter.bucket = limiter.budget = None  # they were full, and may have another size now
             limiter.refresh(self.limits, 0)
         change(limiter)
         if limiter.is_idle:
@@ -151,9 +158,9 @@ class QueueKeys:
         self._account(limiter, 1)
 
     def change_limits(self) -> list[str]:
-        """Adopt the per-key limits of `settings`. Returns the keys to refresh now; idle keys adopt them on next use."""
+        """Adopt the per-key limits of `settings`. Returns the keys to refresh, sorted. Idle keys need no refresh."""
         self.limits = self.settings
-        return list(self._busy)
+        return sorted(self._busy)
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
@@ -176,18 +183,37 @@ class QueueKeys:
     def dump(self) -> Turns:
         """The state for a snapshot."""
         flows = [(flow.key, flow.turn, flow.since) for flow in self.flows.values()]
-        limiters = [limiter for limiter in self.limiters.values() if limiter.due_ms]
+        busy = [self.limiters[key] for key in sorted(self._busy)]
+        limiters = [limiter for limiter in busy if limiter.due_ms]
         buckets = [(each.key, each.bucket.parts, each.bucket.at_ms) for each in limiters if each.bucket is not None]
-        return Turns(self.now, self.joined, sorted(flows), sorted(buckets))
+        budgets = [
+            (each.key, each.budget) for each in limiters if each.budget and (each.budget.spent or each.budget.paused_ms)
+        ]
+        others = [(each.key, key_limits_of(each.settings)) for each in busy if each.settings is not self.limits]
+        outdated = [(key, values) for key, values in others if values != key_limits_of(self.limits)]
+        return Turns(self.now, self.joined, sorted(flows), buckets, budgets, outdated)
 
     def load(self, turns: Turns) -> None:
-        """Restore from a snapshot; the caller adds the jobs."""
+        """Restore from a snapshot; the caller adds the jobs, and then calls `keep_outdated`."""
         self.now, self.joined = turns.now, turns.joined
         for key, turn, since in turns.flows:
             self._add(Flow(key, 0, turn, since))
-        for key, parts, at_ms in turns.buckets:
-            self.limiters.put(key, KeyLimiter(key, self.settings, (parts, at_ms)))
+        buckets, budgets = {key: (parts, at_ms) for key, parts, at_ms in turns.buckets}, dict(turns.budgets)
+        outdated = self._outdated(turns)
+        for key in buckets | budgets:
+            self.limiters.put(key, KeyLimiter(key, outdated.get(key, self.limits), buckets.get(key), budgets.get(key)))
             self._busy[key] = None
+
+    def keep_outdated(self, turns: Turns) -> None:
+        """Give their old limits back to the keys of a snapshot that are busy only because of their leased jobs."""
+        for key, settings in self._outdated(turns).items():
+            if self.limiters[key].settings is self.limits:
+                self.update(self.limiters[key], partial(KeyLimiter.refresh, settings=settings, now_ms=0))
+
+    def _outdated(self, turns: Turns) -> dict[str, QueueSettings]:
+        kinds = {values for _, values in turns.outdated}
+        settings = {values: replace(self.settings, **dict(zip(KEY_LIMITS, values, strict=True))) for values in kinds}
+        return {key: settings[values] for key, values in turns.outdated}
 
 
 What = str | Tag | Search | None

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from cqueue.core.jobs import GroupKeys, shared_key
 from cqueue.core.settings import LimitSettings, QueueSettings
+from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused
 from cqueue.core.structures.containers import Sharded, TimerWheel
 
 if TYPE_CHECKING:
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 
     HeldBack = tuple[str | Tag | Search | None, GroupKeys | None]
     """Jobs held back by a limit key at its limit: (type or tag, their keys, or None for the key's whole group)."""
-
-PARTS: Final = 1_000_000
-"""Token buckets count in parts, this many for one job. At n jobs in 1,000 s, each ms of log time adds n parts."""
 
 
 class TokenBucket:
@@ -111,7 +109,7 @@ ROOM_MAX: Final = 1 << 60
 
 
 class KeyLimiter:
-    """The state of one limit key, with its concurrency and rate limit.
+    """The state of one limit key, with its limits on concurrency, rate and cost.
 
     It does not read the time by itself: after its rate limit closed a key, it opens again only when `refresh` is
     called, at `due_ms`. So the caller always learns which jobs were held back meanwhile.
@@ -121,25 +119,28 @@ class KeyLimiter:
         ready: {type: number of its QUEUED jobs}; never 0.
         room: how many jobs may be handed out, as of the last update.
         bucket: token bucket, if there is a rate limit.
-        due_ms: when the bucket has room for a job again or, if it has room, when it is full; 0: it
-            is full, or there is no rate limit.
+        budget: the balance of cost and the pause, as of the same time as `bucket`.
+        due_ms: when the bucket and the budget allow a job again or, if they do, when both are full; 0: they are.
         planned_ms: the time for which the next `refresh` is scheduled.
         held_back: what was held back since the key closed.
         settings: the queue settings in use. An idle key gets newer settings on its next use; see `QueueKeys.update`.
 
     Args:
-        bucket: parts and at_ms of a token bucket that is not full.
+        bucket, budget: from a snapshot. `bucket` has the parts and at_ms of a token bucket.
     """
 
-    __slots__ = ("bucket", "due_ms", "held", "held_back", "key", "planned_ms", "ready", "room", "settings")
+    __slots__ = ("bucket", "budget", "due_ms", "held", "held_back", "key", "planned_ms", "ready", "room", "settings")
 
-    def __init__(self, key: str, settings: QueueSettings, bucket: tuple[int, int] | None = None) -> None:
+    def __init__(
+        self, key: str, settings: QueueSettings, bucket: tuple[int, int] | None = None, budget: Budget | None = None
+    ) -> None:
         self.key = key
         self.held = self.planned_ms = 0
         self.ready: dict[str, int] = {}
         self.held_back: dict[HeldBack, None] = {}
         self.bucket = bucket and TokenBucket(settings.key_rate_milli, settings.key_rate_burst, *bucket)
-        self.refresh(settings, self.bucket.at_ms if self.bucket else 0)
+        self.budget = budget
+        self.refresh(settings, budget.at_ms if budget else self.bucket.at_ms if self.bucket else 0)
 
     @property
     def has_jobs(self) -> bool:
@@ -148,30 +149,39 @@ class KeyLimiter:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has no leased jobs, and its token bucket is full."""
+        """Whether it has no leased jobs, no pause, and a full token bucket and budget."""
         return not self.held and not self.due_ms
 
     @property
     def is_forgettable(self) -> bool:
-        """Whether the limiter can be deleted without loss: it has no jobs, and its token bucket is full."""
+        """Whether the limiter can be deleted without loss: it has no ready jobs, and is idle."""
         return not self.ready and self.is_idle
 
-    @property
-    def is_refilling(self) -> bool:
-        """Whether the rate limit holds back all jobs until `due_ms`."""
-        return self.bucket is not None and self.bucket.parts < PARTS
+    def reasons(self) -> Iterator[tuple[str, int]]:
+        """Yield (reason, end time) for each limit that holds back the key's jobs; time 0 if a lease must end."""
+        if 0 < self.settings.key_max_in_progress <= self.held:
+            yield "key_in_progress_limit", 0
+        if self.bucket is not None and self.bucket.next_ms():
+            yield "key_rate_limit", self.bucket.next_ms()
+        if self.budget is not None:
+            yield from self.budget.reasons("key_", self.budget.at_ms)
 
-    def hand_out(self, now_ms: int) -> None:
-        """Record that a job is leased. There must be room for it."""
+    def pay(self, jobs: int, cost: int, paid: int, now_ms: int) -> None:
+        """Take the tokens of so many jobs, or return them if negative, and replace a cost of `paid` by `cost`."""
         if self.bucket is not None:
-            self.bucket.spend(1, now_ms)
-        self.hold()
-
-    def refund(self, now_ms: int) -> None:
-        """Return the token that one leased job took from the rate limit."""
-        if self.bucket is not None:
-            self.bucket.refund(1, now_ms)
+            self.bucket.refund(-jobs, now_ms)
+        self.budget = self.budget and self.budget.pay(cost, paid, now_ms)
         self._update()
+
+    def hand_out(self, cost: int, now_ms: int) -> None:
+        """Record that a job is leased. There must be room for it."""
+        self.held += 1
+        self.pay(1, cost, 0, now_ms)
+
+    def pause(self, pause_ms: int, now_ms: int) -> None:
+        """Hold back the key's jobs for so long."""
+        self.budget = paused(self.budget, pause_ms, now_ms)
+        self.pay(0, 0, 0, now_ms)
 
     def hold(self) -> None:
         """Record a leased job without charging the rate limit."""
@@ -184,9 +194,10 @@ class KeyLimiter:
         self._update()
 
     def refresh(self, settings: QueueSettings, now_ms: int) -> None:
-        """Update the token bucket to `now_ms`, and apply the settings."""
+        """Update the token bucket and the budget to `now_ms`, and apply the settings."""
         rate_milli, burst = settings.key_rate_milli, settings.key_rate_burst
         self.settings = settings
+        self.budget = budget_for(settings.key_cost_milli, settings.key_cost_burst, self.budget, now_ms)
         if not rate_milli:
             self.bucket = None
         elif self.bucket is None or not self.bucket.full_ms(now_ms):
@@ -197,10 +208,15 @@ class KeyLimiter:
 
     def _update(self) -> None:
         self.room = max((self.settings.key_max_in_progress or ROOM_MAX) - self.held, 0)
-        self.due_ms = 0
+        opens_ms = full_ms = 0
         if self.bucket is not None:
             self.room = min(self.room, self.bucket.parts // PARTS)
-            self.due_ms = self.bucket.next_ms() or self.bucket.full_ms(self.bucket.at_ms)
+            opens_ms = self.bucket.next_ms()
+            full_ms = opens_ms or self.bucket.full_ms(self.bucket.at_ms)
+        if self.budget is not None:
+            self.room = 0 if self.budget.opens_ms else self.room
+            opens_ms, full_ms = max(opens_ms, self.budget.opens_ms), max(full_ms, self.budget.full_ms)
+        self.due_ms = opens_ms or full_ms
 
 
 _QUEUE_SETTINGS: Final = QueueSettings()
@@ -213,6 +229,7 @@ class LimitRecord(Struct, array_like=True, frozen=True):
     name: str
     settings: LimitSettings
     bucket: tuple[int, int] | None
+    budget: Budget | None = None
 
 
 class WeightLimiter(KeyLimiter):
@@ -245,19 +262,21 @@ class SharedLimit:
 
     Attributes:
         bucket: token bucket, if there is a rate limit; its content may be below zero.
+        budget: the balance of cost and the pause, if there are any.
         in_use: units of the IN_PROGRESS jobs.
         room: the greatest weight with which a job may be handed out, as of the last `update`.
-        _affordable: the greatest weight that the token bucket alone allows.
+        _affordable: the greatest weight that the token bucket and the budget allow.
         places: (weight, queue, limiter) for each weight and queue with ready or leased jobs, ascending.
         planned_ms: when `update` is due next; 0: never.
     """
 
-    __slots__ = ("_affordable", "bucket", "in_use", "name", "places", "planned_ms", "room", "settings")
+    __slots__ = ("_affordable", "bucket", "budget", "in_use", "name", "places", "planned_ms", "room", "settings")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.settings = _NO_LIMIT
         self.bucket: TokenBucket | None = None
+        self.budget: Budget | None = None
         self.in_use = self.planned_ms = 0
         self.room = self._affordable = ROOM_MAX
         self.places: list[tuple[int, str, WeightLimiter]] = []
@@ -266,12 +285,15 @@ class SharedLimit:
         """Set the settings."""
         self.settings = settings
         self.bucket = bucket_for(settings, self.bucket, now_ms)
+        self.budget = budget_for(settings.cost_milli, settings.cost_burst, self.budget, now_ms)
 
     def update(self, now_ms: int) -> None:
         """Recompute `room`, the greatest weight that a job may have to be handed out now."""
         self._affordable = ROOM_MAX
         if self.bucket is not None and self.bucket.full_ms(now_ms):  # a full one has enough for every job
             self._affordable = max(self.bucket.room(now_ms), 0)
+        if self.budget is not None and self.budget.opens_ms > now_ms:
+            self._affordable = 0
         self.room = self._affordable
         # Without other jobs, one that is heavier than the whole limit runs alone.
         if self.settings.max_in_progress and self.in_use:
@@ -279,9 +301,12 @@ class SharedLimit:
 
     @property
     def due_ms(self) -> int:
-        """When the token bucket can pay for the lightest job that it now holds back; 0 if it holds back no job."""
+        """When the token bucket and the budget allow the lightest job that they now hold back; 0 if there is none."""
         at = bisect_left(self.places, (self._affordable + 1,))
-        return 0 if self.bucket is None or at == len(self.places) else self.bucket.has_ms(self.places[at][0])
+        if at == len(self.places):
+            return 0
+        has_ms = 0 if self.bucket is None else self.bucket.has_ms(self.places[at][0])
+        return has_ms if self.budget is None else max(has_ms, self.budget.opens_ms)
 
     def between(self, low: int, high: int) -> list[tuple[int, str, WeightLimiter]]:
         """The (weight, queue, limiter) entries of this limit whose weight is above `low` and at most `high`."""
@@ -320,6 +345,8 @@ class SharedLimit:
             yield "shared_in_progress_limit", 0
         if until_ms := self.refills_ms(weight, now_ms):
             yield "shared_rate_limit", until_ms
+        if self.budget is not None:
+            yield from self.budget.reasons("shared_", now_ms)
 
     def refills_ms(self, weight: int, now_ms: int) -> int:
         """When the token bucket has enough for a job with this weight; 0 if it has enough now."""
@@ -366,6 +393,7 @@ class SharedLimits:
         limit = self.of(name)
         if settings is None:
             del self.defined[name]
+            limit.budget = None
         else:
             self.defined[name] = limit
         limit.change(settings or _NO_LIMIT, now_ms)
@@ -379,11 +407,12 @@ class SharedLimits:
     def dump(self) -> list[LimitRecord]:
         """The defined limits for a snapshot, by name."""
         limits = [self.defined[name] for name in sorted(self.defined)]
-        return [LimitRecord(each.name, each.settings, content_of(each.bucket)) for each in limits]
+        return [LimitRecord(each.name, each.settings, content_of(each.bucket), each.budget) for each in limits]
 
     def load(self, record: LimitRecord) -> SharedLimit:
         """Restore a limit from a snapshot."""
         settings = record.settings
         limit = self.change(record.name, settings, 0)
         limit.bucket = record.bucket and TokenBucket(settings.rate_milli, settings.rate_burst, *record.bucket)
+        limit.budget = record.budget
         return limit

@@ -18,7 +18,6 @@ from cqueue.simulation.model.jobs import (
     fairness_key,
     has_step_errors,
     has_tags,
-    limit_key,
     show_job,
 )
 from cqueue.simulation.model.state import State
@@ -75,18 +74,16 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job["usual_attempts"] = queue["max_attempts"]
     fairness.serve(queue, fairness_key(job))
     state.change_status(job, "hand_out", "IN_PROGRESS")
-    rate_limits.pay(state, job, 1)
+    rate_limits.pay(state, job, 1, job["cost"])
     state.release_key(job)
 
 
 def best_job(state: State, operation: Dequeue) -> Record | None:
     """The next job to lease, from the first queue that can hand out a job: by fairness, priority, then id."""
     for name in operation.queues:
-        ready = [job for job in wanted_jobs(state, operation, name) if is_key_open(state, job)]
-        if ready:
-            queue = state.queue(name)
-            if not queue["paused"] and not state.is_full(queue) and rate_limits.has_queue_token(queue, state.now_ms):
-                return min(ready, key=partial(fairness.rank, queue))
+        ready = [job for job in wanted_jobs(state, operation, name) if not rate_limits.reasons(state, job)]
+        if ready and not state.settings(name)["paused"]:
+            return min(ready, key=partial(fairness.rank, state.queue(name)))
     return None
 
 
@@ -99,11 +96,3 @@ def wanted_jobs(state: State, operation: Dequeue, queue: str) -> list[Record]:
         and has_tags(job, operation.tags)
         and (operation.knows_step_errors or not has_step_errors(job))
     ]
-
-
-def is_key_open(state: State, job: Record) -> bool:
-    """Whether the limits of the job's limit key, or its shared limit, allow it to be handed out."""
-    if rate_limits.shared_reasons(state, job):
-        return False
-    key, queue = limit_key(job), state.queue(job["queue"])
-    return not key or (rate_limits.has_key_token(queue, key) and not state.is_key_full(queue, key))

@@ -223,6 +223,7 @@ def properties(state: State, new: NewJob) -> Record:
         "group_keys": options.group_keys,
         "order": options.order_key,
         "attributes": options.attributes or None,
+        "cost": options.cost,
         "cleanup": Cleanup(options.on_failure) if options.on_failure else None,
         **{name: getattr(options, name) for name in TEXTS},
     }

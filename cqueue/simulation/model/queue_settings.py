@@ -5,8 +5,8 @@ from __future__ import annotations
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
-from cqueue.core.settings import PushNote
-from cqueue.simulation.model import jobs, own_values, rate_limits, room
+from cqueue.core.settings import KEY_LIMITS, PushNote
+from cqueue.simulation.model import costs, jobs, own_values, rate_limits, room
 from cqueue.simulation.model.enqueue import are_too_many
 from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record
 from cqueue.simulation.model.responses import label_chars, show_queue
@@ -36,10 +36,13 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     given["labels"] = labels
     given["is_explicit"] = state.rules >= V0_3
     left = rate_limits.queue_tokens(queue, state.now_ms) if queue["rate_milli"] else None
-    for changes in ({}, given):  # buckets are refilled at the old rate, and then cut to the new size
+    old_limits = {key: rate_limits.limits_of_key(state, queue, key) for key in rate_limits.busy_keys(state, queue)}
+    for changes in ({}, given):  # the balance grows at the old rate, and then gets the new bounds
         queue.update(changes)
-        for key in queue["buckets"]:
-            rate_limits.take_key_tokens(queue, key, state.now_ms, 0)
+        queue["balance"] = costs.pay(queue["balance"], rate_limits.rate_of(queue), state.now_ms)
+    if state.rules < V0_3 or any(before[name] != queue[name] for name in KEY_LIMITS):
+        queue.update(old_limits=old_limits, unreached_keys=list(old_limits))
+        rate_limits.reach_keys(state, queue)
     if operation.push_url is not None:
         queue["push"] = None
     left = rate_limits.queue_tokens(queue, state.now_ms) if left is None else left

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from fractions import Fraction
 from math import ceil
+from typing import TypeVar
 
 from msgspec.structs import asdict
 
 from cqueue.core import limits
+from cqueue.core.feature_level import V0_7
 from cqueue.core.operations import DropLimit, Reach, SetLimit
 from cqueue.core.queries import GetLimit
-from cqueue.core.settings import LimitSettings
+from cqueue.core.settings import KEY_LIMITS, LimitSettings
+from cqueue.simulation.model import costs
+from cqueue.simulation.model.costs import Balance, Rate
 from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
 from cqueue.simulation.model.state import State
 
+T = TypeVar("T")
 Bucket = tuple[int, Fraction]
 """A token bucket: (time in ms, tokens at that time)."""
 
@@ -55,24 +60,97 @@ def set_queue_tokens(queue: Record, now_ms: int, left: Fraction) -> None:
         queue["refill_ms"] = filled_ms((now_ms, left), queue["rate_milli"], 1) if left < 1 else None
 
 
-def take_key_tokens(queue: Record, key: str, now_ms: int, count: int) -> None:
-    """Refill the bucket of a limit key up to now, and take `count` tokens. Full buckets are not stored."""
-    rate_milli, burst = queue["key_rate_milli"], queue["key_rate_burst"]
-    left = tokens(queue["buckets"].get(key), rate_milli, burst, now_ms) - count
-    queue["buckets"] = {other: bucket for other, bucket in queue["buckets"].items() if other != key}
+def rate_of(settings: Record, prefix: str = "") -> Rate:
+    """The limit on cost in the settings of a queue or a shared limit; with the prefix `key_`, that of each key."""
+    return Rate(settings[f"{prefix}cost_milli"], settings[f"{prefix}cost_burst"])
+
+
+def queue_opens_ms(queue: Record) -> int:
+    """When the queue's bucket and balance have to be updated, because they allow a job again; 0: never."""
+    return max(queue["refill_ms"] or 0, costs.opens_ms(queue["balance"], rate_of(queue)))
+
+
+def queue_reasons(state: State, queue: Record) -> list[tuple[str, int]]:
+    """The reasons why the limits of a queue hold back its jobs, each with its end time, or 0 if that is unknown."""
+    found = [("in_progress_limit", 0)] * state.is_full(queue)
+    found += [] if has_queue_token(queue, state.now_ms) else [("rate_limit", queue["refill_ms"])]
+    return found + costs.reasons(queue["balance"], rate_of(queue), "", state.now_ms)
+
+
+# -- limit keys ------------------------------------------------------------------------------------
+
+
+def leased_with(state: State, queue: Record, key: str) -> int:
+    """How many leased jobs of a queue have this limit key."""
+    return len([job for job in state.jobs_of(queue["name"], "IN_PROGRESS") if limit_key(job) == key])
+
+
+def busy_keys(state: State, queue: Record) -> list[str]:
+    """The limit keys with leased jobs, a pause, or a bucket or balance that is not full."""
+    leased = {limit_key(job) for job in state.jobs_of(queue["name"], "IN_PROGRESS")}
+    return sorted({*queue["buckets"], *queue["balances"], *leased} - {""})
+
+
+def limits_of_key(state: State, queue: Record, key: str) -> Record:
+    """The limits of a key. They are old ones as long as the key is busy, and a change has not reached it."""
+    if key in queue["old_limits"] and key not in busy_keys(state, queue):
+        queue["old_limits"] = without(queue["old_limits"], key)
+    own: Record = queue["old_limits"].get(key) or {name: queue[name] for name in KEY_LIMITS}
+    return own
+
+
+def without(by_key: dict[str, T], key: str) -> dict[str, T]:
+    """A copy without one key."""
+    return {other: value for other, value in by_key.items() if other != key}
+
+
+def pay_for_key(
+    state: State, queue: Record, key: str, jobs: int = 0, *, cost: int = 0, paid: int = 0, pause_ms: int = 0
+) -> None:
+    """Bring the bucket and the balance of a key up to now, and charge them. They are not stored if they are full."""
+    own, now_ms = limits_of_key(state, queue, key), state.now_ms
+    rate_milli, burst = own["key_rate_milli"], own["key_rate_burst"]
+    left = tokens(queue["buckets"].get(key), rate_milli, burst, now_ms) - jobs
+    balance = costs.pay(queue["balances"].get(key, Balance()), rate_of(own, "key_"), now_ms, cost, paid)
+    balance = costs.pause(balance, pause_ms) if pause_ms else balance
+    queue["buckets"], queue["balances"] = without(queue["buckets"], key), without(queue["balances"], key)
     if rate_milli and left < size(rate_milli, burst):
         queue["buckets"][key] = now_ms, left
+    if balance.spent or balance.paused_ms:
+        queue["balances"][key] = balance
 
 
-def has_key_token(queue: Record, key: str) -> bool:
-    """Whether the rate limit of the key allows a job, as of the last refill."""
-    return key not in queue["buckets"] or queue["buckets"][key][1] >= 1
+def refresh_key(state: State, queue: Record, key: str) -> None:
+    """Refill a key at its old rates, and then give it the queue's current limits."""
+    pay_for_key(state, queue, key)
+    queue["old_limits"] = without(queue["old_limits"], key)
+    pay_for_key(state, queue, key)
 
 
-def key_refill_ms(queue: Record, key: str) -> int:
-    """When a stored bucket gets its next whole token, or, if it has one, when it is full."""
-    bucket, rate_milli = queue["buckets"][key], queue["key_rate_milli"]
-    return filled_ms(bucket, rate_milli, 1 if bucket[1] < 1 else size(rate_milli, queue["key_rate_burst"]))
+def reach_keys(state: State, queue: Record) -> None:
+    """Apply a change of the queue's limits to the next keys."""
+    count = limits.SWEEP_JOBS_MAX if state.rules >= V0_7 else len(queue["unreached_keys"])
+    for key in queue["unreached_keys"][:count]:
+        refresh_key(state, queue, key)
+    queue["unreached_keys"] = queue["unreached_keys"][count:]
+
+
+def key_reasons(state: State, queue: Record, key: str) -> list[tuple[str, int]]:
+    """The reasons why the limits of a key hold back its jobs, as of the key's last update, each with its end time."""
+    own, bucket = limits_of_key(state, queue, key), queue["buckets"].get(key)
+    found = [("key_in_progress_limit", 0)] * (0 < own["key_max_in_progress"] <= leased_with(state, queue, key))
+    found += [("key_rate_limit", filled_ms(bucket, own["key_rate_milli"], 1))] if bucket and bucket[1] < 1 else []
+    return found + costs.reasons(queue["balances"].get(key, Balance()), rate_of(own, "key_"), "key_", 0)
+
+
+def key_refill_ms(state: State, queue: Record, key: str) -> int:
+    """When a key allows a job again or, if it does so now, when its bucket and balance are full."""
+    own, bucket = limits_of_key(state, queue, key), queue["buckets"].get(key)
+    full_ms = (
+        filled_ms(bucket, own["key_rate_milli"], size(own["key_rate_milli"], own["key_rate_burst"])) if bucket else 0
+    )
+    full_ms = max(full_ms, costs.down_to_ms(queue["balances"].get(key, Balance()), rate_of(own, "key_"), 0))
+    return max([0, *(end_ms for _, end_ms in key_reasons(state, queue, key))]) or full_ms
 
 
 # -- limits that jobs of several queues share ------------------------------------------------------
@@ -111,33 +189,53 @@ def shared_reasons(state: State, job: Record) -> list[tuple[str, int]]:
     if limit["max_in_progress"] and used and used + weight > limit["max_in_progress"]:
         found.append(("shared_in_progress_limit", 0))
     until_ms = shared_refill_ms(limit, weight, state.now_ms)
-    return [*found, ("shared_rate_limit", until_ms)] if until_ms else found
+    found += [("shared_rate_limit", until_ms)] if until_ms else []
+    return found + costs.reasons(limit["balance"], rate_of(limit), "shared_", state.now_ms)
 
 
-def pay(state: State, job: Record, sign: int) -> None:
-    """Take a leased job's tokens from all its rate limits (`sign` 1), or refund them up to the burst (`sign` -1)."""
+def reasons(state: State, job: Record) -> list[tuple[str, int]]:
+    """The reasons why any limits hold back a ready job, each with its end time."""
+    queue = state.queue(job["queue"])
+    of_key = key_reasons(state, queue, limit_key(job)) if limit_key(job) else []
+    return queue_reasons(state, queue) + of_key + shared_reasons(state, job)
+
+
+def pay(state: State, job: Record, jobs: int, cost: int, paid: int = 0) -> None:
+    """Charge a leased job to all its limits: take tokens, or return them, and replace a cost of `paid` by `cost`.
+
+    jobs: 1 for a hand-out, -1 to undo that, and 0 for a consumer's correction of the cost.
+    """
     queue, now_ms, limit = state.queue(job["queue"]), state.now_ms, find_limit(state, shared_limit(job))
     if limit_key(job):
-        take_key_tokens(queue, limit_key(job), now_ms, sign)
+        pay_for_key(state, queue, limit_key(job), jobs, cost=cost, paid=paid)
     if limit is not None and limit["rate_milli"]:
-        left = shared_tokens(limit, now_ms) - sign * job["group_keys"].weight
+        left = shared_tokens(limit, now_ms) - jobs * job["group_keys"].weight
         limit["bucket"] = now_ms, tokens((now_ms, left), limit["rate_milli"], limit["rate_burst"], now_ms)
-    left = queue_tokens(queue, now_ms) - sign
+    if limit is not None and (jobs or limit["consumers_adjust"]):
+        limit["balance"] = costs.pay(limit["balance"], rate_of(limit), now_ms, cost, paid)
+    left = queue_tokens(queue, now_ms) - jobs
     set_queue_tokens(queue, now_ms, tokens((now_ms, left), queue["rate_milli"], queue["rate_burst"], now_ms))
+    queue["balance"] = costs.pay(queue["balance"], rate_of(queue), now_ms, cost, paid)
+    queue["costs"] = [*queue["costs"], (now_ms, cost - paid)]
+
+
+def pause(state: State, job: Record, pause_ms: int, *, pauses_queue: bool) -> None:
+    """Pause the key of a throttled job, or its shared limit if that allows it, or else its queue."""
+    queue, limit = state.queue(job["queue"]), find_limit(state, shared_limit(job))
+    if limit_key(job) and not pauses_queue:
+        pay_for_key(state, queue, limit_key(job), pause_ms=pause_ms)
+    else:
+        owner = limit if limit and limit["consumers_adjust"] and not pauses_queue else queue
+        owner["balance"] = costs.pause(costs.pay(owner["balance"], rate_of(owner), state.now_ms), pause_ms)
 
 
 def shared_refills(state: State) -> list[int]:
-    """For each shared limit that lacks tokens for a ready or leased job, the earliest time at which such a job fits."""
-    jobs = state.jobs_of(None, "QUEUED", "IN_PROGRESS")
-    times = [
-        [
-            shared_refill_ms(limit, job["group_keys"].weight, state.now_ms)
-            for job in jobs
-            if shared_limit(job) == limit["limit"]
-        ]
-        for limit in state.shared_limits
-    ]
-    return [min(filter(None, each)) for each in times if any(each)]
+    """For each shared limit that holds a ready or leased job back for a time, the earliest end of such a time."""
+    ends: dict[str, list[int]] = {}
+    for job in state.jobs_of(None, "QUEUED", "IN_PROGRESS"):
+        if end_ms := max([0, *(end_ms for _, end_ms in shared_reasons(state, job))]):
+            ends.setdefault(shared_limit(job), []).append(end_ms)
+    return [min(each) for each in ends.values()]
 
 
 def set_limit(state: State, operation: SetLimit, _reach: Reach | None) -> Record:
@@ -146,11 +244,13 @@ def set_limit(state: State, operation: SetLimit, _reach: Reach | None) -> Record
     if limit is None:
         if len(state.shared_limits) >= limits.SHARED_LIMITS_MAX:
             return {"code": "too_many_limits"}
-        limit = {"limit": operation.limit, "bucket": None, "rate_milli": 0}
+        limit = {"limit": operation.limit, "bucket": None, "balance": Balance(), **asdict(LimitSettings())}
         state.shared_limits.append(limit)
     if limit["rate_milli"]:
         limit["bucket"] = state.now_ms, shared_tokens(limit, state.now_ms)
-    limit.update(asdict(operation.settings))
+    for changes in ({}, asdict(operation.settings)):  # the balance grows at the old rate, and then gets the new bounds
+        limit.update(changes)
+        limit["balance"] = costs.pay(limit["balance"], rate_of(limit), state.now_ms)
     if not limit["rate_milli"]:
         limit["bucket"] = None
     elif limit["bucket"]:
@@ -172,11 +272,12 @@ def show_limit(state: State, name: str) -> Record:
     limit = find_limit(state, name)
     if limit is None:
         return {"code": "limit_not_found"}
-    shown = {field: value for field, value in limit.items() if field != "bucket"}
+    shown = {field: value for field, value in limit.items() if field not in {"bucket", "balance"}}
+    ends = [end_ms for _, end_ms in costs.reasons(limit["balance"], rate_of(limit), "", state.now_ms)]
     return {
         **shown,
         "in_use": units_in_use(state, name),
-        "until_ms": shared_refill_ms(limit, 1, state.now_ms),
+        "until_ms": max([shared_refill_ms(limit, 1, state.now_ms), *ends]),
         "is_set": True,
     }
 

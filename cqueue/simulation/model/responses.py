@@ -41,7 +41,6 @@ from cqueue.simulation.model.jobs import (
     is_backing_off,
     is_error,
     is_within,
-    limit_key,
     parents_of,
 )
 from cqueue.simulation.model.own_values import show_now
@@ -205,27 +204,13 @@ def _why_later(job: Record) -> str:
 
 def _why_ready(state: State, job: Record) -> tuple[list[str], int, int]:
     """Why a QUEUED job is not handed out, until when, and how many jobs are before it."""
-    until_ms = 0
     rank = (job["priority"], job["id"])
     others = [other for other in state.jobs_of(job["queue"], "QUEUED") if (other["priority"], other["id"]) < rank]
     alike = job["type"], job["group_keys"], has_step_errors(job)
     ahead = len([other for other in others if (other["type"], other["group_keys"], has_step_errors(other)) == alike])
     reasons = ["behind" if ahead else "next", *["step_errors"] * has_step_errors(job)]
-    queue, key = state.queue(job["queue"]), limit_key(job)
-    if state.is_full(queue):
-        reasons.append("in_progress_limit")
-    if not rate_limits.has_queue_token(queue, state.now_ms):
-        reasons.append("rate_limit")
-        until_ms = queue["refill_ms"]
-    if key and state.is_key_full(queue, key):
-        reasons.append("key_in_progress_limit")
-    if key and not rate_limits.has_key_token(queue, key):
-        reasons.append("key_rate_limit")
-        until_ms = max(until_ms, rate_limits.key_refill_ms(queue, key))
-    for reason, passes_ms in rate_limits.shared_reasons(state, job):
-        reasons.append(reason)
-        until_ms = max(until_ms, passes_ms)
-    return reasons, until_ms, ahead
+    limited_by = dict(rate_limits.reasons(state, job))
+    return [*reasons, *limited_by], max([0, *limited_by.values()]), ahead
 
 
 # -- all jobs, queues and schedules ----------------------------------------------------------------
@@ -326,7 +311,7 @@ def _page_of_names(
 
 def show_queue(state: State, name: str) -> Record:
     """A queue in a response; one that does not exist has the defaults."""
-    queue = state.queue(name) if state.has_queue(name) else {"events": [], "push": None, "expired_ms": 0}
+    queue = state.queue(name) if state.has_queue(name) else {"events": [], "costs": [], "push": None, "expired_ms": 0}
     settings = state.settings(name)
     return {
         "name": name,
@@ -334,7 +319,8 @@ def show_queue(state: State, name: str) -> Record:
         "push_secret": "",
         "push": queue["push"],
         "counts": {status: len(state.jobs_of(name, status)) for status in (*UNFINISHED, *FINISHED)},
-        "totals": dict(Counter(event for _, event in queue["events"])),
+        "totals": events_since(queue, 0),
+        "limited_by": dict(rate_limits.reasons(state, ready[0])) if (ready := state.jobs_of(name, "QUEUED")) else {},
         "oldest_ms": min((job["created_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
         "ready_ms": min((job["ready_ms"] for job in state.jobs_of(name, "QUEUED")), default=0),
         "expired_ms": queue["expired_ms"],
@@ -345,8 +331,15 @@ def show_queue(state: State, name: str) -> Record:
 
 def recent_events(state: State, queue: str, recent_ms: int) -> dict[str, int]:
     """How often each event happened in the queue in the last `recent_ms`."""
-    since_ms = state.now_ms - recent_ms
-    return dict(Counter(event for at_ms, event in state.queue(queue)["events"] if at_ms >= since_ms))
+    return events_since(state.queue(queue), state.now_ms - recent_ms)
+
+
+def events_since(queue: Record, since_ms: int) -> dict[str, int]:
+    """How often each event happened in a queue since a time, and the cost that its jobs have paid."""
+    cost = sum(paid for at_ms, paid in queue["costs"] if at_ms >= since_ms)
+    return dict(Counter(event for at_ms, event in queue["events"] if at_ms >= since_ms)) | (
+        {"cost": cost} if cost else {}
+    )
 
 
 _OF_ONE: Final[dict[type, Callable[[State, Record, Reach | None], Record]]] = {

@@ -212,6 +212,7 @@ def check_lease(state: State, job: Record, token: int | None, *, is_done: bool, 
 def conclude(state: State, job: Record, item: Any) -> None:
     """Conclude the job, or cancel it if that was requested. A late conclusion undoes the failure of the last lease."""
     job["result"] = item.result
+    correct_cost(state, job, item.used)
     if state.rules >= V0_4 and job["status"] != "IN_PROGRESS":
         if "dead_letter" in (events_since_lease(job) or ()):
             if not job["was_dead_letter"]:
@@ -222,8 +223,24 @@ def conclude(state: State, job: Record, item: Any) -> None:
     state.finish(job, *(("cancel", "CANCELLED") if job["cancel_requested_ms"] else ("conclude", "CONCLUDED")))
 
 
+def correct_cost(state: State, job: Record, used: int | None) -> None:
+    """Replace the estimate that a leased job has paid by what it has used."""
+    if used is not None and job["status"] == "IN_PROGRESS" and state.rules >= V0_7:
+        rate_limits.pay(state, job, 0, used, job["cost"])
+
+
+def pay_for_release(state: State, job: Record, item: Held) -> bool:
+    """Correct the cost of a job that is given back, and pause its limit if it was throttled. Returns whether it was."""
+    is_throttled = item.pause_ms > 0 and state.rules >= V0_7
+    correct_cost(state, job, 0 if is_throttled and item.used is None else item.used)
+    if is_throttled:
+        rate_limits.pause(state, job, item.pause_ms, pauses_queue=item.pauses_queue)
+    return is_throttled
+
+
 def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
+    correct_cost(state, job, item.used)
     if item.error and state.rules >= V0_3:
         shorten_errors(job)
     is_at_quota = item.error and state.full_quota([(job["queue"], len(item.error))], MARGIN)
@@ -256,7 +273,9 @@ def release(state: State, job: Record, item: Any) -> str | None:
     """Return a leased job to its queue without counting the attempt. The job may sleep until a step is answered."""
     is_undone = item.is_unbegun and state.rules >= V0_6
     if is_undone:
-        rate_limits.pay(state, job, -1)
+        rate_limits.pay(state, job, -1, 0, job["cost"])
+    elif job["cancel_requested_ms"] or item.pause_ms:
+        is_undone = pay_for_release(state, job, item)
     if job["cancel_requested_ms"]:
         state.finish(job, "cancel", "CANCELLED")
         return None
@@ -281,6 +300,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
         if unanswered == wanted:
             first = min(waits, key=lambda wait: wait.ends_ms)
             job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
+    correct_cost(state, job, item.used)
     how = ("release_later", "SCHEDULED") if wait_ms else ("release", "QUEUED")
     state.wait_again(job, *how, wait_ms=wait_ms)
     job["attempt"] -= 1

@@ -14,6 +14,7 @@ from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTE
 from cqueue.core.room import MARGIN, NEW_WORK, Share
 from cqueue.core.settings import QueueSettings
 from cqueue.simulation.model import children, cleanups, jobs, own_values, steps
+from cqueue.simulation.model.costs import Balance
 from cqueue.simulation.model.jobs import (
     FINISHED,
     REDRIVABLE,
@@ -26,7 +27,6 @@ from cqueue.simulation.model.jobs import (
     has_steps,
     is_error,
     is_within,
-    limit_key,
     parents_of,
 )
 
@@ -595,6 +595,7 @@ class State:
         new: Record = {"name": name, "events": [], "cleanup_ms": None, "push": None, "pauses": [], "unreached": {}}
         new |= default_settings()
         new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0, expired_ms=0)
+        new.update(balance=Balance(), balances={}, costs=[], old_limits={}, unreached_keys=[])
         self.queues.append(new)
         return new
 
@@ -623,11 +624,6 @@ class State:
     def is_full(self, queue: Record) -> bool:
         """Whether the queue has reached its limit of leased jobs, `max_in_progress`."""
         return bool(0 < queue["max_in_progress"] <= len(self.jobs_of(queue["name"], "IN_PROGRESS")))
-
-    def is_key_full(self, queue: Record, key: str) -> bool:
-        """Whether the jobs with this limit key have reached the queue's limit of leases, `key_max_in_progress`."""
-        leased = [job for job in self.jobs_of(queue["name"], "IN_PROGRESS") if limit_key(job) == key]
-        return bool(0 < queue["key_max_in_progress"] <= len(leased))
 
 
 def default_settings() -> Record:

@@ -7,7 +7,7 @@ from typing import Final
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
-from cqueue.simulation.model import own_values, rate_limits
+from cqueue.simulation.model import costs, own_values, rate_limits
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
 from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within, needed_bytes
@@ -19,9 +19,7 @@ NO_SLOTS: Final[Record] = {"slots": (), "due_ms": 0}
 
 def process_due(state: State) -> None:
     """Process the timed changes that are due, up to a limit for each kind: earliest first, then by id or name."""
-    for queue in sorted([queue for queue in state.queues if queue["unreached"]], key=lambda each: each["name"])[:1]:
-        switch = min(queue["unreached"])
-        state.reach(queue, switch, queue["unreached"][switch])
+    go_on_switching(state)
     for job in due(state, state.jobs, "due_ms", "id"):
         if job["status"] == "IN_PROGRESS":
             state.run_out(job)
@@ -31,17 +29,33 @@ def process_due(state: State) -> None:
     expire(state)
     for queue in due(state, state.queues, "cleanup_ms", "name")[:1]:
         clean_up(state, queue)
-    for queue in due(state, state.queues, "refill_ms", "name"):
-        queue["refill_ms"] = None
-    for refill_ms, _, queue, key in key_refills(state)[: state.due_max]:
-        if refill_ms <= state.now_ms:
-            rate_limits.take_key_tokens(queue, key, state.now_ms, 0)
+    refill(state)
     expired = due(state, state.unique_keys, "until_ms", "queue", "key")
     state.unique_keys = [key for key in state.unique_keys if key not in expired]
     follow_up(state)
     for schedule in due(state, state.schedules, "due_ms", "name")[: limits.SWEEP_SLOTS_MAX]:
         run_slot(state, schedule)
     follow_up(state)
+
+
+def go_on_switching(state: State) -> None:
+    """Apply a change of one queue's settings to its next keys or jobs."""
+    behind = [queue for queue in state.queues if queue["unreached"] or queue["unreached_keys"]]
+    for queue in sorted(behind, key=lambda each: each["name"])[:1]:
+        if queue["unreached_keys"]:
+            rate_limits.reach_keys(state, queue)
+        else:
+            state.reach(queue, min(queue["unreached"]), queue["unreached"][min(queue["unreached"])])
+
+
+def refill(state: State) -> None:
+    """Update the buckets and balances of the queues and keys that are due."""
+    opening = [{"name": queue["name"], "due_ms": rate_limits.queue_opens_ms(queue)} for queue in state.queues]
+    for queue in [state.queue(each["name"]) for each in due(state, opening, "due_ms", "name")]:
+        queue.update(refill_ms=None, balance=costs.pay(queue["balance"], rate_limits.rate_of(queue), state.now_ms))
+    for refill_ms, _, queue, key in key_refills(state)[: state.due_max]:
+        if refill_ms <= state.now_ms:
+            rate_limits.refresh_key(state, queue, key)
 
 
 def due(state: State, records: list[Record], field: str, *then_by: str) -> list[Record]:
@@ -83,9 +97,9 @@ def clean_up(state: State, queue: Record) -> None:
 def key_refills(state: State) -> list[tuple[int, str, Record, str]]:
     """When the token buckets of limit keys must be updated, as (ms, name of the queue, queue, key), earliest first."""
     refills = [
-        (rate_limits.key_refill_ms(queue, key), queue["name"], queue, key)
+        (rate_limits.key_refill_ms(state, queue, key), queue["name"], queue, key)
         for queue in state.queues
-        for key in queue["buckets"]
+        for key in {*queue["buckets"], *queue["balances"]}
     ]
     return sorted(refills, key=lambda refill: (refill[0], refill[1], refill[3]))
 
@@ -95,11 +109,12 @@ def next_due_ms(state: State) -> int | None:
     times = [job["due_ms"] for job in (*state.jobs, *state.schedules) if job["due_ms"]]
     times += [job["expires_ms"] for job in state.jobs_of(None, *WAITING) if job["expires_ms"]]
     times += [ends_ms for job in state.jobs_of(None, "QUEUED") if (ends_ms := own_values.expires_ms(state, job))]
-    times += [queue[name] for queue in state.queues for name in ("cleanup_ms", "refill_ms") if queue[name] is not None]
+    times += [queue["cleanup_ms"] for queue in state.queues if queue["cleanup_ms"] is not None]
+    times += filter(None, map(rate_limits.queue_opens_ms, state.queues))
     times += [refill[0] for refill in key_refills(state)] + rate_limits.shared_refills(state)
     times += [key["until_ms"] for key in state.unique_keys if key["until_ms"] is not None]
     times += [state.now_ms for _ in (*state.notifications, *state.planned)]
-    times += [state.now_ms for queue in state.queues if queue["unreached"]]
+    times += [state.now_ms for queue in state.queues if queue["unreached"] or queue["unreached_keys"]]
     return min(times, default=None)
 
 

@@ -34,6 +34,7 @@ from cqueue.web.routes.route_spec import Application, ResponseSpec, read_spec, r
 from cqueue.web.schemas import parameters, statistics
 from cqueue.web.schemas.fields import now_ms, shown_seconds, shown_time, time_if
 from cqueue.web.schemas.parameters import ConsumersParameters, FailuresParameters, HistoryParameters, QueryParameters
+from cqueue.web.schemas.queues import limited_by
 from cqueue.web.schemas.quotas import decode_quotas
 
 READ_S_MAX: Final = 0.5
@@ -246,6 +247,7 @@ def _attention(
                     expired=state.counts[EXPIRED] if "expired" in reasons else 0,
                     expired_at=time_if(state.expired_ms if "expired" in reasons else 0),
                     parent_failed=stuck,
+                    limited_by=limited_by(state) if "limited" in reasons else {},
                 )
             )
     return sorted(

@@ -30,6 +30,7 @@ def _like(kind: Any, text: str | None, example: Any, **limits: Any) -> Any:
 
 _AS_TIME: Final = {"format": "date-time"}
 _BY_STATUS: Final = _like(dict[Status, int], "by status", {"QUEUED": 1, "CONCLUDED": 40})
+_LIMITED_BY: Final = _like(dict[str, fields.Time | None], None, {"throttled": "2026-01-01T12:00:20.000Z"})
 _CANCELLED: Final = _like(int, "how many other jobs are cancelled because they depend on it", 1, ge=0)
 _CONSUMERS: Final = _like(dict[str, int], None, {"mailer-1": 420})
 _FAILURE: Final = _like(str, "of a group of failures", "9f2c0b1d6e5a4f30", pattern="^[0-9a-f]{16}$")
@@ -106,6 +107,7 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.cancelled_dependents": _CANCELLED,
     "JobAnswer.cleanup_id": fields.Id,
     "JobAnswer.cleanup_of": fields.Id,
+    "JobAnswer.cost": fields.Cost,
     "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that moved it to its dead-letter queue", "mail"),
     "JobAnswer.enqueued": fields.Id,
     "JobAnswer.last_error": _like(
@@ -121,6 +123,8 @@ _TYPES: Final[dict[str, Any]] = {
     "QuotaAnswer.warnings": _like(str, None, "the quotas with their margins add up to more than the cluster holds"),
     "PushAnswer.state": _like(PushState, None, "taking"),
     "QueueAnswer.jobs": _BY_STATUS,
+    "QueueAnswer.limited_by": _LIMITED_BY,
+    "AttentionAnswer.limited_by": _LIMITED_BY,
     "QueueAnswer.rates": _like(dict[str, float], None, dict.fromkeys(EVENTS, 0.35)),
     "ResultAnswer.cancelled_dependents": _CANCELLED,
     "ResultAnswer.enqueued": fields.Id,

@@ -49,6 +49,7 @@ class PositionBody(Struct, forbid_unknown_fields=True, gc=False):
 TYPES: Final[dict[str, Any]] = {
     "priority": fields.Priority,
     "on_failure": fields.TypeName,
+    "cost": fields.Cost,
     "expires_in_seconds": fields.SecondsAboveZero,
     "lease_seconds": fields.LeaseSeconds,
     "max_attempts": fields.Attempts,
@@ -275,6 +276,7 @@ def _options(
         "" if new.order_key is UNSET else fields.check_printable(new.order_key, f"{pointer}/order_key"),
         attributes_of(new.attributes, f"{pointer}/attributes"),
         "" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
+        0 if new.cost is UNSET else new.cost,
         **{name: fields.check_printable(getattr(new, name) or "", f"{pointer}/{name}") for name in TEXTS},
     )
     return None if options == _NO_OPTIONS else options
@@ -407,5 +409,6 @@ def template_fields(job: NewJob) -> dict[str, Any]:
         "order_key": options.order_key or None,
         "attributes": shown_attributes(options.attributes),
         "on_failure": options.on_failure or None,
+        "cost": options.cost or None,
         **{name: getattr(options, name) or None for name in TEXTS},
     }

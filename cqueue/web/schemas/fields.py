@@ -71,6 +71,7 @@ Attempts = Annotated[int, about("how often a job may be handed out", 5, ge=1, le
 LeaseSeconds = Annotated[int, about("how long a job is leased", 300, ge=LEASE_S_MIN, le=LEASE_S_MAX)]
 Seconds = Annotated[float, about(None, 30, ge=0, le=DELAY_S_MAX)]
 SecondsAboveZero = Annotated[float, about(None, 3600, ge=SECONDS_MIN, le=DELAY_S_MAX)]
+Cost = Annotated[int, about("in the unit of the limits on cost, such as tokens", 1_200, ge=0, le=limits.COST_MAX)]
 RunSeconds = Annotated[float, about("how long the handler ran under this lease", 0.05, ge=0, le=DELAY_S_MAX)]
 WaitSeconds = Annotated[float, about("seconds to wait", 20, ge=0, le=WAIT_S_MAX)]
 Percent = Annotated[int, about(None, 40, ge=0, le=100)]

@@ -120,7 +120,13 @@ def answers_of(jobs: list[Job]) -> list[JobAnswer]:
             lease_expires_at,
             consumer,
         )
-        if status in FINISHED or status == SCHEDULED or job.details is not None or job.group_keys is not None:
+        if (
+            status in FINISHED
+            or status == SCHEDULED
+            or job.details is not None
+            or job.group_keys is not None
+            or job.cost
+        ):
             _show_others(answer, job)
         answers.append(answer)
     return answers
@@ -128,6 +134,7 @@ def answers_of(jobs: list[Job]) -> list[JobAnswer]:
 
 def _show_others(answer: Any, job: Job) -> None:
     """Fill in the response fields that a typical job in progress lacks, such as `result`, `run_at` and `tags`."""
+    answer.cost = job.cost
     if job.status in FINISHED:
         answer.finished_at = time_text(job.finished_ms)
         if job.result is not None:

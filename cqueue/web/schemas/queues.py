@@ -24,7 +24,7 @@ from cqueue.core.settings import COUNT_MAX, RATE_MAX, LimitSettings, QueueSettin
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
-from cqueue.web.schemas.fields import about, answer_of, shown_seconds, time_if
+from cqueue.web.schemas.fields import about, answer_of, shown_seconds, shown_time, time_if
 
 # -- push targets -----------------------------------------------------------------------------------
 
@@ -310,7 +310,14 @@ def _queue_answer(state: QueueState) -> models.Queue:
         shown_seconds(state.now_ms - state.ready_ms) if state.ready_ms else None,
         None if note is None else PushAnswer(note.state, time_if(note.until_ms), note.error, time_if(note.error_ms)),
         state.bytes,
+        round(max(state.recent.get("cost", 0), 0) * 1000 / state.recent_ms, 3) or 0,
+        limited_by(state),
     )
+
+
+def limited_by(state: QueueState) -> dict[str, Any]:
+    """The limits that hold back the oldest ready job of a queue, each with its end if that is known."""
+    return {reason: shown_time(end_ms) if end_ms else None for reason, end_ms in state.limited_by.items()}
 
 
 def totals_of(by_event: dict[str, int]) -> dict[str, int]:
@@ -328,12 +335,17 @@ def _count(by_event: dict[str, int], name: str) -> int:
 class LimitBody(Struct, forbid_unknown_fields=True):
     """All settings of a limit that several queues share; they replace the previous settings.
 
-    The numbers count units, of which each job uses its `limit_weight`. 0 means no limit.
+    `max_in_progress` and the rate count units, of which each job uses its `limit_weight`. 0 means no limit.
+
+    consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` that a job has paid to it.
     """
 
     max_in_progress: Annotated[int, about(None, 0, ge=0, le=COUNT_MAX)] = 0
     rate_per_second: Annotated[float, about(None, 0, ge=0, le=RATE_MAX)] = 0
     rate_burst: Annotated[int, about(None, 0, ge=0, le=RATE_MAX)] = 0
+    cost_per_second: Annotated[float, about(None, 0, ge=0, le=limits.COST_MAX)] = 0
+    cost_burst: Annotated[int, about(None, 0, ge=0, le=limits.COST_MAX)] = 0
+    consumers_adjust: fields.Flag = False
 
 
 _decode_limit_body = msgspec.json.Decoder(LimitBody).decode
@@ -343,7 +355,8 @@ def set_limit_of(data: bytes, limit: str) -> SetLimit:
     """Decode a request body to the operation that creates or replaces the shared limit named `limit`."""
     body = request_body.decode(_decode_limit_body, data)
     rate_milli = fields.thousandths(body.rate_per_second, "/rate_per_second")
-    return SetLimit(limit, LimitSettings(body.max_in_progress, rate_milli, body.rate_burst))
+    cost = fields.thousandths(body.cost_per_second, "/cost_per_second"), body.cost_burst, body.consumers_adjust
+    return SetLimit(limit, LimitSettings(body.max_in_progress, rate_milli, body.rate_burst, *cost))
 
 
 def shared_limit_of(
@@ -387,4 +400,7 @@ def _limit_answer(state: LimitState) -> models.Limit:
         state.in_use,
         time_if(state.until_ms),
         not state.is_set,
+        settings.cost_milli / 1_000 or 0,
+        settings.cost_burst,
+        settings.consumers_adjust,
     )

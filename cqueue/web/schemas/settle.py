@@ -56,6 +56,7 @@ class EndBody(HeldBody):
     """The fields of every request with which a consumer ends its work on a leased job."""
 
     run_seconds: fields.RunSeconds | UnsetType = UNSET
+    used: fields.Cost | UnsetType = UNSET
 
 
 class ConcludeBody(EndBody):
@@ -98,12 +99,16 @@ class ReleaseBody(EndBody):
     waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
     begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
         what the job used, and the job can still expire as its queue specifies.
+    pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
+    pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
     """
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
     wait_for: fields.StepName | UnsetType = UNSET
     waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
     begun: fields.Flag = True
+    pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
+    pause_queue: fields.Flag = False
 
 
 class ExtendBody(HeldBody):
@@ -160,13 +165,17 @@ def _run_ms(body: EndBody) -> int | None:
     return None if seconds is UNSET else round(seconds * 1000)
 
 
+def _used(body: EndBody) -> int | None:
+    return None if body.used is UNSET else body.used
+
+
 def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int) -> Conclusion:
     """Convert the request for one job to its entry in a `Conclude` operation."""
     token, raw = body.lease_token, body.result
     result = None if raw is UNSET else bytes(raw)
     if result is not None and len(result) > SHALLOW_BYTES:
         request_body.check_nesting(result, place(position, array), "result")
-    return Conclusion(job_id, None if token is UNSET else token, result, _run_ms(body))
+    return Conclusion(job_id, None if token is UNSET else token, result, _run_ms(body), _used(body))
 
 
 def failed(job_id: int, body: FailBody, array: str | None, position: int) -> FailedAttempt:
@@ -175,13 +184,21 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     if retry_in_ms is not None and not body.retryable:
         raise request_body.invalid_field(f"{place(position, array)}/retry_in_seconds", "`retryable` is false")
     error = None if body.error is UNSET else tail(body.error, limits.ERROR_CHARS_MAX)
-    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body))
+    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body), _used(body))
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     """Convert the request for one job to its entry in a `Release` operation."""
+    has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
+    if body.pause_seconds is not UNSET or body.pause_queue:
+        if has_wait or not body.begun or body.pause_seconds is UNSET:
+            why = "a throttled job waits for its limit: send `pause_seconds` without a delay, waits or `begun`"
+            raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", why)
+        return Held(
+            job_id, _token(body), used=used, pause_ms=fields.ms(body.pause_seconds), pauses_queue=body.pause_queue
+        )
     if not body.begun:
-        if (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET):
+        if has_wait:
             why = "a job that was not begun is ready again at once: send it without a delay or waits"
             raise request_body.invalid_field(f"{place(position, array)}/begun", why)
         return Held(job_id, _token(body), is_unbegun=True)
@@ -191,11 +208,11 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
         if body.wait_for is not UNSET or body.delay_seconds is not UNSET:
             raise request_body.invalid_field(pointer, "send it without `wait_for` and `delay_seconds`")
         waits = [_wait(wait, place(at, pointer)) for at, wait in enumerate(body.waits)]
-        return Held(job_id, _token(body), waits=tuple(waits))
+        return Held(job_id, _token(body), waits=tuple(waits), used=used)
     if body.wait_for is UNSET:
-        return Held(job_id, _token(body), delay_ms)
+        return Held(job_id, _token(body), delay_ms, used=used)
     step = fields.check_printable(body.wait_for, f"{place(position, array)}/wait_for")
-    return Held(job_id, _token(body), limits.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step)
+    return Held(job_id, _token(body), limits.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step, used=used)
 
 
 def _wait(body: WaitBody, pointer: str) -> NewWait:

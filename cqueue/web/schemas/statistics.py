@@ -24,7 +24,7 @@ from cqueue.core.results import (
     QueueState,
     Refusal,
 )
-from cqueue.core.structures.limiters import PARTS
+from cqueue.core.structures.budgets import PARTS
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
 from cqueue.web.schemas.job import UNATTENDED_MS
 
@@ -257,12 +257,14 @@ OVER_MS_MIN: Final = 10_000
 """A failure rate is computed over at least this time, because a shorter time would give an unreliable rate."""
 LATE_MS: Final = 300_000
 """A queue is late if a job has been ready for this long."""
+LIMITED_MS: Final = 10_000
+"""A limit that holds jobs back for this much longer needs attention. Shorter waits are the daily work of a limit."""
 LATELY_MS: Final = 3_600_000
 """Jobs that died or expired within this time need attention."""
 TRANSIENT: Final = ".transient"
 """Ends the names of queues whose jobs may expire without a consumer, such as the broadcasts and replies of Celery."""
 
-Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "no_consumer"]
+Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "limited", "no_consumer"]
 REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
 NEAR: Final = 0.8
 """`GET /status` reports a limit once this share of it is used."""
@@ -350,6 +352,7 @@ def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: boo
     is_transient = state.queue.endswith(TRANSIENT)
     needs_consumer = state.counts[QUEUED] > 0 and not (settings.paused or takes_dead_letters or is_transient)
     has_expired = state.counts[EXPIRED] > 0 or settings.retention_ms < LATELY_MS  # else they were redriven or purged
+    is_late = needs_consumer and 0 < state.ready_ms <= now_ms - LATE_MS
     given: dict[Reason, bool] = {
         "dead": died > 0,
         "expired": has_expired and not is_transient and state.expired_ms > max(now_ms - LATELY_MS, 0),
@@ -357,17 +360,18 @@ def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: boo
         "full": 0 < settings.max_depth <= waiting,
         "nearly_full": NEAR * settings.max_depth <= waiting < settings.max_depth,
         "paused": settings.paused,
-        "late": needs_consumer and 0 < state.ready_ms <= now_ms - LATE_MS,
+        "late": is_late,
+        "limited": any(is_late or end_ms >= now_ms + LIMITED_MS for end_ms in state.limited_by.values()),
         "no_consumer": needs_consumer and state.ready_ms <= now_ms - UNATTENDED_MS and not _may_be_attended(state),
     }
     return [reason for reason in REASONS if given[reason]]
 
 
 def _may_be_attended(state: QueueState) -> bool:
-    """Whether a consumer may have had a job of the queue within the last minute, or may wait for a slow rate limit."""
+    """Whether a consumer may have had a job of the queue within the last minute, or may wait for a limit."""
     settings = state.settings
     is_slow = any(0 < rate_milli * MINUTE_MS < PARTS for rate_milli in (settings.rate_milli, settings.key_rate_milli))
-    if state.counts[IN_PROGRESS] or settings.push_url or is_slow:
+    if state.counts[IN_PROGRESS] or settings.push_url or is_slow or state.limited_by:
         return True
     # The recent events are those of two minutes at most. The rest of `recent_ms` has passed without any.
     return state.recent_ms < 2 * MINUTE_MS + UNATTENDED_MS and any(state.recent.get(event) for event in BY_CONSUMERS)
@@ -417,6 +421,7 @@ class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
     ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
     expired_at: when a job last expired.
     parent_failed: how many of its BLOCKED jobs wait for a job that has failed.
+    limited_by: with the reason `limited`, the limits that hold back its oldest QUEUED job, and until when.
     """
 
 

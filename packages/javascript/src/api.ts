@@ -37,11 +37,12 @@ export interface AnswerManyBody {
  * ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
  * expired_at: when a job last expired.
  * parent_failed: how many of its BLOCKED jobs wait for a job that has failed.
+ * limited_by: with the reason `limited`, the limits that hold back its oldest QUEUED job, and until when.
  */
 export interface AttentionAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   queue: string;
-  reasons: ("dead" | "expired" | "parent_failed" | "full" | "nearly_full" | "paused" | "late" | "no_consumer")[];
+  reasons: ("dead" | "expired" | "parent_failed" | "full" | "nearly_full" | "paused" | "late" | "limited" | "no_consumer")[];
   /** how many */
   depth: number;
   /** how many */
@@ -58,6 +59,7 @@ export interface AttentionAnswer {
   expired_at?: string;
   /** how many */
   parent_failed?: number;
+  limited_by?: Record<string, string | null>;
   /** the name of a cluster, if there are several */
   cluster?: string;
 }
@@ -231,6 +233,8 @@ export interface ConcludeBody {
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** any JSON value */
   result?: Json;
   /** jobs to add in the same log entry; either both happen, or neither */
@@ -244,6 +248,8 @@ export interface ConcludeBodyOfMany {
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** any JSON value */
   result?: Json;
   /** a job's id */
@@ -391,6 +397,8 @@ export interface EnqueueBody {
   limit_weight?: number;
   /** printable; the queue's limits by key hold for all jobs with the same */
   limit_key?: string;
+  /** in the unit of the limits on cost, such as tokens */
+  cost?: number;
   /** printable; jobs with the same are handed out one at a time, by id */
   order_key?: string;
   /** by name */
@@ -530,6 +538,8 @@ export interface FailBody {
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** what went wrong */
   error?: string;
   retryable?: boolean;
@@ -549,6 +559,8 @@ export interface FailBodyOfMany {
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** what went wrong */
   error?: string;
   retryable?: boolean;
@@ -815,6 +827,8 @@ export interface JobAnswer {
   parent_id?: number;
   payload_updated?: boolean;
   enqueued?: number[];
+  /** in the unit of the limits on cost, such as tokens */
+  cost?: number;
   /** printable */
   on_failure?: string;
   /** a job's id */
@@ -858,10 +872,11 @@ export interface LeftAnswer {
 }
 
 /**
- * A concurrency and rate limit that jobs of several queues share. Each job uses `limit_weight` units of it.
+ * A limit on concurrency, rate and cost that jobs of several queues share. Each job uses `limit_weight` units.
  *
  * in_use: the units that jobs in progress use.
- * waiting_until: when the rate allows the next unit, or null if it does so now.
+ * waiting_until: when the rate, the cost and a pause allow the next unit, or null if they do so now.
+ * consumers_adjust: whether reports on jobs may pause the limit, and correct the cost that a job has paid to it.
  * unset: jobs name this limit, but it does not exist and so limits nothing. Only lists show such limits.
  */
 export interface LimitAnswer {
@@ -877,17 +892,27 @@ export interface LimitAnswer {
   /** RFC 3339 */
   waiting_until?: string;
   unset?: boolean;
+  /** seconds */
+  cost_per_second?: number;
+  /** how many */
+  cost_burst?: number;
+  consumers_adjust?: boolean;
 }
 
 /**
  * All settings of a limit that several queues share; they replace the previous settings.
  *
- * The numbers count units, of which each job uses its `limit_weight`. 0 means no limit.
+ * `max_in_progress` and the rate count units, of which each job uses its `limit_weight`. 0 means no limit.
+ *
+ * consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` that a job has paid to it.
  */
 export interface LimitBody {
   max_in_progress?: number;
   rate_per_second?: number;
   rate_burst?: number;
+  cost_per_second?: number;
+  cost_burst?: number;
+  consumers_adjust?: boolean;
 }
 
 /** One page of shared limits by name. `next` is the cursor of the next page, or null on the last page. */
@@ -1148,6 +1173,8 @@ export interface PushAnswer {
  * oldest_age_seconds: how long the longest-waiting job has been QUEUED.
  * push: the state of the URL that the queue pushes its jobs to.
  * bytes: the memory that the queue's jobs take.
+ * cost_rate: the `cost` that its jobs have paid per second, over the last minute or two.
+ * limited_by: the limits that hold back its oldest QUEUED job, named as in an `Explanation`, and until when.
  */
 export interface QueueAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
@@ -1167,6 +1194,9 @@ export interface QueueAnswer {
   push?: PushAnswer;
   /** how many */
   bytes?: number;
+  /** seconds */
+  cost_rate?: number;
+  limited_by?: Record<string, string | null>;
 }
 
 /** Settings to change; omitted ones keep their value. */
@@ -1224,6 +1254,14 @@ export interface QueueBody {
   dead_letter_queue?: string;
   /** Texts about the queue, for people and programs. */
   labels?: Record<string, string | null>;
+  /** How much `cost` of jobs is allowed per second. 0: no limit. */
+  cost_per_second?: number;
+  /** How much unused `cost` is saved up. 0: as much as in one second. */
+  cost_burst?: number;
+  /** `cost_per_second` for each `limit_key`. */
+  key_cost_per_second?: number;
+  /** `cost_burst` for each `limit_key`. */
+  key_cost_burst?: number;
 }
 
 /** One page of queues by name. `next` is the cursor of the next page, or null on the last page. */
@@ -1300,17 +1338,23 @@ export interface RedriveManyBody {
  * waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
  * begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
  *     what the job used, and the job can still expire as its queue specifies.
+ * pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
+ * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
  */
 export interface ReleaseBody {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
   waits?: WaitBody[];
   begun?: boolean;
+  pause_seconds?: number;
+  pause_queue?: boolean;
   /** jobs to add in the same log entry; either both happen, or neither */
   enqueue?: EnqueueBody[];
   /** the jobs are children under the step with this name */
@@ -1328,17 +1372,23 @@ export interface ReleaseBody {
  * waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
  * begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
  *     what the job used, and the job can still expire as its queue specifies.
+ * pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
+ * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
  */
 export interface ReleaseBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   delay_seconds?: number;
   /** the name of a step */
   wait_for?: string;
   waits?: WaitBody[];
   begun?: boolean;
+  pause_seconds?: number;
+  pause_queue?: boolean;
   /** a job's id */
   id: number;
 }
@@ -1500,6 +1550,14 @@ export interface SettingsAnswer {
   dead_letter_queue: string;
   /** Texts about the queue, for people and programs. */
   labels: Record<string, string>;
+  /** How much `cost` of jobs is allowed per second. 0: no limit. */
+  cost_per_second: number;
+  /** How much unused `cost` is saved up. 0: as much as in one second. */
+  cost_burst: number;
+  /** `cost_per_second` for each `limit_key`. */
+  key_cost_per_second: number;
+  /** `cost_burst` for each `limit_key`. */
+  key_cost_burst: number;
 }
 
 /**
@@ -1663,6 +1721,8 @@ export interface TemplateAnswer {
   attributes?: Record<string, Attribute>;
   /** printable */
   on_failure?: string;
+  /** in the unit of the limits on cost, such as tokens */
+  cost?: number;
 }
 
 /** The job that a schedule enqueues. The schedule determines when it runs. */
@@ -1699,6 +1759,8 @@ export interface TemplateBody {
   limit_weight?: number;
   /** printable; the queue's limits by key hold for all jobs with the same */
   limit_key?: string;
+  /** in the unit of the limits on cost, such as tokens */
+  cost?: number;
   /** printable; jobs with the same are handed out one at a time, by id */
   order_key?: string;
   /** by name */

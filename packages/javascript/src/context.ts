@@ -58,6 +58,7 @@ const WAIT_SECONDS: Rule = {
   fits: (seconds) => typeof seconds === "number" && seconds <= SECONDS_MAX,
 };
 const GATHER_RULES = { parse: FUNCTION, returnErrors: BOOLEAN, timeoutSeconds: WAIT_SECONDS };
+const COST_MAX = 1_000_000_000;
 const PERCENT = between(0, 100);
 const NOTE_CHARS_MAX = 1_024;
 const NOTE_LENGTH = between(0, NOTE_CHARS_MAX);
@@ -86,6 +87,8 @@ export class Context<Jobs = Undeclared> {
   isWaiting = false;
   /** @internal For the worker: the JSON of the jobs that `enqueueNext` has got. */
   nextJobs: string[] | undefined;
+  /** @internal For the worker: the sum of what `used` has got. */
+  usedCost: number | undefined;
 
   constructor(job: Job, host: Host) {
     this.#job = job;
@@ -119,6 +122,12 @@ export class Context<Jobs = Undeclared> {
   /** Throw if the handler has to stop. */
   check(): void {
     if (this.reason) throw new Cancelled(this.reason);
+  }
+
+  /** Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate. */
+  used(cost: number): void {
+    if (!(cost >= 0 && Number.isFinite(cost))) throw new RangeError("cost: expected a number from 0 on");
+    this.usedCost = Math.min((this.usedCost ?? 0) + Math.ceil(cost), COST_MAX);
   }
 
   /** Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. */

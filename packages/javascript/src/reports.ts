@@ -133,9 +133,11 @@ export class Reports {
   /** Write the JSON of a report for nodes of this version. Returns false if the report has none, and is rejected. */
   #encode(report: Report, version: number): boolean {
     const { attempt, verb } = report;
-    const fields = version < 6 ? olderFields(report.fields) : report.fields;
+    const known = version < 7 ? withoutCost(report.fields) : report.fields;
+    const fields = version < 6 ? olderFields(known) : known;
     const run_seconds = version < 7 || isKept(verb) ? undefined : this.#runSecondsOf(attempt);
-    report.needs = run_seconds !== undefined ? 7 : olderFields(fields) !== fields ? 6 : 5;
+    const isNewest = run_seconds !== undefined || withoutCost(fields) !== fields;
+    report.needs = isNewest ? 7 : olderFields(fields) !== fields ? 6 : 5;
     try {
       report.json = encode({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
       return true;
@@ -255,6 +257,12 @@ function olderFields(fields: object): object {
   if (!("waits" in fields)) return fields;
   const simple = (fields.waits as WaitBody[]).find(isSimple);
   return simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS };
+}
+
+/** The fields for nodes before version 0.7, which know no cost. A pause becomes the delay of this one job. */
+function withoutCost(fields: { used?: number; pause_seconds?: number }): object {
+  if (fields.pause_seconds !== undefined) return { delay_seconds: fields.pause_seconds };
+  return fields.used === undefined ? fields : { ...fields, used: undefined };
 }
 
 /** The fields of a release with these waits. A single first wait has the form that nodes of version 0.5 know, too. */

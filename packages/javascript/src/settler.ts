@@ -5,7 +5,7 @@ import { type Child, gather, type Gathering } from "./children.js";
 import { clearTimeout, now } from "./clock.js";
 import { codeOf, type IfNever } from "./decisions.js";
 import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
-import { Cancelled, Dead, Retry } from "./errors.js";
+import { Cancelled, Dead, Retry, Throttled } from "./errors.js";
 import type { Held, Plan } from "./held.js";
 import type { Leases } from "./leases.js";
 import type { Outcome } from "./outcomes.js";
@@ -41,6 +41,9 @@ export class Settler {
     try {
       // The queue makes a cancelled job CANCELLED, whatever is reported.
       if (attempt.context.firmReason && isAbort(error)) return this.end(attempt, "release");
+      if (error instanceof Throttled) {
+        return this.end(attempt, "release", { pause_seconds: error.seconds, pause_queue: error.wholeQueue });
+      }
       if (error instanceof Dead) return this.fail(attempt, reasonOf(error), DEAD);
       if (error instanceof Retry) return this.fail(attempt, reasonOf(error), { retry_in_seconds: error.inSeconds });
     } catch {
@@ -70,7 +73,8 @@ export class Settler {
     this.#held.move(attempt, "reporting");
     // A job that the worker only gives back has done nothing wrong, so it must not become DEAD.
     const isGivenBack = verb === "release" && !("waits" in fields || "wait_for" in fields);
-    void this.#report(attempt, verb, fields, isGivenBack ? "give_up" : "fail_job");
+    const used = attempt.context.usedCost;
+    void this.#report(attempt, verb, used === undefined ? fields : { ...fields, used }, isGivenBack ? "give_up" : "fail_job");
   }
 
   async #report(attempt: Attempt, verb: Verb, fields: object, ifNever: IfNever): Promise<void> {

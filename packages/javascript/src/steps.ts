@@ -22,7 +22,7 @@ import {
 } from "./children.js";
 import { nextTurn, now, sleep } from "./clock.js";
 import { messageOf } from "./error-text.js";
-import { Cancelled, Dead, FailedPositions, Retry } from "./errors.js";
+import { Cancelled, Dead, FailedPositions, Retry, Throttled } from "./errors.js";
 import { decode, encode, type Job } from "./jobs.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import {
@@ -244,6 +244,7 @@ export class Steps {
   #noteFailure(name: string, error: unknown, retries: Retries): number {
     const { reason } = this.#owner;
     if (reason) this.#left ??= new Cancelled(reason); // The stop may have caused the error, so the step runs again.
+    if (error instanceof Throttled) this.#left ??= error;
     if (this.#left) throw this.#left;
     const tries = 1 + (this.#errors.get(name)?.tries ?? 0);
     const seconds = backoffSeconds(retries, error, tries);

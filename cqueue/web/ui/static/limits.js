@@ -8,7 +8,7 @@ import { allOf } from "./listing.js";
 import { may } from "./session.js";
 import { button, complain, field, openDialog, table, toast } from "./widgets.js";
 
-const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "A second", number: true }, { title: "Actions", unseen: true, number: true }];
+const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "A second", number: true }, { title: "Cost a second", number: true }, { title: "Actions", unseen: true, number: true }];
 
 /** An element that keeps itself up to date; it is empty without limits. */
 export function sharedLimits(signal) {
@@ -58,24 +58,30 @@ const row = (limit, refresh) => ({
     h("span", { class: "name" }, limit.name),
     `${count(limit.in_use)} of ${limit.max_in_progress ? count(limit.max_in_progress) : "any number"}`,
     limit.unset ? h("span", { class: "bad-text" }, "Not set, but named by jobs") : limit.rate_per_second ? String(limit.rate_per_second) : "any number",
+    limit.cost_per_second ? count(limit.cost_per_second) : "any amount",
     may("PUT /limits/{name}") && button(limit.unset ? "Set…" : "Change…", () => edit(limit, refresh), { kind: "small", "aria-label": `${limit.unset ? "Set" : "Change"} ${limit.name}` }),
   ],
 });
 
 function edit(limit, refresh) {
-  const number = (name, attributes) => h("input", { type: "number", min: 0, required: true, value: limit[name], ...attributes });
+  const number = (name, attributes) => h("input", { type: "number", min: 0, required: true, value: limit[name] ?? 0, ...attributes });
   const inputs = {
     max_in_progress: number("max_in_progress", { max: 1_000_000_000 }),
     rate_per_second: number("rate_per_second", { max: 1_000_000, step: "any" }),
     rate_burst: number("rate_burst", { max: 1_000_000 }),
+    cost_per_second: number("cost_per_second", { max: 1_000_000_000, step: "any" }),
+    cost_burst: number("cost_burst", { max: 1_000_000_000 }),
   };
+  const adjust = h("input", { type: "checkbox", checked: limit.consumers_adjust });
   openDialog({
     title: `Change ${limit.name}`,
     text: "0: no limit. The change applies at once.",
-    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Handed out per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after a pause"))],
+    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Handed out per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after a pause"), field("Cost per second", inputs.cost_per_second, "at most"), field("Burst of cost", inputs.cost_burst, "saved up at most")), h("label", { class: "check" }, adjust, "Consumers may pause the limit, and correct the cost of their jobs")],
     submit: "Save",
     onSubmit: async () => {
-      await change("PUT", `/limits/${encodeURIComponent(limit.name)}`, Object.fromEntries(Object.entries(inputs).map(([name, input]) => [name, Number(input.value)])));
+      // Omitted settings are off. A node of an older version knows only some of them.
+      const given = [...Object.entries(inputs).map(([name, input]) => [name, Number(input.value)]), ["consumers_adjust", adjust.checked]].filter(([, value]) => value);
+      await change("PUT", `/limits/${encodeURIComponent(limit.name)}`, Object.fromEntries(given));
       toast(`The limit ${limit.name} is changed`);
       refresh();
     },

@@ -11,7 +11,7 @@ import { badge, button, complain, confirm, empty, facts, head, pauseButton, tabl
 import { ask, moveBackButton } from "./bulk.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
-import { failingQueue, keyOf, reasons, status, statusNow } from "./status.js";
+import { failingQueue, keyOf, limitsOf, reasons, status, statusNow } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
 /** Reasons of the status that this view shows together with what to do about them. */
@@ -123,7 +123,9 @@ function settings(queue, path, refresh) {
     facts([
       ["In progress at most", set.max_in_progress ? `${count(set.max_in_progress)} jobs` : "no limit"],
       ["Handed out at most", set.rate_per_second ? `${set.rate_per_second} a second${set.rate_burst ? `, ${count(set.rate_burst)} at once` : ""}` : "no limit"],
-      ["Of each limit key", [set.key_max_in_progress && `${count(set.key_max_in_progress)} in progress`, set.key_rate_per_second && `${set.key_rate_per_second} a second${set.key_rate_burst ? `, ${count(set.key_rate_burst)} at once` : ""}`].filter(Boolean).join("; ") || "no limit"],
+      (set.cost_per_second > 0 || queue.cost_rate > 0) && ["Cost", `${count(Math.round(queue.cost_rate))} a second used, of ${set.cost_per_second ? count(set.cost_per_second) : "any amount"}`],
+      limitsOf(queue) && ["Held back by", limitsOf(queue)],
+      ["Of each limit key", [set.key_cost_per_second && `a cost of ${count(set.key_cost_per_second)} a second`, set.key_max_in_progress && `${count(set.key_max_in_progress)} in progress`, set.key_rate_per_second && `${set.key_rate_per_second} a second${set.key_rate_burst ? `, ${count(set.key_rate_burst)} at once` : ""}`].filter(Boolean).join("; ") || "no limit"],
       ["Weights of fairness keys", Object.entries(set.fairness_weights).map(([key, weight]) => `${key} ${weight}`).join(", ") || "1 for all"],
       set.ageing_seconds && ["Priorities improve", `by one in ${span(set.ageing_seconds)}`],
       ["Waiting at most", set.max_depth ? `${count(set.max_depth)} jobs` : "no limit"],

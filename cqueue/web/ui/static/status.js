@@ -94,6 +94,18 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
 const minute = (time) => clock(time).replace(/:\d\d$/, "");
 const waiting = (one) => listed(one, { status: ["QUEUED", "SCHEDULED", "BLOCKED"] }, `${many(one.depth, "job")} waiting`);
 
+const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the limit on cost", throttled: "the pause, after a throttled job," };
+const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };
+
+/** "the limit on cost of the queue until 12:00:20", for each limit that holds back the oldest job of a queue. */
+export const limitsOf = ({ limited_by: limits = {} }) =>
+  Object.entries(limits)
+    .map(([reason, until]) => {
+      const [, owner, kind] = reason.match(/^(key_|shared_|)(.*)$/);
+      return `${LIMITS[kind] ?? kind} of ${OWNERS[owner]}${until ? ` until ${clock(until)}` : ""}`;
+    })
+    .join(", and ");
+
 const REASONS = {
   dead: (one) => [listed(one, { died_from: one.since }, `${many(one.dead, "job")}${latest?.is_partial ? " or more" : ""} died`), ` since ${minute(one.since)}`],
   expired: (one) => [one.expired ? listed(one, { status: "EXPIRED" }, `${many(one.expired, "job")} expired`) : "jobs expired", `, the last at ${minute(one.expired_at)}`],
@@ -102,6 +114,7 @@ const REASONS = {
   nearly_full: (one) => ["nearly full: ", waiting(one)],
   paused: (one) => ["paused, ", waiting(one)],
   late: (one) => `the oldest job waits for ${span(Math.floor(one.oldest_age_seconds))}`,
+  limited: (one) => `the oldest job is held back by ${limitsOf(one)}`,
   no_consumer: (one) => [listed(one, { status: "QUEUED" }, `${many(one.ready, "job")} ready`), ", and no consumer has taken one for a minute"],
 };
 
