@@ -41,14 +41,25 @@ class Quota:
     finished_bytes: as in `Usage`. reserved: as in `Account`.
     queues: the names of the matching accounts.
     is_exceeded: whether it held more than `max_bytes` when the current log entry began.
+    family_id: the job whose descendants have last used the margin for their children; see `room.share_of_children`.
     """
 
-    __slots__ = ("bytes", "finished_bytes", "is_exceeded", "margin_bytes", "max_bytes", "pattern", "queues", "reserved")
+    __slots__ = (
+        "bytes",
+        "family_id",
+        "finished_bytes",
+        "is_exceeded",
+        "margin_bytes",
+        "max_bytes",
+        "pattern",
+        "queues",
+        "reserved",
+    )
 
     def __init__(self, pattern: str, max_bytes: int) -> None:
         self.pattern, self.max_bytes = pattern, max_bytes
         self.margin_bytes = self.limit(limits.QUOTA_MARGIN_PERCENT)
-        self.bytes = self.reserved = 0
+        self.bytes = self.reserved = self.family_id = 0
         self.finished_bytes = [0] * LINES
         self.queues: set[str] = set()
         self.is_exceeded = False
@@ -61,18 +72,18 @@ class Quota:
 class Account:
     """The memory of one queue: its jobs, their indexes and keys, and its labels.
 
-    finished_bytes: as in `Usage`. kept_children: the number of its jobs that are kept for their parent.
+    finished_bytes: as in `Usage`.
     reserved: the room that its unfinished jobs have not used yet; see `job_history.reserved`. Only quotas count it.
     """
 
-    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "kept_children", "quotas", "reserved")
+    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "quotas", "reserved")
 
     def __init__(self, usage: Usage | None = None, overfull: set[str] | None = None) -> None:
         self._usage = usage or Usage()
         self._overfull = set() if overfull is None else overfull
         self.bytes = 0
         self.finished_bytes = [0] * LINES
-        self.kept_children = self.reserved = 0
+        self.reserved = 0
         self.quotas: tuple[Quota, ...] = ()
 
     def grow(self, beyond: int = 0, *, size: int = 0, later: int = 0, histories: int = 0) -> None:

@@ -12,11 +12,9 @@ A clean-up depends on its job, so retention keeps the job. `transitions.add_clea
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import chain
-
 from cqueue.core import limits
-from cqueue.core.children import groups_of, ids_in, open_groups
+from cqueue.core.children import open_groups
+from cqueue.core.families import ancestors_of, has_unfinished_descendants
 from cqueue.core.jobs import BLOCKED, FINISHED, IN_PROGRESS, NEVER, Cleanup, Details, Job, Parents
 from cqueue.core.results import Refusal
 from cqueue.core.state import State
@@ -35,21 +33,9 @@ def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
     return Job(state.next_id, kind, BLOCKED, queue, priority, payload, state.now_ms, state.index, 0, 0, details=details)
 
 
-def ancestors_of(state: State, job: Job) -> Iterator[Job]:
-    """The parent of a child job, the parent of that parent, and so on, as far as they are stored."""
-    while job.origin is not None and (parent := state.jobs.get(job.origin.parent_id)) is not None:
-        yield (job := parent)
-
-
 def waits_for_children(state: State, job: Job) -> bool:
-    """Whether a job is a clean-up whose failed job still has unfinished children, or further descendants."""
-    pending = [*filter(None, state.jobs.find([job.cleanup.failed_id]))] if job.cleanup.failed_id else []
-    while pending:
-        groups = groups_of(pending.pop()).values()
-        if any(map(state.children.unfinished, groups)):
-            return True
-        pending += [child for child in state.jobs.find(list(ids_in(chain(*groups)))) if child and child.has_steps]
-    return False
+    """Whether a job is a clean-up whose failed job still has unfinished descendants."""
+    return bool(job.cleanup.failed_id) and has_unfinished_descendants(state, job.cleanup.failed_id)
 
 
 def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | None:

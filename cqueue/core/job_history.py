@@ -90,7 +90,7 @@ SHARED_LIMIT_BYTES: Final = 800
 """The bytes counted for each distinct pair of shared limit and weight among the ready and leased jobs of a queue."""
 TAG_ROW_BYTES: Final = 290
 """The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
-RESERVED_FOR_NEW_BYTES: Final = 2 * limits.RESERVED_BYTES
+RESERVED_FOR_NEW_BYTES: Final = limits.RESERVED_HISTORY_BYTES + limits.RESERVED_STEPS_BYTES
 """What `reserved` returns for a job without a history, steps and a clean-up."""
 
 
@@ -101,14 +101,17 @@ def reserved(job: Job) -> int:
     """
     if job.finished_index:
         return 0
-    changes = len(job.details.changes) if job.details is not None else 0
-    for_history = max(limits.RESERVED_BYTES - (changes + bool(changes)) * CHANGE_BYTES, 0)
-    return for_history + reserved_for_steps(job) + job.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
+    left = limits.RESERVED_HISTORY_BYTES
+    if job.details is not None and (changes := job.details.changes):
+        left -= (len(changes) + 1) * CHANGE_BYTES
+        for change in changes if left > 0 else ():
+            left -= min(len(change.error), limits.SHORT_ERROR_CHARS_MAX) if change.error else 0
+    return max(left, 0) + reserved_for_steps(job) + job.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
 
 
 def reserved_for_steps(job: Job) -> int:
     """The part of `reserved` that is left for the steps and waits of an unfinished job."""
-    left, details = limits.RESERVED_BYTES, job.details
+    left, details = limits.RESERVED_STEPS_BYTES, job.details
     if details is None or not (details.steps or details.waits):
         return left
     for name, step in islice((details.steps or {}).items(), left // STEP_BYTES + 1):
@@ -126,7 +129,6 @@ def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
         histories = bool(details.changes)
         if details.origin is not None:
             beyond += CHILD_BYTES
-            account.kept_children += sign * details.origin.is_kept
         if details.log is not None:
             beyond += len(details.log.lines) * LOG_LINE_BYTES
             later = sum([wide_bytes(line.text) for line in details.log.lines])
@@ -288,7 +290,7 @@ def change_of(
 
 
 def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
-    """Add a change to a job's history, and drop one if the history is full or a quota is exceeded.
+    """Add a change to a job's history, and drop others if the history is full or a quota is exceeded.
 
     rules: see `State.rules`.
     """
@@ -297,7 +299,7 @@ def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     details.changes += (change,)
     is_at_quota = any(quota.is_exceeded for quota in account.quotas) if account.quotas else False
-    if len(details.changes) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
+    while len(details.changes) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
         at = _least_important(details.changes) if rules >= V0_5 else 0
         account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
         details.changes = details.changes[:at] + details.changes[at + 1 :]

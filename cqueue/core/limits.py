@@ -186,10 +186,11 @@ PARENT_WAIT_MS = 60_000
 """The children of a job that is older than this may fill `QUOTA_PARENTS_PERCENT` of a quota."""
 SMALL_RESULT_BYTES_MAX = 256
 """A result of this size is stored even beyond a quota's margin."""
-RESERVED_BYTES = 1_024
-"""In a quota, an unfinished job counts at least this much for its history, and as much again for its steps."""
+RESERVED_HISTORY_BYTES = 1_536
+RESERVED_STEPS_BYTES = 1_024
+"""In a quota, an unfinished job counts at least this much for its history with short errors, and for its steps."""
 QUOTA_CHANGES_KEPT_MAX = 4
-"""While a quota is exceeded, the history of its jobs does not grow beyond this many changes."""
+"""While a quota is exceeded, a job's history is cut to this many changes when the job changes."""
 UNIQUE_KEYS_MAX = 5_000_000
 """Unique keys taken at a time."""
 

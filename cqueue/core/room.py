@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
+from cqueue.core.families import has_unfinished_descendants, root_of
 from cqueue.core.feature_level import V0_3, V0_7
 from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed, reserved_for
 from cqueue.core.jobs import Job
@@ -132,15 +133,26 @@ def _kept_bytes(quota: Quota, share: Share) -> int:
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
     """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
 
-    So an old parent gets extra room. If even that is full, one old parent at a time may use the margin.
+    So an old family gets extra room. If even that is full, one family at a time may use the margin, until its children
+    and their descendants have ended. The caller then calls `lend_margin`.
     """
-    if not state.accounts.quotas or state.now_ms < parent.created_ms + limits.PARENT_WAIT_MS:
+    if not state.accounts.quotas:
         return FULL
-    needs = needs_of(children, CHILD_BYTES)
-    if check_quotas(state, needs, PARENTS) is None:
+    root = root_of(state, parent)
+    if state.now_ms < root.created_ms + limits.PARENT_WAIT_MS:
+        return FULL
+    if check_quotas(state, needs_of(children, CHILD_BYTES), PARENTS) is None:
         return PARENTS
-    queues = {name for queue in needs for quota in state.accounts.quotas_of(queue) for name in quota.queues}
-    return PARENTS if any(state.accounts.by_queue[name].kept_children for name in queues) else MARGIN
+    others = {quota.family_id for new in children for quota in state.accounts.quotas_of(new.queue)} - {0, root.id}
+    return PARENTS if any(has_unfinished_descendants(state, job_id) for job_id in others) else MARGIN
+
+
+def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
+    """Record that the family of `parent` has added children in the margin of their quotas."""
+    family_id = root_of(state, parent).id
+    for queue in {new.queue for new in children}:
+        for quota in state.accounts.quotas_of(queue):
+            quota.family_id = family_id
 
 
 def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:

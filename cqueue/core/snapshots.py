@@ -86,6 +86,7 @@ class Snapshot(Struct, array_like=True):
     sweeps: list[Sweep] = []
     grace: Grace = msgspec.field(default_factory=Grace)
     quotas: dict[str, int] = {}
+    quota_families: dict[str, int] = {}
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -122,6 +123,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         list(state.children.sweeps),
         state.grace,
         {pattern: quota.max_bytes for pattern, quota in state.accounts.quotas.items()},
+        {pattern: quota.family_id for pattern, quota in state.accounts.quotas.items() if quota.family_id},
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -206,6 +208,7 @@ def _load_state(snapshot: Snapshot) -> State:
         _load_plans(state, state.queues[stored.name])
     for pattern, max_bytes in snapshot.quotas.items():
         state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())
+        state.accounts.quotas[pattern].family_id = snapshot.quota_families.get(pattern, 0)
     return state
 
 

@@ -373,9 +373,6 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
         listed = [job_history.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
         if listed != account.finished_bytes or not (account.bytes or name in state.queues):
             yield f"the account of queue {name} has {account.finished_bytes} bytes of finished jobs, not {listed}"
-    children = Counter(job.queue for job in state.jobs if job.origin is not None and job.origin.is_kept)
-    if children != Counter({name: account.kept_children for name, account in accounts.items()}):
-        yield f"the accounts count other kept children than {dict(children)}"
     for pattern, quota in state.accounts.quotas.items():
         own = [account for name, account in accounts.items() if reaches((pattern,), name)]
         taken = sum(account.bytes for account in own)

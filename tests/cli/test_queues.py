@@ -79,12 +79,12 @@ def test_a_mistyped_limit_is_listed_and_explained(q: LocalQueue) -> None:
 def test_quotas_are_set_listed_and_deleted(q: LocalQueue) -> None:
     """Sizes may have a unit. The status names a quota that is nearly used up, and the queues that fill it."""
     q.enqueue("x" * 593, queue="shop-mail")
-    assert good(at(q, "quota", "set", "shop-*", "--max-bytes", "3kB")).rows == [["shop-*", "3000", "2948", "0", "2048"]]
+    assert good(at(q, "quota", "set", "shop-*", "--max-bytes", "4kB")).rows == [["shop-*", "4000", "3460", "0", "2560"]]
     assert good(at(q, "status")).rows[1:3] == [
-        ["  quota shop-*: 2,948 of 3,000 used"],
+        ["  quota shop-*: 3,460 of 4,000 used"],
         ["    most bytes in shop-mail (900)"],
     ]
     assert at(q, "quota", "set", "shop-*", "--max-bytes", "2 apples").exit_code == 2
-    assert good(at(q, "quota", "list", "--json")).values[0]["quotas"][0]["max_bytes"] == 3_000
+    assert good(at(q, "quota", "list", "--json")).values[0]["quotas"][0]["max_bytes"] == 4_000
     good(at(q, "quota", "delete", "shop-*"))
     assert good(at(q, "quota", "list")).rows == []

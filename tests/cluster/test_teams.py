@@ -27,8 +27,6 @@ QUOTA_A, QUOTA_B = 2_000_000, 8_000_000
 ROUNDS_MIN: Final = 4
 JOBS_OF_B_MAX: Final = 5_000
 """So many finished jobs fit into the quota of team B, which therefore deletes none of them itself."""
-ERROR_BYTES: Final = 5_000
-"""What the shortened errors of a round's jobs, which are always stored, may add beyond the margin."""
 LARGE: Final = "x" * 200_000
 
 
@@ -131,6 +129,6 @@ def test_a_flood_of_one_team_costs_another_nothing(start_cluster: StartCluster, 
     kept = b.ask("GET", "/queues/b-invoices")["jobs"]
     print(f"A: {dict(a.responses)}, at most {flooding.result()} bytes; B: {dict(b.responses)}, {dict(finished)}")  # noqa: T201
     assert a.responses["queue_full"] > 0
-    assert QUOTA_A < flooding.result() <= QUOTA_A * 5 // 4 + ERROR_BYTES
+    assert QUOTA_A < flooding.result() <= QUOTA_A * 5 // 4
     assert b.responses.keys() <= {200, 201}
     assert {status: kept[status] for status in finished} == finished

@@ -18,7 +18,7 @@ from cqueue.core.results import Accepted, Quotas, QuotaState
 from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
 
-QUOTA: Final = 10_000
+QUOTA: Final = 12_000
 
 
 @pytest.fixture
@@ -75,12 +75,12 @@ def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: 
     """Successes go first. The refusal names the quota and deletes nothing, and other queues are untouched."""
     ids = dead(team, 2_000), concluded(team, 2_000, "a2"), concluded(team, 2_000, "b")
     [refusal] = team.perform(Enqueue([new(QUOTA)]))
-    assert refusal.detail == "the quota 'a*' of 10000 bytes is smaller than the 12353 bytes of this request"
+    assert refusal.detail == "the quota 'a*' of 12000 bytes is smaller than the 14865 bytes of this request"
     assert team.statuses(*ids) == ["DEAD", "CONCLUDED", "CONCLUDED"]
 
-    team.perform(Enqueue([new(500)]), Enqueue([new(500)]))
+    team.perform(Enqueue([new(900)]), Enqueue([new(900)]))
     assert team.statuses(*ids) == ["DEAD", "gone", "CONCLUDED"]
-    team.perform(Enqueue([new(500)]))
+    team.perform(Enqueue([new(900)]))
     assert team.statuses(*ids) == ["gone", "gone", "CONCLUDED"]
 
 
@@ -121,10 +121,10 @@ def test_a_report_may_use_the_margin_and_beyond_it_kills_its_job(team: Compared,
     first, second = held(team), held(team)
     fill(team)
 
-    assert team.settle(REPORTS[kind](*first, 5_000)) == "lease_lost"
+    assert team.settle(REPORTS[kind](*first, 6_000)) == "lease_lost"
     assert (team.job(first[0]).status, "'a*'" in (team.details(first[0]).changes[-1].error or "")) == ("DEAD", True)
-    assert team.settle(REPORTS[kind](*second, 2_100)) != "lease_lost"
-    team.settle(REPORTS[kind](*second, 2_100))
+    assert team.settle(REPORTS[kind](*second, 2_600)) != "lease_lost"
+    team.settle(REPORTS[kind](*second, 2_600))
     assert [team.job(job_id).status == "DEAD" for job_id, _ in (first, second)] == [True, False]
 
 
@@ -158,37 +158,42 @@ def test_log_lines_and_notes_are_dropped_at_the_quota(team: Compared) -> None:
 
 def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: Compared) -> None:
     """So parents that fill the quota themselves get out."""
-    spawn = ops.Spawn([ops.Spawning(*held(team, 5_900), [new(1)], "parts")])
+    spawn = ops.Spawn([ops.Spawning(*held(team, 7_000), [new(1)], "parts")])
     assert team.settle(spawn) == "queue_full"
     team.pass_time(limits.PARENT_WAIT_MS)
     assert team.settle(spawn) == "IN_PROGRESS"
 
 
-def test_parents_start_their_children_in_the_margin_one_at_a_time(team: Compared) -> None:
-    """The next parent goes on when the children of the first are no longer kept."""
-    first, second, _ = held(team), held(team), held(team, 1_000)
-    team.perform(SetQuota("a*", 9_000))
+def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) -> None:
+    """Its grandchildren count as the same family, also after a restart. Then the next family goes on."""
+    first, second, _ = held(team), held(team), held(team, 50_000, "b")
+    team.perform(SetQuota("*", 53_000), DropQuota("a*"))
     team.pass_time(limits.PARENT_WAIT_MS)
 
     def start_child(parent: tuple[int, int]) -> str:
         return team.settle(ops.Spawn([ops.Spawning(*parent, [new(1)], "parts")]))
 
-    assert team.progress(*first, charge=b"1") == "IN_PROGRESS"
-    assert (start_child(first), start_child(second)) == ("IN_PROGRESS", "queue_full")
-    assert team.settle(ops.Release([ops.Held(*first, 9_000, "parts")])) == "SCHEDULED"
-    team.settle(ops.Cancel([first[0]]))
-    team.settle(ops.Purge([first[0]]))
+    assert start_child(first) == "IN_PROGRESS"
+    team.restart()
+    [child] = team.dequeue(queues=("a",))
+    assert (start_child(second), start_child((child.id, child.lease_token))) == ("queue_full", "IN_PROGRESS")
+    team.conclude(child.id)
+    team.cancel(child.id + 1)
+    team.purge(child.id + 1)
     assert start_child(second) == "IN_PROGRESS"
 
 
-def test_tiny_jobs_stay_within_their_quota_when_they_store_steps_and_are_released(team: Compared) -> None:
+def test_tiny_jobs_stay_within_their_quota_when_they_store_steps_and_fail(team: Compared) -> None:
     """They use the room that was reserved at their enqueue, also after the quota was lowered."""
     jobs = [held(team) for _ in range(QUOTA // (BASE_BYTES + RESERVED_FOR_NEW_BYTES))]
     [before] = quotas(team)
     team.perform(SetQuota("a*", 1_000))
     for job in jobs:
         assert team.progress(*job, charge=b"1") == "IN_PROGRESS"
-        assert team.settle(ops.Release([ops.Held(*job, 9_000, "approval")])) == "SCHEDULED"
+    for _ in range(4):
+        for job_id, _ in jobs:
+            assert team.fail(job_id, error="e" * 2_000, retry_in_ms=0) == "QUEUED"
+        team.dequeue(len(jobs), queues=("a",))
 
     [after] = quotas(team)
     assert (after.bytes, after.reserved_bytes < before.reserved_bytes) == (before.bytes, True)
@@ -209,7 +214,7 @@ def test_whatever_else_adds_to_a_full_quota_is_refused(team: Compared) -> None:
     inside, [outside] = fill(team), team.enqueue("mail", queue="b")
     team.set_queue("c", dead_letter_queue="a")
     schedule = ops.ScheduleSettings(ops.Rule(every_ms=60_000), new(1))
-    refusals = team.perform(ops.SetQueue("a", labels={"team": "ada"}), ops.SetSchedule("s", schedule))
+    refusals = team.perform(ops.SetQueue("a", labels={"team": "a" * 4_000}), ops.SetSchedule("s", schedule))
 
     assert {team.update(outside, queue="a"), team.answer(inside, "s", b"1"), *(each.code for each in refusals)} == {
         "queue_full"
@@ -228,7 +233,7 @@ def test_the_counts_follow_schedules_keys_and_snapshots(team: Compared) -> None:
     team.restart()
 
     assert quotas(team) == before
-    assert [each.bytes for each in before] == [team.machine.state.taken_bytes + 400 + 2_048] * 2 + [0]
+    assert [each.bytes for each in before] == [team.machine.state.taken_bytes + 400 + RESERVED_FOR_NEW_BYTES] * 2 + [0]
     assert [each.pattern for each in quotas(team, ("a*", "c"))] == ["a*"]
     team.update(1, queue="c")
     team.perform(ops.ChangeSchedule("s", "drop"))

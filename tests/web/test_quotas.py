@@ -8,19 +8,19 @@ from tests.web.web import Web
 
 def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web) -> None:
     """The status names the queues that hold the most."""
-    web.send("PUT", "/quotas/shop-*", {"max_bytes": 14_000})
+    web.send("PUT", "/quotas/shop-*", {"max_bytes": 15_000})
     for queue, size in (("shop-a", 1_000), ("shop-b", 8_000), ("other", 9_000)):
         web.send("PUT", "/jobs/enqueue", {"queue": queue, "payload": "x" * size})
 
     refused = web.send("PUT", "/jobs/enqueue", {"queue": "shop-a", "payload": "x" * 1_000})
 
-    assert (refused.status, refused.json["detail"]) == (503, "the quota 'shop-*' of 14000 bytes is used up")
+    assert (refused.status, refused.json["detail"]) == (503, "the quota 'shop-*' of 15000 bytes is used up")
     assert [each["bytes"] for each in web.send("GET", "/queues").json["queues"]] == [9_307, 1_307, 8_307]
     assert web.send("GET", "/status").json["limits"] == [
         {
             "limit": "quota",
-            "used": 13_710,
-            "allowed": 14_000,
+            "used": 14_734,
+            "allowed": 15_000,
             "pattern": "shop-*",
             "largest": {"shop-b": 8_307, "shop-a": 1_307},
         }

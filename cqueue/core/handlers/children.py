@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cqueue.core import retention
 from cqueue.core.children import Action
-from cqueue.core.cleanups import ancestors_of
+from cqueue.core.families import ancestors_of
 from cqueue.core.handlers.blocking import unblock
 from cqueue.core.handlers.settle import settle_one
 from cqueue.core.handlers.steps import change_steps, has_gathered
@@ -57,7 +57,6 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
     if action != "cancel" and origin.is_kept:
         child = state.writable(state.jobs[child.id])
         child.with_details().origin = replace(origin, is_kept=False)
-        state.account_of(child).kept_children -= 1
         retention.apply_to(state, child)
 
 

@@ -77,7 +77,7 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
         most = f"{limits.LABELS_MAX} labels, of {limits.LABELS_CHARS_MAX} characters together"
         return Refusal("invalid_field", f"a queue has at most {most}")
     grown_bytes = labels_bytes(labels) - labels_bytes(known)
-    if grown_bytes > 0 and (refusal := room.check_quotas(state, {name: grown_bytes})):
+    if grown_bytes > 0 and (refusal := room.check_quotas(state, {name: grown_bytes}, room.MARGIN)):
         return refusal
     if grown_bytes > 0 and state.rules >= V0_4 and not room.make_room(state, grown_bytes):
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")

@@ -54,6 +54,8 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=share)
     if isinstance(enqueued, Refusal):
         return enqueued
+    if share == room.MARGIN:
+        room.lend_margin(state, job, item.jobs)
     steps = {**steps_of(job), item.step: Step(value, state.now_ms, job.attempt, "children")}
     replace_steps(state, job, steps, job.with_details().waits)
     job.with_details().uncounted_attempts = job.attempt - 1

@@ -241,14 +241,15 @@ def own_bytes(job: Record) -> int:
 def reserved_bytes(job: Record) -> int:
     """What quotas count for an unfinished job beyond its memory: the unused room for its history and its steps."""
     history_bytes = CHANGE_BYTES * (len(job["kept"]) + bool(job["kept"]))
+    history_bytes += sum(min(len(change["error"] or ""), limits.SHORT_ERROR_CHARS_MAX) for change in job["kept"])
     for_cleanup = job_history.RESERVED_FOR_NEW_BYTES if cleanup_of(job).is_reserved else 0
-    total = max(limits.RESERVED_BYTES - history_bytes, 0) + reserved_for_steps(job) + for_cleanup
+    total = max(limits.RESERVED_HISTORY_BYTES - history_bytes, 0) + reserved_for_steps(job) + for_cleanup
     return total if job["status"] in UNFINISHED else 0
 
 
 def reserved_for_steps(job: Record) -> int:
     """The unused room for the steps and waits of a job."""
-    return max(limits.RESERVED_BYTES - steps_bytes(job) - job_history.STEP_BYTES * len(step_names(job)), 0)
+    return max(limits.RESERVED_STEPS_BYTES - steps_bytes(job) - job_history.STEP_BYTES * len(step_names(job)), 0)
 
 
 def stored_keys(job: Record) -> GroupKeys | None:

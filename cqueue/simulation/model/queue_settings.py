@@ -5,6 +5,7 @@ from __future__ import annotations
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
+from cqueue.core.room import MARGIN
 from cqueue.core.settings import KEY_LIMITS, PushNote
 from cqueue.simulation.model import costs, jobs, own_values, rate_limits, room
 from cqueue.simulation.model.enqueue import are_too_many
@@ -26,7 +27,7 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
         return {"code": "invalid_field"}
     grown_bytes = jobs.label_bytes(labels) - jobs.label_bytes(state.settings(operation.queue)["labels"])
     if grown_bytes > 0 and (
-        state.full_quota([(operation.queue, grown_bytes)])
+        state.full_quota([(operation.queue, grown_bytes)], MARGIN)
         or (state.rules >= V0_4 and not room.make_room(state, grown_bytes))
     ):
         return {"code": "queue_full"}

@@ -9,6 +9,7 @@ from cqueue.core.feature_level import V0_3, V0_7
 from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.core.room import FULL, MARGIN, NEW_WORK, PARENTS, Share
+from cqueue.simulation.model.cleanups import is_busy
 from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
 
@@ -40,16 +41,20 @@ def admits(state: State, news: list[NewJob], extra_bytes: int = 0, share: Share 
     return not state.full_quota(needs, share) and can_fit(state, added_bytes)
 
 
+def root_of(state: State, job: Record) -> Record:
+    """The oldest stored ancestor of a job, or the job itself."""
+    parent = job["origin"] and state.find(job["origin"].parent_id)
+    return root_of(state, parent) if parent else job
+
+
 def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share:
-    """How much of their quotas children may fill: more for an old parent, and the margin if it is the only one."""
-    if state.now_ms - parent["created_ms"] < limits.PARENT_WAIT_MS:
+    """How much of their quotas children may fill: more in an old family, and the margin if no other family uses it."""
+    root = root_of(state, parent)
+    if state.now_ms - root["created_ms"] < limits.PARENT_WAIT_MS:
         return FULL
     needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)) for new in news]
-    patterns = tuple({pattern for queue, _ in needs for pattern in state.quotas_of(queue)})
-    others = [
-        job for job in state.jobs if job["origin"] and job["origin"].is_kept and is_within(job["queue"], patterns)
-    ]
-    return MARGIN if state.full_quota(needs, PARENTS) and not others else PARENTS
+    others = {state.families.get(pattern, 0) for new in news for pattern in state.quotas_of(new.queue)} - {root["id"]}
+    return MARGIN if state.full_quota(needs, PARENTS) and not any(is_busy(state, each) for each in others) else PARENTS
 
 
 def trim(state: State, queues: list[str], share: Share = NEW_WORK) -> None:
@@ -106,6 +111,7 @@ def set_quota(state: State, operation: SetQuota, _reach: Reach | None) -> Record
         return {"code": "too_many_limits"}
     state.quotas = {**state.quotas, operation.pattern: operation.max_bytes}
     state.exceeded = state.exceeded - {operation.pattern}
+    state.families = {**state.families, operation.pattern: 0}
     return {}
 
 

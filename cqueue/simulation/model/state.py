@@ -51,6 +51,7 @@ class State:
     outages: (end, length) of each time in which the cluster served no requests, in ms.
     down_ms: when the last of these outages began.
     quotas: {pattern: the most bytes of the queues that match it}.
+    families: {pattern of a quota: the job whose family has last added children in its margin}.
     exceeded: the patterns of the quotas that were exceeded when the last entry began.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
@@ -75,6 +76,7 @@ class State:
         self.bytes_max = limits.BYTES_MAX_DEFAULT
         self.memory_bytes = 0
         self.quotas: dict[str, int] = {}
+        self.families: dict[str, int] = {}
         self.exceeded: set[str] = set()
         self.outages: list[tuple[int, int]] = []
         self.down_ms = 0
@@ -242,12 +244,13 @@ class State:
         for new in extra_changes(job)[len(job["kept"]) + job["forgotten"] :]:
             job["kept"] = kept = [*job["kept"], new]
             is_at_quota = not self.exceeded.isdisjoint(self.quotas_of(job["queue"]))
-            if len(kept) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
+            while len(kept) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
                 errors = [each for each in kept if is_error(each)]
                 others = [each for each in kept if not is_error(each)]
                 least = errors[1] if len(errors) > len(others) else others[0]
                 least = least if self.rules >= V0_5 else kept[0]
-                job.update(kept=[each for each in kept if each is not least], forgotten=job["forgotten"] + 1)
+                kept = [each for each in kept if each is not least]
+                job.update(kept=kept, forgotten=job["forgotten"] + 1)
 
     def expiry_applies_to(self, job: Record) -> bool:
         """Whether the queue's expiry setting applies to the job. A new setting is applied to ready jobs in batches."""
