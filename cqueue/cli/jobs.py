@@ -163,6 +163,9 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if skipped := sum([each.skipped_children for each in outcomes]):
         output.words(f"failed children that do not run again, because their clean-up has begun: {skipped:,}")
+        output.words(
+            "to run them all the same, find them with `cqueue list --parent-id`, and redrive them with --force"
+        )
 
 
 _used_option: Final = click.option(

@@ -69,9 +69,10 @@ def has_passed_failures(job: Job) -> bool:
     return any(step is not None and step.is_error for step in gathered)
 
 
-Action = Literal["cancel", "redrive", "let_go", "drop", "retire"]
+Action = Literal["cancel", "redrive", "let_go", "drop", "undo", "retire"]
 """What a change of a parent does to its children. `let_go` lets retention delete them; `drop` also cancels them.
 
+`undo` is a `drop` in a family with a clean-up, after which the children need `force` to run again.
 `retire` names the concluded parent itself. It follows `let_go`, so that retention deletes the children first.
 """
 
@@ -105,13 +106,15 @@ class Children:
     sweeps: the pending actions, in the order in which they were caused.
     parents_to_wake: the jobs with a group that may have finished during this log entry, or with a new clean-up.
     retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
+    _by_parent: the groups of each job, also those under steps that the job has forgotten.
     _redrives: how many sweeps of each group are redrives.
     """
 
-    __slots__ = ("_groups", "_redrives", "parents_to_wake", "retiring", "sweeps")
+    __slots__ = ("_by_parent", "_groups", "_redrives", "parents_to_wake", "retiring", "sweeps")
 
     def __init__(self) -> None:
         self._groups: dict[int, _Group] = {}
+        self._by_parent: dict[int, tuple[int, ...]] = {}
         self._redrives: Counter[int] = Counter()
         self.sweeps: deque[Sweep] = deque()
         self.parents_to_wake: set[int] = set()
@@ -122,17 +125,37 @@ class Children:
         origin = job.origin
         if origin is None:
             return
-        group = self._groups.get(origin.group) or self._groups.setdefault(origin.group, _Group(origin.parent_id))
+        group = self._groups.get(origin.group)
+        if group is None:
+            group = self._groups[origin.group] = _Group(origin.parent_id)
+            self._by_parent[origin.parent_id] = (*self._by_parent.get(origin.parent_id, ()), origin.group)
         was_unfinished = job.id in group.unfinished
         for ids in (group.unfinished, group.concluded, group.failed):
             ids.discard(job.id)
         if not is_deleted:
-            others = group.concluded if job.status == CONCLUDED else group.unfinished
-            (group.failed if has_failed(job) else others).add(job.id)
+            usual = group.concluded if job.status == CONCLUDED else group.unfinished
+            (group.failed if has_failed(job) else usual).add(job.id)
         if was_unfinished and not group.unfinished:
             self.parents_to_wake.add(origin.parent_id)
         if not (group.unfinished or group.concluded or group.failed):
             del self._groups[origin.group]
+            if others := tuple([name for name in self._by_parent.pop(origin.parent_id) if name != origin.group]):
+                self._by_parent[origin.parent_id] = others
+
+    def is_parent(self, job_id: int) -> bool:
+        """Whether a child of this job is stored."""
+        return job_id in self._by_parent
+
+    def has_unfinished_descendants(self, job_id: int) -> bool:
+        """Whether a child of this job has not ended, or a child of a stored child, and so on."""
+        pending = [job_id]
+        while pending:
+            for name in self._by_parent.get(pending.pop(), ()):
+                group = self._groups[name]
+                if group.unfinished or (group.failed and self._redrives[name]):
+                    return True
+                pending += filter(self.is_parent, (*group.concluded, *group.failed))
+        return False
 
     def unfinished(self, ranges: Ranges) -> int:
         """How many children of a group are unfinished. Failed children count, too, while their redrive is pending."""

@@ -12,10 +12,24 @@ A clean-up depends on its job, so retention keeps the job. `transitions.add_clea
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from cqueue.core import limits
-from cqueue.core.children import open_groups
-from cqueue.core.families import ancestors_of, has_unfinished_descendants
-from cqueue.core.jobs import BLOCKED, FINISHED, IN_PROGRESS, NEVER, Cleanup, Details, Job, Parents
+from cqueue.core.children import Action, open_groups
+from cqueue.core.jobs import (
+    BLOCKED,
+    CANCELLED,
+    CONCLUDED,
+    FINISHED,
+    IN_PROGRESS,
+    NEVER,
+    Cleanup,
+    Details,
+    Job,
+    Parents,
+    has_failed,
+)
+from cqueue.core.operations import Changes
 from cqueue.core.results import Refusal
 from cqueue.core.state import State
 
@@ -35,7 +49,7 @@ def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
 
 def waits_for_children(state: State, job: Job) -> bool:
     """Whether a job is a clean-up whose failed job still has unfinished descendants."""
-    return bool(job.cleanup.failed_id) and has_unfinished_descendants(state, job.cleanup.failed_id)
+    return bool(job.cleanup.failed_id) and state.children.has_unfinished_descendants(job.cleanup.failed_id)
 
 
 def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | None:
@@ -47,9 +61,15 @@ def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | N
                 "not_dead", f"job {job.id} was to clean up after job {failed_id}, which was redriven or deleted"
             )
     # A finished dead letter runs again in its dead-letter queue, and stays failed.
-    if job.is_dead_letter and job.status in FINISHED:
-        return None
-    for failed in [each for each in (job, *ancestors_of(state, job)) if each.cleanup.job_id]:
+    return None if job.is_dead_letter and job.status in FINISHED else _check_not_undone(state, job, force=force)
+
+
+def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:
+    line = state.family_line(job)
+    if not force and (undone := next((each for each in line if _is_undone(state, each)), None)):
+        why = f"job {undone.id} is a part of work that has failed, and that a clean-up may have undone"
+        return Refusal("cleanup_begun", f"{why}: a redrive needs `force`")
+    for failed in [each for each in line if each.cleanup.job_id]:
         cleanup = state.jobs.get(failed.cleanup.job_id)
         what = f"the clean-up of job {failed.id}, job {failed.cleanup.job_id},"
         if cleanup is not None and cleanup.status == IN_PROGRESS:
@@ -61,15 +81,44 @@ def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | N
     return None
 
 
+def _is_undone(state: State, job: Job) -> bool:
+    """Whether a job is marked as undone, and is still without its parent, or without a job that it depends on."""
+    if not job.cleanup.is_undone:
+        return False
+    awaited = state.jobs.find(list(job.parents.waits_for)) if job.parents else []
+    return (job.origin is not None and not job.origin.is_kept) or any(map(has_failed, awaited))
+
+
+def mark_undone(state: State, job: Job) -> None:
+    """Record that a job is a part of work that a clean-up undoes. The job must be in no retention list."""
+    state.book(job, -1)
+    job.with_details().cleanup = replace(job.cleanup, is_undone=True)
+    state.book(job)
+
+
+def drop_action(state: State, job: Job) -> Action:
+    """What happens to the children that a job gives up, because it is deleted or starts again from an earlier step."""
+    return "undo" if any(each.cleanup.type or each.cleanup.is_undone for each in state.family_line(job)) else "drop"
+
+
 def skipped_children(state: State, job: Job) -> int:
     """How many failed children do not run again with a job that was redriven, because of a clean-up."""
     children = state.jobs.some(state.children.failed(open_groups(job).values()))
     return len([child for child in children if check_redrive(state, child)])
 
 
-def check_purge(state: State, job: Job) -> Refusal | None:
-    """Refuse to delete a job that its clean-up still needs."""
+def check_expiry(job: Job, changes: Changes) -> Refusal | None:
+    """Refuse an update that would let a clean-up expire."""
+    if job.cleanup.failed_id and (changes.expires_in_ms or "expires_in_ms" in changes.of_queue):
+        return Refusal("cleanup_pending", f"job {job.id} is a clean-up, which never expires")
+    return None
+
+
+def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
+    """Refuse to delete a job that its clean-up may still need, or by a filter, a clean-up that has not ended."""
+    if by_filter and job.cleanup.failed_id and job.status not in FINISHED:
+        return Refusal("cleanup_pending", f"job {job.id} has yet to clean up after job {job.cleanup.failed_id}")
     cleanup = state.jobs.get(job.cleanup.job_id) if job.cleanup.job_id else None
-    if cleanup is None or cleanup.status in FINISHED:
+    if cleanup is None or cleanup.status in {CONCLUDED, CANCELLED}:
         return None
-    return Refusal("cleanup_pending", f"job {job.id} is kept until its clean-up, job {cleanup.id}, has ended")
+    return Refusal("cleanup_pending", f"job {job.id} is kept until its clean-up, job {cleanup.id}, has succeeded")

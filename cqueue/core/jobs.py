@@ -307,11 +307,14 @@ class Cleanup(Struct, array_like=True, frozen=True, gc=False):
 
     type: the type of the job's clean-up, from its option `on_failure`. job_id: that clean-up; 0 until the job fails.
     failed_id: in a clean-up, the job that has failed.
+    is_undone: the job was a part of work with a clean-up, and was given up: as a child, by a parent that was deleted or
+    has replaced it, or as a dependent, because of a failed parent.
     """
 
     type: str = ""
     job_id: int = 0
     failed_id: int = 0
+    is_undone: bool = False
 
     @property
     def is_reserved(self) -> bool:

@@ -13,6 +13,7 @@ from typing import Final
 
 from cqueue.core import limits
 from cqueue.core.children import groups_of, has_passed_failures
+from cqueue.core.cleanups import drop_action
 from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import (
     BEYOND_SIZE_BYTES,
@@ -234,8 +235,8 @@ def _forget_links(state: State, job: Job, details: Details) -> None:
     state.dead_debounced.discard(job)
     state.children.note(job, is_deleted=True)
     if details.steps and job.status != CONCLUDED:
-        state.children.plan("drop", groups_of(job).values())
-    if details.steps and details.origin is not None:
+        state.children.plan(drop_action(state, job), groups_of(job).values())
+    if details.origin is not None and state.children.is_parent(job.id):
         state.children.parents_to_wake.add(details.origin.parent_id)  # a clean-up may wait for its children
     if job.parents is not None:
         if job.status in REDRIVABLE:

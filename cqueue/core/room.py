@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
-from cqueue.core.families import has_unfinished_descendants, root_of
 from cqueue.core.feature_level import V0_3, V0_7
 from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed, reserved_for
 from cqueue.core.jobs import Job
@@ -138,18 +137,18 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
     """
     if not state.accounts.quotas:
         return FULL
-    root = root_of(state, parent)
+    root = state.family_line(parent)[-1]
     if state.now_ms < root.created_ms + limits.PARENT_WAIT_MS:
         return FULL
     if check_quotas(state, needs_of(children, CHILD_BYTES), PARENTS) is None:
         return PARENTS
     others = {quota.family_id for new in children for quota in state.accounts.quotas_of(new.queue)} - {0, root.id}
-    return PARENTS if any(has_unfinished_descendants(state, job_id) for job_id in others) else MARGIN
+    return PARENTS if any(map(state.children.has_unfinished_descendants, others)) else MARGIN
 
 
 def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
     """Record that the family of `parent` has added children in the margin of their quotas."""
-    family_id = root_of(state, parent).id
+    family_id = state.family_line(parent)[-1].id
     for queue in {new.queue for new in children}:
         for quota in state.accounts.quotas_of(queue):
             quota.family_id = family_id

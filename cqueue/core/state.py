@@ -168,6 +168,13 @@ class State:
         self.jobs.put(job)
         return job
 
+    def family_line(self, job: Job) -> list[Job]:
+        """A job, its parent if the job is a child, the parent of that parent, and so on, as far as they are stored."""
+        line = [job]
+        while line[-1].origin is not None and (parent := self.jobs.get(line[-1].origin.parent_id)) is not None:
+            line.append(parent)
+        return line
+
     def queue_of(self, name: str) -> Queue:
         """The queue `name`, created if necessary."""
         queue = self.queues.get(name)

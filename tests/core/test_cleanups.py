@@ -178,6 +178,52 @@ def test_a_child_does_not_run_again_beside_the_cleanup_of_its_parent(shop: Compa
     assert (shop.redrive(1), shop.statuses(2, 3)) == ("QUEUED", ["QUEUED", "CANCELLED"])
 
 
+def test_a_child_needs_force_once_its_parent_with_a_cleanup_has_given_it_up(shop: Compared) -> None:
+    """A refunded parent that is deleted must not leave its shipment behind for the next redrive of the queue."""
+    shop.enqueue("order", on_failure="undo")
+    start_child(shop, order := take(shop, "order"), "ship")
+    for job in (take(shop, "ship"), order):
+        shop.fail(*job, retryable=False)
+    shop.conclude(*take(shop, "undo"))
+    shop.purge(1)
+    assert (shop.redrive(2), shop.settle(ops.Redrive([2], force=True))) == ("cleanup_begun", "QUEUED")
+
+
+def test_the_cleanup_waits_for_a_running_child_that_was_replaced(shop: Compared) -> None:
+    """The parent has forgotten that child's step. A second group of children ends first."""
+    shop.enqueue("order", on_failure="undo")
+    start_child(shop, order := take(shop, "order"), "ship")
+    ship = take(shop, "ship")
+    shop.release(*order, 60_000, "parts")
+    shop.redrive(1, "parts")
+    start_child(shop, order := take(shop, "order"), "pack")
+    shop.purge(3)
+    shop.fail(*order, retryable=False)
+    assert shop.status(4) == "BLOCKED"
+    shop.conclude(*ship)
+    assert shop.status(4) == "QUEUED"
+
+
+def test_the_dependents_of_a_job_with_a_cleanup_do_not_run_without_it(shop: Compared) -> None:
+    """That also holds for their own dependents. A forced redrive of the job brings them all back."""
+    shop.enqueue("order", on_failure="undo")
+    for parent_id in (1, 2):
+        shop.enqueue("ship", depends_on=DependsOn((parent_id,)))
+    shop.fail(*take(shop, "order"), retryable=False)
+    shop.conclude(*take(shop, "undo"))
+    assert [shop.redrive(job_id) for job_id in (1, 2, 3)] == ["cleanup_begun"] * 3
+    shop.settle(ops.Redrive([1], force=True))
+    assert shop.statuses(1, 2, 3) == ["QUEUED", "BLOCKED", "BLOCKED"]
+
+
+def test_a_cleanup_is_not_lost_to_a_purge_by_filter_or_to_an_expiry(shop: Compared) -> None:
+    """If it dies, it still keeps the failed job, so that it can be redriven."""
+    dead_order(shop)
+    assert {shop.settle(ops.Purge([2], by_filter=True)), shop.update(2, expires_in_ms=1)} == {"cleanup_pending"}
+    shop.fail(*take(shop, "undo"), retryable=False)
+    assert shop.purge(1) == "cleanup_pending"
+
+
 def test_a_failed_job_is_purged_only_with_force_until_its_cleanup_has_ended(shop: Compared) -> None:
     """The clean-up is then cancelled, because it could not read the job."""
     dead_order(shop)

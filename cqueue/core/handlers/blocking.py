@@ -162,6 +162,8 @@ def _ended(state: State, parents: Parents) -> dict[int, Status | None]:
 def _evaluate(state: State, job: Job, parents: Parents, ended: dict[int, Status | None]) -> None:
     """Let a BLOCKED job keep waiting, go on or be cancelled after some of its parents have ended."""
     failed = {parent_id: status for parent_id, status in ended.items() if status != CONCLUDED}
+    if parents.on_failure != "run" and any(each and _has_cleanup(each) for each in state.jobs.find(list(failed))):
+        cleanups.mark_undone(state, job)
     if failed and parents.on_failure == "cancel":
         parent_id, status = next(iter(failed.items()))
         why = "was purged" if status is None else f"is {status}"
@@ -170,6 +172,10 @@ def _evaluate(state: State, job: Job, parents: Parents, ended: dict[int, Status 
     over = ended.keys() - failed.keys() if parents.on_failure == "block" else ended
     _wait_no_longer(job, parents, over)
     unblock(state, job)
+
+
+def _has_cleanup(failed: Job) -> bool:
+    return bool(failed.cleanup.job_id) or failed.cleanup.is_undone
 
 
 def _wait_no_longer(job: Job, parents: Parents, over: Collection[int]) -> None:

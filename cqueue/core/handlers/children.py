@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cqueue.core import retention
 from cqueue.core.children import Action
-from cqueue.core.families import ancestors_of
+from cqueue.core.cleanups import mark_undone
 from cqueue.core.handlers.blocking import unblock
 from cqueue.core.handlers.settle import settle_one
 from cqueue.core.handlers.steps import change_steps, has_gathered
@@ -57,6 +57,8 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
     if action != "cancel" and origin.is_kept:
         child = state.writable(state.jobs[child.id])
         child.with_details().origin = replace(origin, is_kept=False)
+        if action == "undo":
+            mark_undone(state, child)
         retention.apply_to(state, child)
 
 
@@ -71,7 +73,7 @@ def wake_parents(state: State) -> None:
         left = tuple([wait for wait in waits_of(job) if not has_gathered(state, job, wait.names)])
         if left != waits_of(job):
             _wake(state, state.writable(job), left)
-        cleanup_ids.update([each.cleanup.job_id for each in (job, *ancestors_of(state, job))])
+        cleanup_ids.update([each.cleanup.job_id for each in state.family_line(job)])
     for cleanup in filter(None, state.jobs.find(sorted(cleanup_ids - {0}))):
         if cleanup.status == BLOCKED:
             unblock(state, state.writable(cleanup))

@@ -584,7 +584,7 @@ def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
     parent = state.jobs.get(job.origin.parent_id) if operation.by_filter and job.origin and job.origin.is_kept else None
     if parent is not None and parent.status != CONCLUDED:
         return Refusal("needed_by_parent", f"job {parent.id} still needs the outcome of its child, job {job.id}")
-    if not operation.force and (refusal := cleanups.check_purge(state, job)):
+    if not operation.force and (refusal := cleanups.check_purge(state, job, by_filter=operation.by_filter)):
         return refusal
     transitions.purge(state, job)
     cancel_cleanup(state, job.cleanup.job_id, f"job {job.id} was purged")

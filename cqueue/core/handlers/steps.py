@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits, room
 from cqueue.core.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
+from cqueue.core.cleanups import drop_action
 from cqueue.core.feature_level import V0_6, V0_7
 from cqueue.core.job_changes import unindexed
 from cqueue.core.job_history import STEP_BYTES, add_step
@@ -213,8 +214,8 @@ def forget_steps(state: State, job: Job, first: str) -> None:
     for outcomes in [outcomes_of(steps, name) for name in names]:
         if not forgotten.isdisjoint(outcomes):
             renamed.update(zip([name for name in outcomes if name not in forgotten], outcomes, strict=False))
-    state.children.plan("drop", [ranges for name, ranges in groups_of(job).items() if name in forgotten])
-    state.children.parents_to_wake.add(job.id)
+    dropped = [ranges for name, ranges in groups_of(job).items() if name in forgotten]
+    state.children.plan(drop_action(state, job), dropped)
     kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from cqueue.core.jobs import Cleanup
+from msgspec.structs import replace
+
 from cqueue.simulation.model import children
 from cqueue.simulation.model.jobs import FINISHED, REDRIVABLE, WAITING, Record, cleanup_of
 
@@ -14,9 +15,30 @@ if TYPE_CHECKING:
 
 def is_busy(state: State, job_id: int) -> bool:
     """Whether a job has an unfinished descendant."""
-    job = state.find(job_id)
-    groups = children.groups_of(job).values() if job else ()
-    return any(children.unfinished(state, ids) or any(is_busy(state, each) for each in ids) for ids in groups)
+    own = [job for job in state.jobs if job["origin"] and job["origin"].parent_id == job_id]
+    groups = [[each["id"] for each in own if each["origin"].group == job["origin"].group] for job in own]
+    return any(children.unfinished(state, ids) for ids in groups) or any(is_busy(state, job["id"]) for job in own)
+
+
+def is_undone(state: State, job: Record) -> bool:
+    """Whether a job that is marked as undone still lacks its parent, or a job that it depends on."""
+    awaited = [state.outcome(parent_id) for parent_id in (job["parents"].waits_for if job["parents"] else ())]
+    is_alone = (job["origin"] and not job["origin"].is_kept) or not {None, *REDRIVABLE}.isdisjoint(awaited)
+    return cleanup_of(job).is_undone and bool(is_alone)
+
+
+def drop_action(state: State, job: Record | None) -> str:
+    """What happens to the children that a job gives up: "undo" in a family with a clean-up, and otherwise "drop"."""
+    if job is None or cleanup_of(job).type or cleanup_of(job).is_undone:
+        return "drop" if job is None else "undo"
+    return drop_action(state, job["origin"] and state.find(job["origin"].parent_id))
+
+
+def why_no_purge(state: State, job: Record, *, by_filter: bool) -> str | None:
+    """The error code if a job is a clean-up that a filter must not delete, or if its clean-up may still need it."""
+    is_owed = by_filter and cleanup_of(job).failed_id and job["status"] not in FINISHED
+    is_needed = state.status(cleanup_of(job).job_id) not in {None, "CONCLUDED", "CANCELLED"}
+    return "cleanup_pending" if is_owed or is_needed else None
 
 
 def why_no_redrive(state: State, job: Record, *, force: bool = False) -> str | None:
@@ -29,6 +51,8 @@ def why_no_redrive(state: State, job: Record, *, force: bool = False) -> str | N
         cleanup = state.find(cleanup_of(failed).job_id) or {"status": "gone", "lease_token": 1}
         needs_force = cleanup["lease_token"] or (failed is not job and cleanup["status"] != "BLOCKED")
         if cleanup_of(failed).job_id and (cleanup["status"] == "IN_PROGRESS" or (needs_force and not force)):
+            return "cleanup_begun"
+        if is_undone(state, failed) and not force:
             return "cleanup_begun"
         failed = failed["origin"] and state.find(failed["origin"].parent_id)
     return None
@@ -45,6 +69,6 @@ def withdraw(state: State, job: Record, fate: str) -> None:
     """Cancel the clean-up of a job that has not failed after all, or was purged."""
     cleanup = state.find(cleanup_of(job).job_id)
     if cleanup_of(job).job_id:
-        job["cleanup"] = Cleanup(job["cleanup"].type)
+        job["cleanup"] = replace(job["cleanup"], job_id=0)
     if cleanup is not None and cleanup["status"] in WAITING:
         state.finish(cleanup, "cancel", "CANCELLED", f"job {job['id']} was {fate}")

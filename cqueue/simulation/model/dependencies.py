@@ -69,6 +69,9 @@ def is_affected(child: Record, parent: Record) -> bool:
 def update_child(state: State, child: Record, finished: dict[int, str | None]) -> None:
     """Unblock or cancel a BLOCKED job according to its `finished` parents, {id: status, or None if purged}."""
     parents = child["parents"]
+    failed = [cleanup_of(job) for job in state.jobs if finished.get(job["id"], "CONCLUDED") != "CONCLUDED"]
+    if parents.on_failure != "run" and any(each.job_id or each.is_undone for each in failed):
+        child["cleanup"] = replace(cleanup_of(child), is_undone=True)
     for parent_id, status in finished.items():
         if status != "CONCLUDED" and parents.on_failure == "cancel":
             fate = "was purged" if status is None else f"is {status}"

@@ -289,10 +289,10 @@ def update(
     state: State, job: Record, changes: Changes, which_wait: str | None = None, *, force: bool = False
 ) -> str | None:
     """Change a waiting job. Returns the error code if the change is refused, otherwise None."""
-    if job["status"] == "IN_PROGRESS":
-        return "in_progress"
-    if job["status"] in FINISHED:
-        return "already_finished"
+    if job["status"] not in WAITING:
+        return "in_progress" if job["status"] == "IN_PROGRESS" else "already_finished"
+    if cleanup_of(job).failed_id and (changes.expires_in_ms or "expires_in_ms" in changes.of_queue):
+        return "cleanup_pending"
     if changes.queue not in {None, job["queue"]}:
         code = cleanups.why_no_redrive(state, job, force=force) if job["dead_letter_source"] else None
         return code or move(state, job, changes, which_wait, str(changes.queue))

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from copy import copy, deepcopy
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cqueue.core import limits, log_entry, receipts
 from cqueue.core import operations as ops
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
@@ -114,7 +116,7 @@ class Model(State):
             new = ops.NewJob(job["cleanup"].type, b'{"job_id":%d}' % job["id"], queue, options)
             cleanup = add(self, new, [job["id"]], None, is_late=False)
             cleanup.update(parents=Parents((job["id"],), "run", ()), cleanup=Cleanup(failed_id=job["id"]))
-            job["cleanup"] = Cleanup(new.type, cleanup["id"])
+            job["cleanup"] = replace(job["cleanup"], job_id=cleanup["id"])
 
     def rank_again(self) -> None:
         """For feature level 7, move the parents that went on in spite of failed children behind the DEAD jobs."""

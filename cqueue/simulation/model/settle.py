@@ -407,10 +407,11 @@ def follow_parent(state: State, child: Record, action: str) -> None:
         child["cancel_requested_ms"] = 0
     if action == "redrive" and (not is_finished if is_letter else is_finished and child["status"] != "CONCLUDED"):
         settle_one(state, Redrive([]), child["id"], Redrive([]), None)
-    if action in {"cancel", "drop"} and not is_finished and not is_letter:
+    if action in {"cancel", "drop", "undo"} and not is_finished and not is_letter:
         settle_one(state, Cancel([]), child["id"], Cancel([]), None)
-    if action in {"let_go", "drop"} and child["origin"].is_kept:
+    if action in {"let_go", "drop", "undo"} and child["origin"].is_kept:
         child["origin"] = replace(child["origin"], is_kept=False)
+        child["cleanup"] = replace(jobs.cleanup_of(child), is_undone=True) if action == "undo" else child["cleanup"]
         if child["status"] in FINISHED:
             state.make_deletable(child)
 
@@ -629,8 +630,8 @@ def purge(state: State, job: Record, operation: Purge | None = None) -> str | No
         parent = state.find(job["origin"].parent_id)
         if parent and parent["status"] != "CONCLUDED":
             return "needed_by_parent"
-    if state.status(jobs.cleanup_of(job).job_id) not in {None, *FINISHED} and not (operation and operation.force):
-        return "cleanup_pending"
+    if operation and not operation.force and (code := cleanups.why_no_purge(state, job, by_filter=operation.by_filter)):
+        return code
     if state.rules >= V0_3:
         mine = (job["id"], job["queue"])
         state.unique_keys = [key for key in state.unique_keys if (key["job_id"], key["queue"]) != mine]

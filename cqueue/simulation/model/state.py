@@ -453,7 +453,11 @@ class State:
         """Make a job restart at the step `first`, and plan to drop the child jobs of the forgotten steps."""
         before = children.ids_of(job)
         steps.forget_steps(job, first, self.rules)
-        children.plan(self, "drop", [child_id for child_id in before if child_id not in children.ids_of(job)])
+        children.plan(
+            self,
+            cleanups.drop_action(self, job),
+            [child_id for child_id in before if child_id not in children.ids_of(job)],
+        )
 
     def join_order(self, job: Record) -> None:
         """Keep one job active per order key when `job` was redriven or moved, by blocking `job` or its rival.
@@ -489,7 +493,7 @@ class State:
         elif job["status"] in REDRIVABLE and self.rules >= V0_6:
             self.stop_sparing(job)
         if job["status"] != "CONCLUDED":
-            children.plan(self, "drop", children.ids_of(job))
+            children.plan(self, cleanups.drop_action(self, job), children.ids_of(job))
         self.delete_unused_queues()
 
     # -- retention -----------------------------------------------------------------------------

@@ -642,5 +642,6 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
         "queue_full",
         "step_not_found",
         "cleanup_begun",
+        "cleanup_pending",
     ),
 }
