@@ -373,7 +373,7 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
     added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=share)
     if "ids" in added:
         patterns = [pattern for new in item.jobs for pattern in state.quotas_of(new.queue) if share == MARGIN]
-        state.families = state.families | dict.fromkeys(patterns, room.root_of(state, job)["id"])
+        state.families = state.families | dict.fromkeys(patterns, int(room.root_of(state, job)["id"]))
         step = Step(children.value_of(ids), state.now_ms, job["attempt"], "children")
         steps.put_in_place(job, item.step, item.step, step)
         job["uncounted_attempts"] = job["attempt"] - 1
