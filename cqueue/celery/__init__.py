@@ -1,6 +1,6 @@
 """The transport that makes cqueue the broker of Celery: `cqueue.celery:Transport`. docs/celery.md is the guide.
 
-transport    what kombu calls: connections, channels, exchanges
+transport    a connection of kombu; `channel` has its exchanges and consumers
 broker       the settings and the client of one process; sends tasks and revokes
 messages     turns a message into a job, and back
 transient    broadcasts and replies: control commands, events, and the results of `rpc://`

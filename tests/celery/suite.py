@@ -25,7 +25,12 @@ SOURCE: Final = FOLDER / f"celery-{VERSION}"
 BROKERS: Final = {"redis": "redis://localhost", "cqueue": "cqueue://localhost:3000"}
 LEFT_OUT: Final = ("test_worker.py::test_run_worker", "test_inspect.py::test_Inspect::test_report_with_multiserver")
 """These tests name other hosts, and do not use the broker."""
-DIFFERENT: Final[set[str]] = set()
+DIFFERENT: Final = {
+    "test_inspect.test_Inspect.test_scheduled",
+    "test_connection_recovery.test_reconnect_cleanup_is_bounded",
+    "test_connection_recovery.test_cold_shutdown_teardown_is_bounded",
+    "test_canvas.test_chord.test_reapplying_frozen_chord_dispatches_body_again",
+}
 """The tests that pass only with Redis. docs/celery-reference.md has the reasons."""
 IN_OWN_NETWORK: Final = """
 ip link set lo up

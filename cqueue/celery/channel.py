@@ -1,0 +1,257 @@
+"""A channel of kombu: sorts messages into tasks, replies and broadcasts, to publish and to consume them.
+
+a message to                        is           and its consumer
+a direct exchange, or a queue       a task       has a lease holder
+a queue that is named by a UUID     a reply      dequeues it in `drain_events`
+a fanout or topic exchange          a broadcast  gets it from a thread; it cannot be a task
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from celery import current_app, states
+from celery.worker import state as worker_state
+from kombu import serialization
+from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
+from kombu.transport import virtual
+
+from cqueue.celery import messages, outcomes
+from cqueue.celery.deliveries import HELD_MAX, Deliveries, Delivery
+from cqueue.celery.frames import REQUEUED, REVOKED, Start, Want
+from cqueue.celery.messages import Message
+from cqueue.celery.transient import KEPT_S, RESULT_S, Reply
+from cqueue.client import jobs
+from cqueue.errors import CqueueError, Refused
+from cqueue.worker.outcomes import CONCLUDED, RELEASED, summary_of
+
+if TYPE_CHECKING:
+    from cqueue.celery.transport import Transport
+
+AFTER: Final = "after_broadcasts"
+"""The field of a task's payload with the ids of the revokes that its caller has sent just before."""
+_REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.reply\..+\.pidbox)?")
+_ONLY_DIRECT: Final = (
+    "cqueue routes tasks only through direct exchanges, but {!r} is a {} exchange: a job is in one queue, and the nodes"
+    " keep no bindings. Name the queues in task_routes"
+)
+
+Callback = Callable[[Any], object]
+
+
+class _Subscription(NamedTuple):
+    queue: str
+    callback: Callback
+    no_ack: bool
+    cancel: Callable[[], None] = lambda: None
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]
+    """Publishes messages, and has the consumers of some queues."""
+
+    def __init__(self, connection: Transport, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._transport, self._broker, self._pid = connection, connection.broker, os.getpid()
+        self._tasks: dict[str, _Subscription] = {}
+        self._broadcasts: dict[str, _Subscription] = {}
+        self.replies: dict[str, _Subscription] = {}
+        """These three have the consumers of each kind, by their tags."""
+        self.deliveries: Deliveries | None = None
+        self._prefetch_count = 0
+
+    def exchange_declare(self, exchange: str | None = None, type: str = "direct", **options: Any) -> None:  # noqa: A002 - kombu's name
+        """Remember an exchange in this connection."""
+        if (type or "direct") not in self.exchange_types:
+            raise ValueError(_ONLY_DIRECT.format(exchange, type))
+        super().exchange_declare(exchange, type, **options)
+
+    def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:  # noqa: FBT001, FBT002 - kombu's signature
+        """Return the queue's name, and with `passive` the number of its ready tasks. Queues need not be created."""
+        ready = self._broker.call(jobs.count_left(queue=self._broker.prefix + queue)).ready if passive else 0
+        return virtual.base.queue_declare_ok_t(queue, ready, 0)
+
+    def _purge(self, queue: str) -> int:
+        if _REPLY_QUEUE.fullmatch(queue) or self._broadcast_bindings(queue):
+            return len(self._transport.transient.replies.pop(queue, ()))
+        waiting = jobs.purge_where(queue=self._broker.prefix + queue, statuses=["QUEUED", "SCHEDULED"])
+        return self._broker.call(waiting, is_search=True).matched
+
+    def _broadcast_bindings(self, queue: str) -> list[Any]:
+        return [each for each in self.state.queue_bindings(queue) if self.typeof(each.exchange).type != "direct"]
+
+    # -- publishing ----------------------------------------------------------------------------------
+
+    def basic_publish(self, message: Message, exchange: str, routing_key: str, **_: Any) -> None:
+        """Send a message. Raises `OperationalError` if no node accepts it, and `ValueError` if it cannot be routed."""
+        message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
+        transient, kind, is_task = self._transport.transient, self.typeof(exchange).type, "task" in message["headers"]
+        if kind != "direct" and is_task:
+            raise ValueError(_ONLY_DIRECT.format(exchange, kind))
+        if kind == "topic":
+            transient.broadcast_soon(exchange, messages.payload_of(message))
+        elif kind == "fanout":
+            job_id = transient.broadcast(exchange, messages.payload_of(message))
+            if exchange.endswith(".pidbox"):
+                self._keep_if_revoke(message, job_id)
+        elif not is_task and _REPLY_QUEUE.fullmatch(queue := f"{routing_key}.{exchange}" if exchange else routing_key):
+            transient.reply(queue, message, KEPT_S if exchange else RESULT_S)
+        else:
+            if revokes := transient.recent_revokes:
+                message[AFTER] = revokes
+            for queue in self._queues_of(exchange, routing_key):
+                self._broker.send_task(queue, message)
+
+    def _queues_of(self, exchange: str, routing_key: str) -> set[str]:
+        queues = set(self._lookup(exchange, routing_key))
+        if exchange:  # The nodes keep no bindings, and Celery declares only one queue for a task.
+            for queue in current_app.amqp.queues.values():
+                bound = [(each.exchange and each.exchange.name, each.routing_key) for each in queue.bindings or [queue]]
+                if (exchange, routing_key) in bound:
+                    queues.add(queue.name)
+        if not queues:
+            raise ValueError(f"no queue in task_queues has the exchange {exchange!r} and routing key {routing_key!r}")
+        return queues
+
+    def _keep_if_revoke(self, message: Message, job_id: int) -> None:
+        command = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
+        if command["method"].startswith("revoke"):
+            self._transport.transient.note_revoke(job_id)
+        if command["method"] == "revoke" and not command.get("destination") and not command.get("pattern"):
+            task_ids = command["arguments"]["task_id"]
+            self._broker.revoke(task_ids if isinstance(task_ids, list | tuple | set) else [task_ids])
+
+    # -- consuming -----------------------------------------------------------------------------------
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **_: Any) -> None:  # noqa: FBT001 - kombu's signature
+        """Add a consumer. Raises `ValueError` if it acknowledges messages, as workers do, but would get broadcasts."""
+        subscription = _Subscription(queue, callback, no_ack)
+        if bindings := self._broadcast_bindings(queue):
+            exchange = bindings[0].exchange
+            if not no_ack:
+                raise ValueError(_ONLY_DIRECT.format(exchange, self.typeof(exchange).type))
+            self._broadcasts[consumer_tag] = self._subscribe(exchange, subscription, consumer_tag)
+        elif no_ack and _REPLY_QUEUE.fullmatch(queue):
+            self.replies[consumer_tag] = subscription
+        else:
+            self._tasks[consumer_tag] = subscription
+            if self.deliveries is None:
+                self.deliveries = Deliveries(Start(self._broker.connection, self._broker.settings.lease_seconds))
+                self._transport.watch(self.deliveries.socket, self._receive)
+            self._say_what_is_wanted()
+
+    def _subscribe(self, exchange: str, subscription: _Subscription, consumer_tag: str) -> _Subscription:
+        kind, table, transient = self.typeof(exchange), self.get_table(exchange), self._transport.transient
+
+        def deliver(message: Message) -> None:
+            queues = kind.lookup(table, exchange, message["properties"]["delivery_info"]["routing_key"], None)
+            if consumer_tag in self._broadcasts and subscription.queue in queues:
+                subscription.callback(self.Message(message, channel=self))
+
+        def post(message: Message) -> None:
+            self._transport.post(partial(deliver, message), is_urgent=True)
+
+        self._transport.open_bell()
+        try:
+            transient.subscribe(exchange, post)
+        except CqueueError as error:  # After a `ConnectionError`, Celery connects again.
+            raise (OperationalError if isinstance(error, Refused) else ConnectionError)(error.detail) from error
+        return subscription._replace(cancel=partial(transient.unsubscribe, exchange, post))
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        """Remove a consumer, and give back its tasks that have not begun."""
+        self.replies.pop(consumer_tag, None)
+        if subscription := self._broadcasts.pop(consumer_tag, None):
+            subscription.cancel()
+        if (subscription := self._tasks.pop(consumer_tag, None)) and self.deliveries:
+            for delivery in list(self.deliveries.held.values()):
+                if delivery.job.queue == self._broker.prefix + subscription.queue:
+                    delivery.give_back()
+            self._say_what_is_wanted()
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any) -> None:  # noqa: ARG002 - kombu's signature
+        """Set how many tasks this channel may have, counting the running ones; with 0, as many as possible."""
+        self._prefetch_count = prefetch_count
+        self._say_what_is_wanted()
+
+    def _say_what_is_wanted(self) -> None:
+        if self.deliveries is not None:
+            weights = {self._broker.prefix + each.queue: 1 for each in self._tasks.values()}
+            strategy = self._broker.settings.queue_order_strategy
+            queues = weights if strategy == "round_robin" else (sorted if strategy == "sorted" else list)(weights)
+            self.deliveries.send(Want(queues, min(self._prefetch_count or HELD_MAX, HELD_MAX)))
+
+    def _receive(self) -> None:
+        for delivery in self.deliveries.receive() if self.deliveries else ():
+            self._transport.post(partial(self._deliver, delivery))
+
+    def _deliver(self, delivery: Delivery) -> None:
+        job, prefix = delivery.job, self._broker.prefix
+        subscription = next((each for each in self._tasks.values() if prefix + each.queue == job.queue), None)
+        if subscription is None:
+            delivery.give_back()
+            return
+        try:
+            fields = messages.message_of(bytes(job.payload))
+            revokes = [int(job_id) for job_id in fields.get(AFTER, ())]
+            message = self.Message(fields, channel=self)
+            message.delivery_info["redelivered"] = job.attempt > 1 or REQUEUED in job.steps
+        except messages.MALFORMED:
+            delivery.end(outcomes.dead("this job is no Celery task, but a Celery worker takes the jobs of its queue"))
+            return
+        with suppress(CqueueError):
+            for job_id in revokes:
+                self._transport.transient.pass_on(job_id)
+        self._transport.deliver_commands()
+        message.delivery_tag, delivery.task_id = delivery, message.headers.get("id")
+        if job.steps.get(REVOKED) == prefix:
+            worker_state.revoked.add(delivery.task_id)
+        if subscription.no_ack:
+            delivery.end(CONCLUDED)
+        subscription.callback(message)
+
+    def basic_get(self, queue: str, **_: Any) -> Any:
+        """Return the next reply in a queue, or None."""
+        if not _REPLY_QUEUE.fullmatch(queue):
+            raise NotImplementedError("cqueue gives tasks only to consumers, which keep their leases")
+        if (reply := self._transport.transient.take_reply([queue], 0)) is None:
+            return None
+        message = self.Message(reply.message, channel=self)
+        message.delivery_tag = reply
+        return message
+
+    def basic_ack(self, delivery_tag: object, **_: Any) -> None:
+        """End the job of a message that has not become a `Request`: Celery could not decode it, or it is revoked."""
+        if isinstance(delivery_tag, Delivery) and not delivery_tag.is_followed:
+            error = sys.exception()
+            if isinstance(error, DecodeError | ContentDisallowed):
+                delivery_tag.end(outcomes.dead(summary_of(error)))
+            else:
+                is_revoked = delivery_tag.task_id in worker_state.revoked
+                delivery_tag.end(outcomes.concluded(states.REVOKED) if is_revoked else CONCLUDED)
+
+    def basic_reject(self, delivery_tag: object, requeue: bool = False) -> None:  # noqa: FBT001, FBT002 - kombu's signature
+        """End the job of a message that has not become a `Request`, such as that of an unknown task."""
+        if isinstance(delivery_tag, Reply) and requeue:
+            self._transport.transient.put_back(delivery_tag)
+        elif isinstance(delivery_tag, Delivery) and not delivery_tag.is_followed:
+            error = sys.exception()
+            why = "" if error is None else f": {summary_of(error)}"
+            ending = RELEASED if requeue else outcomes.dead(f"the worker does not know or accept this task{why}")
+            delivery_tag.end(ending, is_requeued=requeue)
+
+    def close(self) -> None:
+        """Remove all consumers. Running tasks keep their leases. A fork leaves all that to its parent."""
+        if os.getpid() == self._pid:
+            for consumer_tag in [*self._tasks, *self._broadcasts, *self.replies]:
+                self.basic_cancel(consumer_tag)
+            if self.deliveries is not None:
+                deliveries, self.deliveries = self.deliveries, None
+                self._transport.unwatch(deliveries.socket)
+                deliveries.close()
+        super().close()
