@@ -5,20 +5,22 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import unquote
+from uuid import uuid4
 
 import msgspec
 from celery._state import get_current_worker_task
 from kombu.exceptions import OperationalError
 from msgspec import Meta, Raw, Struct
 
+from cqueue import logs
 from cqueue.celery import messages
 from cqueue.celery.frames import REVOKED
 from cqueue.celery.messages import TASK_ID
-from cqueue.client import jobs
-from cqueue.client.job_fields import Status
+from cqueue.client import jobs, queries
+from cqueue.client.job_fields import NewJob, Status
 from cqueue.client.job_reader import read_page
 from cqueue.client.request import Request, query
 from cqueue.client.retry import TIMEOUT_S_MAX
@@ -28,12 +30,19 @@ from cqueue.errors import CqueueError
 from cqueue.worker.lease_keeper import JOBS_MAX
 from cqueue.worker.settings import Connection, absolute
 
+log = logs.of(__package__)
+
 T = TypeVar("T")
 
 ANSWER_S: Final = 3.0
 """How long a node may stay silent before the next one is asked."""
 SEARCHES_MAX: Final = 5
 """For more revoked ids than this, reading all unfinished jobs once is faster than a search for each id."""
+LEASE: Final = "cqueue"
+"""The property of a delivered message with its job's `id` and `lease_token`, and the `nodes` of its broker."""
+BEYOND_LIMIT_MAX: Final = 10
+"""How many tasks a running task may add to a full queue: enough for its retry, its chain and its callbacks."""
+FULL: Final = "queue_full"
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
 _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
 
@@ -101,10 +110,50 @@ class Broker(Client):
             raise OperationalError(f"{error.detail} ({error.code})") from error
 
     def send_task(self, queue: str, message: messages.Message) -> None:
-        """Add the job for a task to the queue that Celery calls `queue`."""
+        """Add the job for a task to the queue that Celery calls `queue`. A retry inherits a revoke."""
         options = messages.options_of(message, is_high_first=self.settings.high_priority_first)
         options["queue"] = self.prefix + queue
-        self.call(jobs.enqueue(Raw(messages.payload_of(message)), **options))
+        running = self._running()
+        if running is not None and running.id == message["headers"].get("id"):  # a retry
+            with suppress(OperationalError):  # The job may have been purged.
+                steps = self.call(queries.get(running.properties[LEASE]["id"])).steps
+                message[REVOKED] = any(step.name == REVOKED and step.value == self.prefix for step in steps)
+        payload = Raw(messages.payload_of(message))
+        request = jobs.enqueue(payload, **options)
+        if running is None:
+            self.call(request)
+        elif not self._call_unless_full(request):
+            self._add_to_full_queue(running, request, {"payload": payload, **options})
+
+    def _running(self) -> Any:
+        """Celery's context of the task that is the caller, if that task is a job of this broker."""
+        task = get_current_worker_task()
+        lease = task and (task.request.properties or {}).get(LEASE)
+        return task.request if lease and lease["nodes"] == self.connection["nodes"] else None
+
+    def _call_unless_full(self, request: Request[Any]) -> bool:
+        try:
+            self.call(request._replace(final_code=FULL))
+        except OperationalError as error:
+            if getattr(error.__cause__, "code", None) != FULL:
+                raise
+            return False
+        return True
+
+    def _add_to_full_queue(self, running: Any, request: Request[Any], job: NewJob) -> None:
+        """Add a job as a child of a running task's job. Otherwise the workers, which alone can make room, all wait.
+
+        A child may exceed `max_depth` at once, and a quota when its parent is a minute old.
+        """
+        lease = running.properties[LEASE]
+        lease["added"] = lease.get("added", 0) + 1
+        if lease["added"] <= BEYOND_LIMIT_MAX:
+            step = f"added-{uuid4()}"
+            request = jobs.progress(lease["id"], enqueue=[job], children=step, lease_token=lease["lease_token"])
+            if self._call_unless_full(request):
+                return
+        log.warning("task_waits_for_room", task_id=running.id, queue=job["queue"])
+        self.call(request)
 
     def revoke(self, task_ids: Collection[object]) -> None:
         """Store the step `REVOKED` in the unfinished jobs of these tasks. A job keeps it whichever worker gets it."""

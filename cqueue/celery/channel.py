@@ -23,6 +23,7 @@ from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
 from kombu.transport import virtual
 
 from cqueue.celery import messages, outcomes
+from cqueue.celery.broker import LEASE
 from cqueue.celery.deliveries import HELD_MAX, Deliveries, Delivery
 from cqueue.celery.frames import REQUEUED, REVOKED, Start, Want
 from cqueue.celery.messages import Message
@@ -209,7 +210,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 self._transport.transient.pass_on(job_id)
         self._transport.deliver_commands()
         message.delivery_tag, delivery.task_id = delivery, message.headers.get("id")
-        if job.steps.get(REVOKED) == prefix:
+        message.properties[LEASE] = {
+            "nodes": self._broker.connection["nodes"],
+            "id": job.id,
+            "lease_token": job.lease_token,
+        }
+        if job.steps.get(REVOKED) == prefix or fields.get(REVOKED):
             worker_state.revoked.add(delivery.task_id)
         if subscription.no_ack:
             delivery.end(CONCLUDED)

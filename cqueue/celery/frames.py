@@ -58,6 +58,7 @@ class Leased(Frame):
 
     number: int
     slot: int
+    id: int
     lease_token: int
     queue: str
     attempt: int

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from cqueue.worker.executors import Executors
 
 LOST_MAX: Final = 5
-"""A task is not run again after this many of its workers have died."""
+"""A task is not run again after this many of its attempts were cut short, usually by the death of a process."""
 MARK_AFTER_S: Final = 0.02
 """When a running task without `acks_late` gets its step. A shorter task needs none, which saves a request."""
 GATHER_S: Final = 0.02
@@ -160,8 +160,10 @@ class Holder:
                 if frame.queues:
                     self._intake.options["queues"] = frame.queues
                     self._taking = asyncio.create_task(self._take())
+                    self._taking.add_done_callback(lambda _: self._held.changed.set())
 
     async def _take(self) -> None:
+        """Take jobs until cancelled. The next such task has room only once this one has ended its dequeue."""
         try:
             await self._intake.run(self._client, asyncio.Event())
         except Refused as error:
@@ -185,7 +187,7 @@ class Holder:
             job, number = attempt.job, next(self._numbers)
             self._delivered[number] = attempt
             steps = {step.name: step.value for step in job.steps if step.name in {REVOKED, REQUEUED}}
-            lease = number, attempt.slot, job.lease_token or 0
+            lease = number, attempt.slot, job.id, job.lease_token or 0
             leased.append(Leased(*lease, job.queue, job.attempt, steps, _why_lost(job), Raw(job.payload_json)))
         self.send(*leased)
 
@@ -248,7 +250,9 @@ def _begun_step(job: Job) -> str:
 
 def _why_lost(job: Job) -> str | None:
     if job.attempt > LOST_MAX:
-        return f"{LOST_MAX} workers were lost while they had this task"
+        last = (job.errors[-1].error or "") if job.errors else ""
+        how = last.strip().rpartition("\n")[2] or "its worker was lost"
+        return f"{LOST_MAX} attempts were cut short, the last because: {how}"
     if job.attempt > 1 and any(step.name == _begun_step(job) for step in job.steps):
         return "the worker was lost while this task ran, and the task does not have acks_late"
     return None

@@ -67,6 +67,8 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
 
     assert [*shop(f"app.control.ping(timeout={START_S}, limit=1)")[0].values()] == [{"ok": "pong"}]
     assert shop("first_event('worker-heartbeat')['pid']") == worker.pid
+    shop(f"app.control.add_consumer('extra', reply=True, timeout={START_S}, limit=1)")
+    assert shop("outcome(twice.apply_async(queue='extra').id)") == "SUCCESS 1"
     assert worker.stop() == 0
     assert client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]) == 0
     assert shop.ran == ["2"]
@@ -123,7 +125,7 @@ def test_a_task_that_kills_its_process_is_given_up(node: Node, client: Client, o
     for _ in range(4):
         client.end_lease(client.dequeue(queue="celery"))
     shop.worker("prefork")
-    assert shop(f"outcome({task_id!r})").startswith("FAILURE WorkerLostError('5 workers")
+    assert shop(f"outcome({task_id!r})").startswith("FAILURE WorkerLostError('5 attempts")
     assert (job_of(client, task_id).status, shop.ran) == ("DEAD", ["crashes"])
 
 
@@ -162,6 +164,30 @@ def test_a_stopping_worker_finishes_its_task_and_gives_back_the_others(
     shop.let_go()
     assert worker.wait() == 0
     assert (job_of(client, running).result, shop.ran) == ({"state": "SUCCESS"}, ["first"])
+
+
+def test_a_retry_inherits_the_revoke_of_its_task(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Even if the worker that has heard the revoke is gone by then."""
+    shop = open_shop(url_of(node))
+    task_id = shop("waits_to_retry.delay().id")
+    worker = shop.worker()
+    eventually(lambda: shop.ran)
+    shop(f"app.control.revoke({task_id!r})")
+    shop.let_go()
+    retry = job_of(client, task_id, ["SCHEDULED"])
+    worker.kill()
+    client.update(retry, delay_seconds=0)
+    shop.worker()
+    assert (client.result(retry, START_S), shop.ran) == ({"state": "REVOKED"}, ["waits_to_retry"])
+
+
+def test_chains_go_on_in_a_full_queue(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Only the worker can make room, so its tasks must not wait for room."""
+    shop = open_shop(url_of(node), "{'worker_prefetch_multiplier': 1}")
+    last_ids = shop("[chain(add.s(number, 1), add.s(1))().id for number in range(20)]")
+    client.configure_queue("celery", max_depth=10)
+    shop.worker()
+    assert [shop(f"outcome({each!r})") for each in last_ids] == [f"SUCCESS {number + 2}" for number in range(20)]
 
 
 def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop: OpenShop) -> None:

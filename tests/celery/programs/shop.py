@@ -66,6 +66,13 @@ def waits(name, then=None):
 waits_late = app.task(name="waits_late", acks_late=True)(waits.run)
 
 
+@app.task(name="waits_to_retry", bind=True)
+def waits_to_retry(self):
+    """Ask for a retry in an hour, once the file `go` exists."""
+    waits("waits_to_retry")
+    raise self.retry(countdown=3600)
+
+
 @app.task(name="crashes", acks_late=True, reject_on_worker_lost=True)
 def crashes():
     """Kill the process that runs this task."""
