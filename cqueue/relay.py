@@ -208,7 +208,7 @@ class Mover:
         self._full_until_s = now_s + FULL_S
         if now_s >= self._warned_until_s:
             self._warned_until_s = now_s + WARNED_S
-            log.warning("sending_failed", code=error.code, error=error.detail)
+            log.warning("sending_failed", code=error.code, error=error.detail, row=rows[0][0])
 
     def _search_fault(self, last: _Marker, rows: Sequence[int], error: Refused) -> None:
         """After a refusal, mark the faulty row with the error, or halve the batch to find that row.

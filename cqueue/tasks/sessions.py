@@ -13,7 +13,7 @@ from weakref import WeakSet, ref
 
 import msgspec
 from sqlalchemy import JSON, BigInteger, Column, Connection, Engine, Table, event
-from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, registry
+from sqlalchemy.orm import Session, SessionTransaction, registry
 from sqlalchemy.util import await_only
 
 from cqueue import logs
@@ -25,14 +25,14 @@ _KEY: Final = "cqueue"
 """The key of a session's `_Calls` in `Session.info`."""
 _WRITE: Final = re.compile(
     r"\b(?:(?:INSERT|MERGE|REPLACE)(?:\s+\w+){0,2}\s+INTO|DELETE\s+FROM|UPDATE(?:\s+\S+){1,3}\s+SET)\b"
-    r"|^\s*(?:INSERT|UPDATE|DELETE|CALL|CREATE|ALTER|DROP|TRUNCATE)\b",
+    r"|^\s*(?:INSERT|UPDATE|DELETE|CALL|CREATE|ALTER|DROP|TRUNCATE|REFRESH)\b",
     re.IGNORECASE,
 )
 """Statements that write. All others count as reads: a call is rather sent early than lost for want of a commit."""
 _writing: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have run such a statement."""
-_last_begun: Final[ContextVar[ref[Session]]] = ContextVar("cqueue_session")
-"""The session that has last begun a transaction in this asyncio task, or in the task that has started this one."""
+_last_begun: Final[ContextVar[ref[SessionTransaction]]] = ContextVar("cqueue_transaction")
+"""The last transaction that this asyncio task has begun, or that its parent had begun when it started this task."""
 
 
 class _OutboxRow:
@@ -50,24 +50,28 @@ _tables.map_imperatively(
 @cache
 def watch_transactions() -> None:
     """Note from now on where transactions begin, and which of them write. SQLAlchemy records neither."""
-    event.listen(Session, "after_transaction_create", lambda session, _: _last_begun.set(ref(session)))
 
-    @event.listens_for(Engine, "before_cursor_execute", named=True)
-    def note(*, conn: Connection, statement: str, **_: object) -> None:
+    @event.listens_for(Session, "after_transaction_create")
+    def note_begin(_session: Session, transaction: SessionTransaction) -> None:
+        if transaction.parent is None:
+            _last_begun.set(ref(transaction))
+
+    @event.listens_for(Engine, "after_cursor_execute", named=True)
+    def note_write(*, conn: Connection, statement: str, **_: object) -> None:
         transaction = conn.get_transaction()
         if transaction is not None and transaction not in _writing and _WRITE.search(statement):
             _writing.add(transaction)
 
 
 def has_work_to_commit(session: object) -> bool:
-    """Whether a commit is to be expected: the program has begun a transaction, or has changed something in one.
+    """Whether a commit is to be expected: the program is inside `with session.begin()`, or has changed something.
 
     A mere query, such as that for `order.id` after a commit, also begins a transaction, but programs do not commit it.
     """
     plain = _existing(session)
     if plain is None or (transaction := plain.get_transaction()) is None:
         return False
-    if transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or plain.in_nested_transaction():
+    if plain._trans_context_manager is not None or plain.in_nested_transaction():
         return True
     has_written = any(connection.get_transaction() in _writing for connection, *_ in transaction._connections.values())
     return has_written or bool(plain.new or plain.deleted) or any(map(plain.is_modified, plain.dirty))
@@ -86,7 +90,8 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
         plain.info[_KEY] = _Calls(plain)
     calls: _Calls = plain.info[_KEY]
     calls.types.update(job["type"] for job in unsent.jobs)
-    if rows is None:
+    # Another asyncio task may be waiting for the answer to its COMMIT, which would not include a new row.
+    if rows is None or (transaction.parent is None and transaction._state.name == "PREPARED"):
         calls.waiting.append((unsent, transaction))
     else:
         plain.add_all(map(_OutboxRow, rows))
@@ -102,8 +107,9 @@ def _existing(session: Any) -> Session | None:
             return _plain(session)
         # `asyncio.gather` and `wait_for` run a call in a new task, which a scope of `current_task` does not know.
         begun, scopes = _last_begun.get(lambda: None)(), session.registry.registry
-        if begun is not None and isinstance(scopes, dict):
-            return begun if any(getattr(each, "sync_session", None) is begun for each in [*scopes.values()]) else None
+        if begun is not None and begun is begun.session.get_transaction() and isinstance(scopes, dict):
+            is_ours = any(getattr(each, "sync_session", None) is begun.session for each in [*scopes.values()])
+            return begun.session if is_ours else None
     return None
 
 

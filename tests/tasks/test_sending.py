@@ -213,11 +213,13 @@ def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *,
     """With the session of an app: before any change, after a query, and in a listener after the commit."""
     sessions = scoped_session(sessionmaker(engine))
     note, late = task_of(App(on_commit=sessions, outbox=outbox)), []
-    event.listen(sessions(), "after_commit", lambda ended: late.append(note.using(on_commit=ended).enqueue(4)))
     assert note.enqueue(1).is_sent
+    with sessions.begin_nested():
+        sessions.execute(text("SELECT 1"))
     for read in ("/* update */ SELECT 1", "WITH a AS (SELECT 1) SELECT * FROM a", "PRAGMA busy_timeout = 1"):
         sessions.execute(text(read))
     assert note.enqueue(2).is_sent
+    event.listen(sessions(), "after_commit", lambda ended: late.append(note.using(on_commit=ended).enqueue(4)))
     sessions.commit()
     assert late[0].is_sent
     sessions.connection().exec_driver_sql("WITH a AS (SELECT 1) UPDATE cqueue_outbox SET job = job")
@@ -245,14 +247,32 @@ def test_asyncio_tasks_use_the_scoped_session_of_the_task_that_starts_them(q: Lo
     async def main() -> None:
         await asyncio.gather(note.enqueue_async(1))
         for number, end in ((2, sessions.rollback), (3, sessions.commit)):
-            await sessions.begin()
-            await asyncio.gather(note.enqueue_async(number))
-            await end()
+            async with sessions.begin():
+                await asyncio.gather(note.enqueue_async(number))
+                await end()
+        background = asyncio.create_task(after(begun := asyncio.Event()))
+        async with sessions.begin():  # a later transaction does not concern that task
+            begun.set()
+            await background
+            await sessions.rollback()
         await sessions.remove()
 
+    async def after(begun: asyncio.Event) -> None:
+        await begun.wait()
+        await note.enqueue_async(4)
+
     asyncio.run(main())
-    note.enqueue(4)
-    assert (numbers_in(q), sessions.registry.registry) == ([1, 3, 4], {})
+    note.enqueue(5)
+    assert (numbers_in(q), sessions.registry.registry) == ([1, 3, 4, 5], {})
+
+
+def test_a_call_during_the_commit_is_not_lost_with_an_outbox(engine: Engine, q: LocalQueue) -> None:
+    """Another asyncio task can make such a call. It is too late for a row, so it is sent after the commit."""
+    with Session(engine) as session:
+        note = task_of(App(outbox=True)).using(on_commit=session)
+        event.listen(session.connection(), "commit", lambda _: note.enqueue(1))
+        session.commit()
+    assert numbers_in(q) == [1]
 
 
 def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
