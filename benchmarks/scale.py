@@ -14,6 +14,7 @@
     limits     what a job costs each part of a cluster, and what several clusters would do
     soak       full load for an hour, with killed leaders: which rate and memory last?
     task_queues  typed tasks beside Celery, Dramatiq and Taskiq
+    celery_broker  Celery with cqueue as its broker, beside Celery with Redis
 
 Each is a command, `python -m benchmarks.million` and so on, and keeps what it found in one file
 beside what the others found. `python -m benchmarks.scale scale-results.json` writes that file's
@@ -60,6 +61,7 @@ RUNS: Final = (
     "limits",
     "soak",
     "task_queues",
+    "celery_broker",
 )
 """The long runs, in the order of the docs."""
 PICTURES: Final = {

@@ -40,8 +40,8 @@ SEARCHES_MAX: Final = 5
 """For more revoked ids than this, reading all unfinished jobs once is faster than a search for each id."""
 LEASE: Final = "cqueue"
 """The property of a delivered message with its job's `id` and `lease_token`, and the `nodes` of its broker."""
-BEYOND_LIMIT_MAX: Final = 10
-"""How many tasks a running task may add to a full queue: enough for its retry, its chain and its callbacks."""
+CHILDREN_MAX: Final = 10_000
+"""The most children under one step. Source: docs/api/jobs.md#children."""
 FULL: Final = "queue_full"
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
 _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
@@ -123,7 +123,7 @@ class Broker(Client):
         if running is None:
             self.call(request)
         elif not self._call_unless_full(request):
-            self._add_to_full_queue(running, request, {"payload": payload, **options})
+            self._add_to_full_queue(running, {"payload": payload, **options})
 
     def _running(self) -> Any:
         """Celery's context of the task that is the caller, if that task is a job of this broker."""
@@ -140,20 +140,22 @@ class Broker(Client):
             return False
         return True
 
-    def _add_to_full_queue(self, running: Any, request: Request[Any], job: NewJob) -> None:
+    def _add_to_full_queue(self, running: Any, job: NewJob) -> None:
         """Add a job as a child of a running task's job. Otherwise the workers, which alone can make room, all wait.
 
         A child may exceed `max_depth` at once, and a quota when its parent is a minute old.
         """
         lease = running.properties[LEASE]
-        lease["added"] = lease.get("added", 0) + 1
-        if lease["added"] <= BEYOND_LIMIT_MAX:
-            step = f"added-{uuid4()}"
-            request = jobs.progress(lease["id"], enqueue=[job], children=step, lease_token=lease["lease_token"])
-            if self._call_unless_full(request):
-                return
-        log.warning("task_waits_for_room", task_id=running.id, queue=job["queue"])
-        self.call(request)
+        # After an error the step's length is unknown, so the next child begins a new step.
+        step, offset = lease.pop("children", None) or (f"added-{uuid4()}", 0)
+        request = jobs.progress(
+            lease["id"], enqueue=[job], children=step, offset=offset, lease_token=lease["lease_token"]
+        )
+        if not self._call_unless_full(request):
+            log.warning("task_waits_for_room", task_id=running.id, queue=job["queue"])
+            self.call(request)
+        if offset + 1 < CHILDREN_MAX:
+            lease["children"] = step, offset + 1
 
     def revoke(self, task_ids: Collection[object]) -> None:
         """Store the step `REVOKED` in the unfinished jobs of these tasks. A job keeps it whichever worker gets it."""

@@ -22,6 +22,7 @@ from kombu import serialization
 from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
 from kombu.transport import virtual
 
+from cqueue import logs
 from cqueue.celery import messages, outcomes
 from cqueue.celery.broker import LEASE
 from cqueue.celery.deliveries import HELD_MAX, Deliveries, Delivery
@@ -30,10 +31,12 @@ from cqueue.celery.messages import Message
 from cqueue.celery.transient import KEPT_S, RESULT_S, Reply
 from cqueue.client import jobs
 from cqueue.errors import CqueueError, Refused
-from cqueue.worker.outcomes import CONCLUDED, RELEASED, summary_of
+from cqueue.worker.outcomes import CONCLUDED, RELEASED, failed, summary_of
 
 if TYPE_CHECKING:
     from cqueue.celery.transport import Transport
+
+log = logs.of(__package__)
 
 AFTER: Final = "after_broadcasts"
 """The field of a task's payload with the ids of the revokes that its caller has sent just before."""
@@ -219,7 +222,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             worker_state.revoked.add(delivery.task_id)
         if subscription.no_ack:
             delivery.end(CONCLUDED)
-        subscription.callback(message)
+        try:
+            subscription.callback(message)
+        except Exception as error:
+            if delivery.is_followed:
+                raise
+            # Celery records revoked and unknown tasks in the result backend, whose outage must not end the worker.
+            log.exception("task_not_received", task_id=delivery.task_id, again_in_seconds=outcomes.BACKEND_DOWN_S)
+            delivery.end(failed(summary_of(error), retry_in_seconds=outcomes.BACKEND_DOWN_S))
 
     def basic_get(self, queue: str, **_: Any) -> Any:
         """Return the next reply in a queue, or None."""

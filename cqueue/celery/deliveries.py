@@ -14,6 +14,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -44,13 +45,14 @@ class Delivery:
     """A job that Celery has got. Its first outcome counts.
 
     is_followed: whether `outcomes` reports the end of the task. Otherwise the message's acknowledgement ends the job.
-    is_accepted: whether Celery's pool has confirmed that it runs the task.
+    has_reached_pool: says whether a thread or process of Celery's pool has got the task.
     """
 
     def __init__(self, deliveries: Deliveries, job: Leased) -> None:
         self._deliveries, self.job = deliveries, job
         self.task_id: str | None = None
-        self.is_followed = self.is_accepted = self._has_begun = False
+        self.has_reached_pool: Callable[[], bool] = bool
+        self.is_followed = self._has_begun = False
 
     def begin(self, *, may_repeat: bool) -> bool:
         """Record that the task begins. Returns False, and gives the job back, if the lease is not certain any more."""
@@ -150,9 +152,9 @@ class Deliveries:
         return arrived
 
     def close(self) -> None:
-        """Give back the jobs that the pool has not accepted. A stopped pool has dropped those that it had not read."""
+        """Give back the jobs that have not reached the pool, which drops them when it stops."""
         for delivery in list(self.held.values()):
-            if not delivery.is_accepted:
+            if not delivery.has_reached_pool():
                 delivery.end(UNBEGUN)
         self._is_closed = True
         if not self.held:

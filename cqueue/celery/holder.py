@@ -22,10 +22,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import Raw
 
+from cqueue import logs
 from cqueue.celery import frames
 from cqueue.celery.frames import REQUEUED, REVOKED, Begun, Ended, Frame, Leased, Logged, Start, Want
 from cqueue.client.models import Job
-from cqueue.errors import Refused
+from cqueue.errors import CqueueError, Refused
 from cqueue.system.signals import ENDING_SIGNALS
 from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from cqueue.worker.executors import Executors
+
+log = logs.of(__package__)
 
 LOST_MAX: Final = 5
 """A task is not run again after this many of its attempts were cut short, usually by the death of a process."""
@@ -64,8 +67,9 @@ DIED: Final = outcomes.failed("the worker's process ended while this task ran", 
 class Holder:
     """Holds the jobs of one channel of a Celery worker, until the worker has closed the channel, or has died."""
 
-    def __init__(self, start: Start, slots: HeldJobs, client: WatchedClient, writer: asyncio.StreamWriter) -> None:
-        self._client, self._writer, self._lease_s = client, writer, start.lease_seconds
+    def __init__(self, start: Start, slots: HeldJobs, client: WatchedClient, link: socket.socket) -> None:
+        self._client, self._link, self._lease_s = client, link, start.lease_seconds
+        self._unsent: asyncio.Queue[bytes] = asyncio.Queue()
         plan = Plan(
             {"lease_seconds": start.lease_seconds},
             start.lease_seconds,
@@ -98,7 +102,7 @@ class Holder:
     async def run(self, reader: asyncio.StreamReader, worker_pid: int) -> None:
         """Serve the worker, and afterwards report the jobs that it has left, for at most one lease."""
         async with asyncio.TaskGroup() as tasks:
-            others = [tasks.create_task(self._courier.run()), tasks.create_task(self._watch(worker_pid))]
+            others = [*map(tasks.create_task, (self._courier.run(), self._watch(worker_pid), self._keep_sending()))]
             with suppress(ConnectionError):
                 while (line := await reader.readline()).endswith(b"\n"):
                     self._obey(frames.from_worker(line))
@@ -112,9 +116,15 @@ class Holder:
                 task.cancel()
 
     def send(self, *some: Frame) -> None:
-        """Send frames to the worker, unless the worker is gone."""
-        if some and not self._writer.is_closing():
-            self._writer.write(b"".join(map(frames.line_of, some)))
+        """Send frames to the worker."""
+        if some:
+            self._unsent.put_nowait(b"".join(map(frames.line_of, some)))
+
+    async def _keep_sending(self) -> None:
+        # Not with a `StreamWriter`: after a failed write, its reader would drop the last frames of a dead worker.
+        with suppress(OSError):
+            while True:
+                await self._loop.sock_sendall(self._link, await self._unsent.get())
 
     @property
     def busy(self) -> int:
@@ -136,7 +146,7 @@ class Holder:
                 self._give_back_ahead()
             if os.getppid() != worker_pid:  # The worker's forks may keep its end of the socket open.
                 with suppress(OSError):
-                    self._writer.get_extra_info("socket").shutdown(socket.SHUT_RD)
+                    self._link.shutdown(socket.SHUT_RD)
             await asyncio.sleep(WATCH_S)
 
     def _obey(self, frame: Frame) -> None:
@@ -164,10 +174,27 @@ class Holder:
 
     async def _take(self) -> None:
         """Take jobs until cancelled. The next such task has room only once this one has ended its dequeue."""
+        options = self._intake.options
+        while True:
+            try:
+                await self._intake.run(self._client, asyncio.Event())
+            except Refused as error:  # A typo in `add_consumer` must not end all workers.
+                queues = options["queues"]
+                allowed = [queue for queue in queues if await self._is_allowed(queue)]
+                if len(allowed) in {0, len(queues)}:
+                    self.send(Logged(logging.ERROR, error.detail, is_fatal=True))
+                    return
+                log.warning(
+                    "queues_left_out", queues=[each for each in queues if each not in allowed], why=error.detail
+                )
+                options["queues"] = dict.fromkeys(allowed, 1) if isinstance(queues, dict) else allowed
+
+    async def _is_allowed(self, queue: str) -> bool:
         try:
-            await self._intake.run(self._client, asyncio.Event())
-        except Refused as error:
-            self.send(Logged(logging.ERROR, error.detail, is_fatal=True))
+            await self._client.count_left(queue=queue)
+        except CqueueError as error:
+            return not isinstance(error, Refused)
+        return True
 
     def _note_room(self) -> None:
         self._jobs_max = self._want.jobs_max + int(self._rate.ahead(self._loop.time()) * AHEAD_SHARE)
@@ -275,12 +302,14 @@ def main(link: int, memory: int, worker_pid: int) -> None:
         signal.signal(number, signal.SIG_IGN)
 
     async def run() -> None:
-        reader, writer = await asyncio.open_connection(sock=socket.socket(fileno=link), limit=LINE_BYTES_MAX)
+        to_worker = socket.socket(fileno=link)
+        to_worker.setblocking(False)
+        reader, _writer = await asyncio.open_connection(sock=to_worker.dup(), limit=LINE_BYTES_MAX)
         start: Start = frames.from_worker(await reader.readline())
         settings: dict[str, Any] = {**start.connection, "answer_s": answer_s_of(start.lease_seconds)}
         name = f"{socket.gethostname()}:{worker_pid}"
         async with WatchedClient(*settings.pop("nodes"), **settings, consumer=name) as client:
-            holder = Holder(start, HeldJobs(memory), client, writer)
+            holder = Holder(start, HeldJobs(memory), client, to_worker)
             logging.getLogger("cqueue").addHandler(_ToWorker(holder))
             await holder.run(reader, worker_pid)
 

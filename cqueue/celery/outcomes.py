@@ -88,13 +88,17 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
 
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
             # A process of the pool begins without asking. The other pools call `on_accepted` before they begin.
-            if pool.uses_semaphore and not self.revoked():
-                self._begin()
-            return super().execute_using_pool(pool, **options)
+            if not pool.uses_semaphore or self.revoked():
+                return super().execute_using_pool(pool, **options)
+            self._begin()
+            result = super().execute_using_pool(pool, **options)
+            # A stopping pool may run a task that it has written to a process, without ever calling `on_accepted`.
+            self._delivery.has_reached_pool = lambda: getattr(result, "_write_to", None) is not None
+            return result
 
         def on_accepted(self, *arguments: Any) -> None:
             self._begin()
-            self._delivery.is_accepted = True
+            self._delivery.has_reached_pool = lambda: True
             super().on_accepted(*arguments)
 
         def _begin(self) -> None:

@@ -35,7 +35,7 @@ DIFFERENT: Final = {
 IN_OWN_NETWORK: Final = """
 ip link set lo up
 redis-server --bind 127.0.0.1 --save '' >/dev/null & redis=$!
-{cqueue} serve --log-level error & node=$!
+{cqueue} serve --log-level error 2>/dev/null & node=$!
 trap 'kill $redis $node; wait' EXIT
 {cqueue} list --retry 60 >/dev/null
 "$@"

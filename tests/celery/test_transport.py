@@ -68,6 +68,8 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
     assert [*shop(f"app.control.ping(timeout={START_S}, limit=1)")[0].values()] == [{"ok": "pong"}]
     assert shop("first_event('worker-heartbeat')['pid']") == worker.pid
     shop(f"app.control.add_consumer('extra', reply=True, timeout={START_S}, limit=1)")
+    shop(f"app.control.add_consumer('no/name', reply=True, timeout={START_S}, limit=1)")
+    eventually(lambda: "queues_left_out" in worker.log)
     assert shop("outcome(twice.apply_async(queue='extra').id)") == "SUCCESS 1"
     assert worker.stop() == 0
     assert client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]) == 0
@@ -185,9 +187,24 @@ def test_chains_go_on_in_a_full_queue(node: Node, client: Client, open_shop: Ope
     """Only the worker can make room, so its tasks must not wait for room."""
     shop = open_shop(url_of(node), "{'worker_prefetch_multiplier': 1}")
     last_ids = shop("[chain(add.s(number, 1), add.s(1))().id for number in range(20)]")
+    spreading = shop("spreads.delay(30).id")
     client.configure_queue("celery", max_depth=10)
     shop.worker()
     assert [shop(f"outcome({each!r})") for each in last_ids] == [f"SUCCESS {number + 2}" for number in range(20)]
+    eventually(lambda: shop.ran.count("-1") == 30)
+    assert job_of(client, spreading).status == "CONCLUDED"
+
+
+def test_a_revoked_task_waits_for_the_result_backend(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """The worker cannot record the revoke, and goes on."""
+    shop = open_shop(url_of(node))
+    worker = shop.worker()
+    assert shop("outcome(add.delay(1, 1).id)") == "SUCCESS 2"
+    (shop.folder / "results").rename(shop.folder / "away")
+    task_id = shop("add.apply_async((2, 2), expires=-1).id")
+    eventually(lambda: "task_not_received" in worker.log)
+    (shop.folder / "away").rename(shop.folder / "results")
+    assert shop(f"outcome({task_id!r})").startswith("REVOKED")
 
 
 def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop: OpenShop) -> None:

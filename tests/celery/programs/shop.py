@@ -73,6 +73,12 @@ def waits_to_retry(self):
     raise self.retry(countdown=3600)
 
 
+@app.task(name="spreads")
+def spreads(count):
+    """Add so many tasks."""
+    group(add.s(-1, number) for number in range(count))()
+
+
 @app.task(name="crashes", acks_late=True, reject_on_worker_lost=True)
 def crashes():
     """Kill the process that runs this task."""
