@@ -89,12 +89,34 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
             # A process of the pool begins without asking. The other pools call `on_accepted` before they begin.
             if not pool.uses_semaphore or self.revoked():
-                return super().execute_using_pool(pool, **options)
+                return self._execute_here(pool, options)
             self._begin()
             result = super().execute_using_pool(pool, **options)
             # A stopping pool may run a task that it has written to a process, without ever calling `on_accepted`.
             self._delivery.has_reached_pool = lambda: getattr(result, "_write_to", None) is not None
             return result
+
+        def _execute_here(self, pool: Any, options: dict[str, Any]) -> Any:
+            """The pools of this process call no method if an error escapes, such as one of the result backend."""
+            try:
+                result = super().execute_using_pool(pool, **options)
+            except TaskRevokedError:
+                raise
+            except Exception as error:  # noqa: BLE001 - the pool `solo` has run the task
+                self._end_with(error)
+                return None
+            if hasattr(result, "link_exception"):  # a greenlet
+                result.link_exception(lambda greenlet: self._end_with(greenlet.exception))
+            elif hasattr(result, "f"):  # the future of a thread
+                result.f.add_done_callback(
+                    lambda future: self._end_with(None if future.cancelled() else future.exception())
+                )
+            return result
+
+        def _end_with(self, error: BaseException | None) -> None:
+            if error is not None and not isinstance(error, TaskRevokedError):
+                task_ready(self)
+                self._delivery.end(dead("".join(traceback.format_exception(error))))
 
         def on_accepted(self, *arguments: Any) -> None:
             self._begin()

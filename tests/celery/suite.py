@@ -30,6 +30,10 @@ DIFFERENT: Final = {
     "test_connection_recovery.test_reconnect_cleanup_is_bounded",
     "test_connection_recovery.test_cold_shutdown_teardown_is_bounded",
     "test_canvas.test_chord.test_reapplying_frozen_chord_dispatches_body_again",
+    *(
+        f"test_canvas.test_chord.test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure[{kind}]"
+        for kind in ("errback_old_style", "errback_new_style")
+    ),
 }
 """The tests that pass only with Redis. docs/celery-reference.md has the reasons."""
 IN_OWN_NETWORK: Final = """

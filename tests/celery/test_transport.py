@@ -195,12 +195,14 @@ def test_chains_go_on_in_a_full_queue(node: Node, client: Client, open_shop: Ope
     assert job_of(client, spreading).status == "CONCLUDED"
 
 
-def test_a_revoked_task_waits_for_the_result_backend(node: Node, client: Client, open_shop: OpenShop) -> None:
-    """The worker cannot record the revoke, and goes on."""
+@pytest.mark.parametrize("pool", ["solo", "threads", "gevent"])
+def test_a_worker_outlasts_its_result_backend(pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
+    """A task that cannot store its result is DEAD. A revoked task waits until the revoke can be recorded."""
     shop = open_shop(url_of(node))
-    worker = shop.worker()
+    worker = shop.worker(pool)
     assert shop("outcome(add.delay(1, 1).id)") == "SUCCESS 2"
     (shop.folder / "results").rename(shop.folder / "away")
+    assert "FileNotFoundError" in job_of(client, shop("add.delay(3, 3).id"), ["DEAD"]).errors[-1].error
     task_id = shop("add.apply_async((2, 2), expires=-1).id")
     eventually(lambda: "task_not_received" in worker.log)
     (shop.folder / "away").rename(shop.folder / "results")
