@@ -157,6 +157,15 @@ class Children:
                 pending += filter(self.is_parent, (*group.concluded, *group.failed))
         return False
 
+    def unfinished_descendants(self, job_id: int) -> Iterator[int]:
+        """The ids of the unfinished children of this job, of those of its stored children, and so on, in any order."""
+        pending = [job_id]
+        while pending:
+            for name in self._by_parent.get(pending.pop(), ()):
+                group = self._groups[name]
+                yield from group.unfinished
+                pending += filter(self.is_parent, (*group.unfinished, *group.concluded, *group.failed))
+
     def unfinished(self, ranges: Ranges) -> int:
         """How many children of a group are unfinished. Failed children count, too, while their redrive is pending."""
         name = ranges[0][0]

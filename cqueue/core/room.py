@@ -15,7 +15,14 @@ from typing import Final, NamedTuple
 from cqueue.core import limits
 from cqueue.core.accounts import LINES, Quota
 from cqueue.core.feature_level import V0_3, V0_7
-from cqueue.core.job_history import BASE_BYTES, CHILD_BYTES, needed_by, options_needed, reserved_for
+from cqueue.core.job_history import (
+    BASE_BYTES,
+    CHILD_BYTES,
+    RESERVED_FOR_NEW_BYTES,
+    needed_by,
+    options_needed,
+    reserved_for,
+)
 from cqueue.core.jobs import Job
 from cqueue.core.operations import NewJob
 from cqueue.core.results import Refusal
@@ -132,8 +139,8 @@ def _kept_bytes(quota: Quota, share: Share) -> int:
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
     """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
 
-    So an old family gets extra room. If even that is full, one family at a time may use the margin, until its children
-    and their descendants have ended. The caller then calls `lend_margin`.
+    So an old family gets extra room. If even that is full, one family at a time may use the margin, until each of its
+    descendants has ended or sleeps. The caller then calls `lend_margin`.
     """
     if not state.accounts.quotas:
         return FULL
@@ -143,7 +150,13 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
     if check_quotas(state, needs_of(children, CHILD_BYTES), PARENTS) is None:
         return PARENTS
     others = {quota.family_id for new in children for quota in state.accounts.quotas_of(new.queue)} - {0, root.id}
-    return PARENTS if any(map(state.children.has_unfinished_descendants, others)) else MARGIN
+    unfinished = (state.jobs[job_id] for other in others for job_id in state.children.unfinished_descendants(other))
+    return MARGIN if all(job.details and job.details.waits_for for job in unfinished) else PARENTS
+
+
+def check_redrive(state: State, job: Job) -> Refusal | None:
+    """The refusal if a finished job cannot reserve its room again, even in the extra room of its quotas."""
+    return check_quotas(state, {job.queue: RESERVED_FOR_NEW_BYTES}, PARENTS) if job.finished_index else None
 
 
 def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:

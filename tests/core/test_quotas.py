@@ -183,6 +183,26 @@ def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) 
     assert start_child(second) == "IN_PROGRESS"
 
 
+def test_a_family_that_waits_for_an_answer_leaves_the_margin_to_the_next(team: Compared) -> None:
+    """Otherwise one approval would stop all parents of the team."""
+    first, second, _ = held(team), held(team), held(team, 50_000, "b")
+    team.perform(SetQuota("*", 54_000), DropQuota("a*"))
+    team.pass_time(limits.PARENT_WAIT_MS)
+    spawns = [ops.Spawn([ops.Spawning(*parent, [new(1)], "parts")]) for parent in (first, second)]
+    assert [team.settle(spawn) for spawn in spawns] == ["IN_PROGRESS", "queue_full"]
+    [child] = team.dequeue(queues=("a",))
+    team.settle(ops.Release([ops.Held(child.id, child.lease_token, 86_400_000, "approval")]))
+    assert team.settle(spawns[1]) == "IN_PROGRESS"
+
+
+def test_a_redrive_stays_within_the_extra_room(team: Compared) -> None:
+    """A job that has ended reserves nothing, so a quota holds several times as many of these as can run."""
+    ids = [dead(team, 1) for _ in range(QUOTA // 2_000)]
+    outcomes = [team.settle(ops.Redrive([job_id])) for job_id in ids]
+    assert (outcomes[0], outcomes[-1]) == ("QUEUED", "queue_full")
+    assert QUOTA < quotas(team)[0].bytes <= QUOTA * limits.QUOTA_PARENTS_PERCENT // 100
+
+
 def test_tiny_jobs_stay_within_their_quota_when_they_store_steps_and_fail(team: Compared) -> None:
     """They use the room that was reserved at their enqueue, also after the quota was lowered."""
     jobs = [held(team) for _ in range(QUOTA // (BASE_BYTES + RESERVED_FOR_NEW_BYTES))]

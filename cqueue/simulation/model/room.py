@@ -9,8 +9,7 @@ from cqueue.core.feature_level import V0_3, V0_7
 from cqueue.core.job_history import CHILD_BYTES
 from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.core.room import FULL, MARGIN, NEW_WORK, PARENTS, Share
-from cqueue.simulation.model.cleanups import is_busy
-from cqueue.simulation.model.jobs import Record, is_within, needed_bytes, own_bytes, reserved_for_new
+from cqueue.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
 
 
@@ -47,6 +46,13 @@ def root_of(state: State, job: Record) -> Record:
     return root_of(state, parent) if parent else job
 
 
+def is_awake(state: State, job_id: int) -> bool:
+    """Whether a job has a descendant that has neither ended nor sleeps."""
+    own = [job for job in state.jobs if job["origin"] and job["origin"].parent_id == job_id]
+    active = [job for job in own if job["status"] in UNFINISHED and not (job["dead_letter_source"] or job["waits_for"])]
+    return bool(active) or any(is_awake(state, job["id"]) for job in own)
+
+
 def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share:
     """How much of their quotas children may fill: more in an old family, and the margin if no other family uses it."""
     root = root_of(state, parent)
@@ -54,7 +60,7 @@ def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share
         return FULL
     needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)) for new in news]
     others = {state.families.get(pattern, 0) for new in news for pattern in state.quotas_of(new.queue)} - {root["id"]}
-    return MARGIN if state.full_quota(needs, PARENTS) and not any(is_busy(state, each) for each in others) else PARENTS
+    return MARGIN if state.full_quota(needs, PARENTS) and not any(is_awake(state, each) for each in others) else PARENTS
 
 
 def trim(state: State, queues: list[str], share: Share = NEW_WORK) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import STEP_BYTES, tail
+from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
 from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.operations import (
     AnswerStep,
@@ -36,7 +36,7 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
-from cqueue.core.room import FULL, MARGIN
+from cqueue.core.room import FULL, MARGIN, PARENTS
 from cqueue.simulation.model import children, cleanups, jobs, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
@@ -593,6 +593,8 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     code = cleanups.why_no_redrive(state, job, force=operation.force)
     if code or not steps.has_step(job, operation.from_step, state.rules):
         return code or "step_not_found"
+    if job["status"] in FINISHED and state.full_quota([(job["queue"], RESERVED_FOR_NEW_BYTES)], PARENTS):
+        return "queue_full"
     if operation.from_step:
         state.forget_steps(job, operation.from_step)
     if job["status"] in FINISHED:
