@@ -239,8 +239,8 @@ class Context(StepAndWaitMethods):
         Raises:
             ValueError: `cost` is negative, or no number.
         """
-        if not 0 <= cost < math.inf:
-            raise ValueError("cost: expected a number from 0 on")
+        if not hasattr(cost, "__float__") or not 0 <= cost < math.inf:
+            raise ValueError(f"used: expected a number from 0 on, but got {cost!r}")
         with _creating:
             self.used_cost = min((self.used_cost or 0) + math.ceil(cost), COST_MAX)
 

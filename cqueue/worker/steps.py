@@ -95,6 +95,7 @@ class Steps:
         self._failed: Counter[str] = Counter()
         """How many calls of each step have raised."""
         self._raised: list[_Raised] = []
+        self._thrown_in_step: BaseException | None = None
         self._begun_s = time.monotonic()
         results = [
             stored.positions[name] for name, step in stored.results.items() if step.attempt and not step.has_children
@@ -257,6 +258,7 @@ class Steps:
         if self.flow.host.reason is not None:  # The stop may have caused the error, so the next worker runs the step.
             raise Cancelled(self.flow.host.reason) from error
         if error is self.flow.left or isinstance(error, Throttled):
+            self._thrown_in_step = error
             raise error
         record, before = record_of(error), self.stored.errors.get(name)
         tries = 1 + (before.tries if before else 0)
@@ -316,6 +318,9 @@ class Steps:
         causes = {id(cause) for cause in causes_of(ending)}
         # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
         causes |= {id(each.__context__) for each in causes_of(ending) if isinstance(each, Retry)} - self.flow.dealt_with
+        # The same holds for `Throttled`, even after further steps: a stored 429 would throttle the job for ever.
+        throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)]
+        causes |= {id(each.__context__) for each in throttles if each is not self._thrown_in_step}
         passed = [raised for raised in self._raised if id(raised.error) in causes]
         for name, error, flaw in passed:
             if flaw is not None:

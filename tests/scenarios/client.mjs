@@ -150,6 +150,7 @@ const actions = {
   rethrow: ([first, second, how], job, context) =>
     perform(first, job, context).catch(async (cause) => {
       await perform(second, job, context);
+      if (how === "throttled") throw new Throttled(0.1, { cause });
       throw how === "retry" ? new Retry("", { cause }) : cause;
     }),
   all: (lists, job, context) => Promise.all(lists.map((list) => perform(list, job, context))),
@@ -215,6 +216,7 @@ const actions = {
   echo: (_, job) => job.payload,
   return: (value) => value,
   retry: (error) => Promise.reject(new Retry(error, { inSeconds: 0 })),
+  fail_once: (error, job) => (job.steps ? undefined : Promise.reject(new TypeError(error))),
   throttled: (seconds) => Promise.reject(new Throttled(seconds)),
   used: (cost, _job, context) => context.used(cost),
   dead: (error) => Promise.reject(new Dead(error)),

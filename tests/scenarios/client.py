@@ -311,6 +311,8 @@ def rethrow(value: list[Any], job: Job, context: Context) -> Any:
         perform(second, job, context)
         if how == "retry":
             raise Retry from error
+        if how == "throttled":
+            raise Throttled(0.1) from None
         raise
 
 
@@ -359,6 +361,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "echo": lambda _value, job, _context: job.payload,
     "return": lambda value, _job, _context: value,
     "retry": lambda value, _job, _context: fail(Retry(value, in_seconds=0)),
+    "fail_once": lambda value, job, _context: fail(TypeError(value), when=not job.steps),
     "throttled": lambda value, _job, _context: fail(Throttled(value)),
     "used": lambda value, _job, context: context.used(value),
     "dead": lambda value, _job, _context: fail(Dead(value)),

@@ -399,3 +399,10 @@
     - {get: [$throttled], gives: {status: QUEUED, attempt: 0}}
     - {send: [GET, /jobs/$throttled.id/explain, ""], gives: {reasons: [next, key_throttled]}}
     - {send: [GET, /jobs/$later.id/explain, ""], gives: {reasons: [next, key_cost_limit]}}
+
+- name: A step runs again if its error has led to a throttle, also after another step
+  steps:
+    - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
+    - work: {queues: $queue}
+      types: {asks: [{rethrow: [[{step_of: [ask, [{fail_once: "429"}]]}], [{step: [notify, 1]}], throttled]}]}
+    - {get: [$added], gives: {status: CONCLUDED, steps: [{name: notify}, {name: ask}]}}

@@ -126,7 +126,7 @@ export class Context<Jobs = Undeclared> {
 
   /** Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate. */
   used(cost: number): void {
-    if (!(cost >= 0 && Number.isFinite(cost))) throw new RangeError("cost: expected a number from 0 on");
+    if (!(cost >= 0 && Number.isFinite(cost))) throw new RangeError(`used: expected a number from 0 on, but got ${cost}`);
     this.usedCost = Math.min((this.usedCost ?? 0) + Math.ceil(cost), COST_MAX);
   }
 

@@ -72,14 +72,14 @@ export class Retry extends Error {
 /**
  * Throw this in a handler or step if a provider asks to slow down. The job keeps its place and uses up no attempt, and
  * its limit key or shared limit is paused, or else its queue. seconds: for how long, also as the text of a header
- * `Retry-After`; default: 5. wholeQueue: pause the queue in any case.
+ * `Retry-After`; default: 5. wholeQueue: pause the queue in any case. cause: the error of the step that was throttled.
  */
 export class Throttled extends Error {
   readonly seconds: number;
   readonly wholeQueue: boolean;
 
-  constructor(seconds?: number | string | null, { wholeQueue = false }: { wholeQueue?: boolean } = {}) {
-    super("the job was throttled");
+  constructor(seconds?: number | string | null, { wholeQueue = false, ...options }: { wholeQueue?: boolean; cause?: unknown } = {}) {
+    super("the job was throttled", options);
     const given = Number((seconds ?? "") === "" ? NaN : seconds);
     const asked = Number.isNaN(given) ? (Date.parse(String(seconds)) - Date.now()) / 1000 : given;
     this.seconds = Number.isNaN(asked) ? 5 : Math.min(Math.max(asked, 0.1), 3_600);

@@ -534,6 +534,10 @@ export class Steps {
   async #removePassed(ending: unknown): Promise<void> {
     const causes = causesOf(ending);
     const passed = this.#raised.filter(({ error }) => causes.has(error));
+    const last = this.#raised.at(-1);
+    if (ending instanceof Throttled && last && passed.length === 0 && !this.#unsent.has(last.name)) {
+      this.#owner.log(`the error of the step ${last.name} stays stored: to run it again, pass the error as \`cause\``);
+    }
     for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
       const record = this.#lastError(name)!;
       this.die(
