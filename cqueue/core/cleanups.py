@@ -3,7 +3,7 @@
     the job                                          its clean-up
     is DEAD, CANCELLED, EXPIRED or a dead letter     is added to the queue in which the job failed, as BLOCKED
     has no unfinished children or grandchildren      becomes QUEUED
-    is redriven, or leaves a dead-letter queue       is cancelled. If it has begun, the redrive needs `force`
+    is redriven, also from a dead-letter queue       is cancelled. If it has begun, the redrive needs `force`
     is purged, which needs `force` until then        is cancelled
 
 A clean-up depends on its job, so retention keeps the job. `transitions.add_cleanup` adds clean-ups, and
@@ -62,6 +62,15 @@ def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | N
             )
     # A finished dead letter runs again in its dead-letter queue, and stays failed.
     return None if job.is_dead_letter and job.status in FINISHED else _check_not_undone(state, job, force=force)
+
+
+def check_move(state: State, job: Job, queue: str, *, force: bool) -> Refusal | None:
+    """Refuse to move a dead letter to `queue` if it may be undone, or if that would cancel its clean-up in vain."""
+    refusal = check_redrive(state, job, force=force)
+    if refusal is None and job.cleanup.job_id and queue != job.with_details().dead_letter_source:
+        why = f"job {job.id} has a clean-up, job {job.cleanup.job_id}, and can only return to the queue in which it failed"
+        return Refusal("cleanup_pending", why)
+    return refusal
 
 
 def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:

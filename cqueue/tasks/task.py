@@ -206,6 +206,8 @@ class BaseTask(Generic[P, T]):
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
+            if job.cleanup_id and self.options.get("on_failure"):  # only a dead letter is handed out with a clean-up
+                raise Dead(f"{self.name}() does not run, because job {job.cleanup_id} undoes the work of this job")
             is_cleanup = job.cleanup_of is not None
             return _then(
                 clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job.payload)), checked

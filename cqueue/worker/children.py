@@ -64,7 +64,7 @@ class ChildFailed(Dead):
 def _reason_of(job: Job | None, timed_out_at: datetime | None = None) -> str:
     """Why a child has no result, as the end of a sentence that begins with the child's id."""
     if job is None:
-        return "is no longer kept"
+        return "is no longer kept, or is in a queue that the worker's token does not allow"
     if timed_out_at is not None and not job.dead_letter_source and (job.finished_at or timed_out_at) >= timed_out_at:
         return TIMED_OUT
     if not job.dead_letter_source and job.status not in {"DEAD", "CANCELLED", "EXPIRED"}:

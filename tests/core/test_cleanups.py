@@ -140,10 +140,11 @@ def test_a_redrive_needs_force_once_the_cleanup_has_begun(shop: Compared) -> Non
 
 
 def test_a_dead_letter_is_cleaned_up_in_the_queue_in_which_it_failed(shop: Compared) -> None:
-    """It gets no second clean-up in the dead-letter queue, and leaving that queue counts as a redrive."""
+    """It gets no second clean-up in the dead-letter queue, and can leave that queue only by a redrive."""
     shop.set_queue(dead_letter_queue="failed")
     shop.enqueue("order", on_failure="undo", unique=Unique("k"))
     shop.fail(*take(shop, "order"), retryable=False)
+    assert (shop.update(1, queue="archive"), shop.status(2)) == ("cleanup_pending", "QUEUED")
     shop.conclude(*take(shop, "undo"))
     shop.enqueue("order", queue="failed", unique=Unique("k"), debounce_ms=0)
     assert (shop.cancel(1), shop.redrive(1), shop.status(3)) == ("CANCELLED", "QUEUED", "not_found")

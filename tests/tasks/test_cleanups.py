@@ -69,3 +69,20 @@ def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQ
     with pytest.raises(Refused, match="needs `force`"):
         q.redrive(order)
     assert q.redrive(order, force=True).status == "QUEUED"
+
+
+def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App, q: LocalQueue) -> None:
+    """It would ship an order that its clean-up refunds."""
+    calls: list[int] = []
+
+    @app.task(on_failure="undo", final=LookupError)
+    def order() -> None:
+        calls.append(1)
+        raise LookupError("out of stock")
+
+    q.configure_queue("default", dead_letter_queue="failed")
+    handle = order.enqueue()
+    for queue in ("default", "failed"):
+        app.worker(queues=[queue]).run(until_empty=True)
+    assert (calls, handle.status()) == ([1], "DEAD")
+    assert "undoes the work of this job" in (handle.job().errors[-1].error or "")

@@ -62,7 +62,7 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
     if "max_attempts" in changes.of_queue:
         attempts_max = state.queues[job.queue].settings.max_attempts
     if name != job.queue:
-        refusal = cleanups.check_redrive(state, job, force=force) if job.is_dead_letter else None
+        refusal = cleanups.check_move(state, job, name, force=force) if job.is_dead_letter else None
         refusal = refusal or _check_move(state, job, name)
     elif attempts_max <= job.counted_attempts:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")

@@ -295,6 +295,8 @@ def update(
         return "cleanup_pending"
     if changes.queue not in {None, job["queue"]}:
         code = cleanups.why_no_redrive(state, job, force=force) if job["dead_letter_source"] else None
+        if job["dead_letter_source"] not in {"", changes.queue} and cleanup_of(job).job_id:
+            code = code or "cleanup_pending"
         return code or move(state, job, changes, which_wait, str(changes.queue))
     is_of_queue = "max_attempts" in changes.of_queue
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts

@@ -92,7 +92,7 @@ function hasResult(job: Job | undefined): job is Job {
 
 /** Why a child has no result, as the end of a sentence that begins with the child's id. */
 function reasonOf(job: Job | undefined, timedOutAt?: string): string {
-  if (!job) return "is no longer kept";
+  if (!job) return "is no longer kept, or is in a queue that the worker's token does not allow";
   const isLetter = job.dead_letter_source !== undefined;
   if (timedOutAt && !isLetter && (job.finished_at ?? timedOutAt) >= timedOutAt) return ChildFailed.TIMED_OUT;
   if (!isLetter && !["DEAD", "CANCELLED", "EXPIRED"].includes(job.status)) return UNKNOWN;
