@@ -211,6 +211,7 @@ scale: $(DEV) ## a million jobs, waiting consumers, failover, overload, limits a
 	$(BIN)/python -m benchmarks.scrape
 	$(BIN)/python -m benchmarks.push
 	$(BIN)/python -m benchmarks.relay
+	$(BIN)/python -m benchmarks.output
 	$(BIN)/python -m benchmarks.overload
 	$(BIN)/python -m benchmarks.limits
 	$(BIN)/python -m benchmarks.clusters

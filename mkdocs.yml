@@ -47,6 +47,7 @@ nav:
       - Workers: worker.md
       - Jobs of several steps: steps.md
       - Undo a failed job: cleanups.md
+      - Live output: output.md
       - Python client: client.md
       - Node.js and TypeScript: javascript.md
       - Web applications: applications.md
@@ -92,6 +93,7 @@ nav:
           - api/quotas.md
           - api/schedules.md
           - api/events.md
+          - api/output.md
           - api/statistics.md
           - api/cluster.md
           - api/authentication.md

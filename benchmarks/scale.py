@@ -57,6 +57,7 @@ RUNS: Final = (
     "scrape",
     "push",
     "relay",
+    "output",
     "overload",
     "limits",
     "soak",

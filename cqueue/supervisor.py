@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from cqueue import clusters, logs
@@ -65,7 +66,7 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
     signals.hold(_SIGNALS)
     logs.configure(settings.log_level, settings.log_format)
     with _files_may_change():
-        access = Access(settings)
+        access = Access(settings, _node_secret(settings))
         clusters.load(settings)
         _check_tls(settings)
     if settings.jwt_jwks:
@@ -87,6 +88,15 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
             announce(url)
         os.close(ready)
         return _watch(children, replica, web, lambda: _renew(settings, access, web))
+
+
+def _node_secret(settings: Settings) -> str:
+    """The secret of a single node whose tickets have to outlast a restart; empty for other nodes."""
+    if settings.cluster_secret or not (settings.requires_authentication and settings.data_dir):
+        return ""
+    from cqueue.raft.data_directory import node_secret  # noqa: PLC0415 - most nodes start faster without it
+
+    return node_secret(Path(settings.data_dir))
 
 
 @contextmanager

@@ -167,6 +167,7 @@ class RecordingContext(TaskContext):
     As in a worker, waiting for an answer that the job does not have raises `Suspended`.
 
     lines: the lines that the handler added to the job's log.
+    chunks: what the handler has written to the job's output, as JSON values.
     reports: the progress reports, as pairs of percent and note.
     steps: the stored step results by name, as JSON values.
     """
@@ -174,6 +175,7 @@ class RecordingContext(TaskContext):
     def __init__(self, job: Job) -> None:
         super().__init__(self, 0, job)
         self.lines: list[str] = []
+        self.chunks: list[Any] = []
         self.reports: list[tuple[int | None, str | None]] = []
         self.steps: dict[str, Any] = {}
         self._tokens: list[Token[TaskContext]] = []
@@ -196,6 +198,11 @@ class RecordingContext(TaskContext):
                 self.lines += report["log"]
             else:
                 self.reports.append((report.get("percent"), report.get("note")))
+
+    def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
+        """Record the unsent output at once, instead of sending it to a node."""
+        for report in self.unsent_output.take() if self.unsent_output else ():
+            self.chunks += [_as_json(chunk) for part in report.get("output", ()) for chunk in part["chunks"]]
 
     def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:
         """Record the result of a step in `steps`, instead of sending it to a node."""

@@ -48,6 +48,7 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
     "Inspect": (
         ("statistics", "status"),
         ("show", "show log list explain graph stats events"),
+        ("job_output", "output"),
         ("queues", "queues"),
         ("statistics", "consumers failures history"),
         ("top", "top"),

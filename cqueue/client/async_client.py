@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 from cqueue.client import async_connections, batching, wire
 from cqueue.client.async_http import Http
 from cqueue.client.batching import Batches, is_enqueue
-from cqueue.client.models import AnyPage, Event, Job, Outcome, Queue, Schedule
+from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
-from cqueue.client.options import StreamOptions
+from cqueue.client.options import StreamOptions, WhichJob
 from cqueue.client.per_process import PerProcess
-from cqueue.client.queries import JobFilter
+from cqueue.client.queries import OUTPUT_WAIT_S, JobFilter
 from cqueue.client.request import Request
 from cqueue.client.retry import CONNECT_S_MAX, Attempts, Pause, RetryPolicy, Send, SendOutcome
 from cqueue.client.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
@@ -362,6 +362,20 @@ class AsyncClient(Base):
                     for event in reader.read(part):
                         yield event
             await asyncio.sleep(reader.pause_s())
+
+    async def output(self, job: WhichJob, after: str | None = None) -> AsyncIterator[OutputEvent]:
+        """Iterate over the output of a job as it is written, from its start or after a `position`, up to its end.
+
+        Raises:
+            Refused: the job or its output is no longer kept.
+            Unavailable: no node answered within `timeout_s`.
+        """
+        while True:
+            for event in await self.read_output(job, after, wait=OUTPUT_WAIT_S):
+                yield event
+                if event.kind == "end":
+                    return
+                after = event.position
 
     def stream(self, *, credit: int = CREDIT_DEFAULT, **wanted: Unpack[StreamOptions]) -> AsyncStream:
         """Open a WebSocket on which the node pushes jobs, and on which you can enqueue, conclude or fail jobs.

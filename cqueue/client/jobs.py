@@ -265,6 +265,7 @@ def progress(
     note: str | None = None,
     log: Sequence[str] | None = None,
     steps: Mapping[str, Any] | None = None,
+    output: Sequence[Any] = (),
     enqueue: Iterable[NewJob] = (),
     children: str | None = None,
     offset: int | None = None,
@@ -275,10 +276,12 @@ def progress(
 
     log: up to 100 lines to add to the job's log.
     steps: checkpoints to store, as JSON values by name. The job keeps them for its next consumer.
+    output: chunks to add to the job's output, outside of steps.
     enqueue, children, offset: add child jobs as `release` does, but keep the lease. Do not combine these arguments with
-        `percent`, `note`, `log` or `steps`.
+        `percent`, `note`, `log`, `steps` or `output`.
     """
     fields = _reported(percent, note, log, steps) | _brought(enqueue, children, offset)
+    fields |= {"output": [{"chunks": output}]} if output else {}
     return _settle(job, "progress", fields, lease_token, key)
 
 
@@ -330,7 +333,8 @@ def _settle_many(
 
 def _mode_of(verb: str, jobs: Sequence[Mapping[str, Any]]) -> RetryMode:
     # Without the token, a retry could affect a later attempt that another consumer holds.
-    is_idempotent = verb in _IDEMPOTENT and all("lease_token" in job and "log" not in job for job in jobs)
+    adds = any("log" in job or "output" in job for job in jobs)
+    is_idempotent = verb in _IDEMPOTENT and not adds and all("lease_token" in job for job in jobs)
     return RetryMode.ALWAYS if is_idempotent else RetryMode.WITH_KEY
 
 

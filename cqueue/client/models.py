@@ -385,6 +385,29 @@ class Event(Struct, frozen=True):
     place: str = ""
 
 
+class OutputEvent(Struct, frozen=True):
+    """One event of the output of a job. To go on after this event, pass `position` as `after`.
+
+    kind: `chunk` adds `value` to the output. `drop` takes back all chunks but the first `keep`. `cut` says that chunks
+    are missing. `end` is the last event, with the `status` of the job, and with `cut` if the final output lacks chunks.
+    """
+
+    kind: Literal["chunk", "drop", "cut", "end"]
+    position: str
+    value: Any = None
+    keep: int = 0
+    status: Status | None = None
+    cut: bool = False
+
+
+class OutputTicket(Struct, frozen=True):
+    """A ticket for the output of one job. path: the stream of that output on any node, with the ticket."""
+
+    ticket: str
+    expires_at: datetime
+    path: str
+
+
 class Times(Struct, frozen=True):
     """How long jobs took, in seconds: half of them at most `median`, and 95 % at most `p95`."""
 

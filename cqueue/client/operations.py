@@ -147,6 +147,8 @@ class Operations(StreamOperations):
     get = operation(queries.get)
     history = operation(queries.history)
     log = operation(queries.log)
+    read_output = operation(queries.read_output)
+    output_ticket = operation(queries.output_ticket)
     explain = operation(queries.explain)
     parents = operation(queries.parents)
     children = operation(queries.children)
@@ -244,6 +246,10 @@ class Base(Operations):
         )
         self._http = self._connections(Tls(ca_file, cert_file, key_file))
         self._batcher = self._batcher_type(self._policy, self._http.send) if batching else None
+
+    def url_of(self, path: str) -> str:
+        """The URL of a path on the node that has answered last, such as the `path` of an `output_ticket`."""
+        return f"{self._policy.preferred}{path}"
 
     @property
     def index(self) -> int:

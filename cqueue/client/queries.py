@@ -6,9 +6,12 @@ Reads are linearizable unless `consistency="stale"` is given. `min_index` is the
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
-from typing import Literal, Self, TypedDict, Unpack
+from contextlib import suppress
+from typing import Final, Literal, Self, TypedDict, Unpack
 
+import msgspec
 from msgspec import Struct
 
 from cqueue.client.job_fields import Status
@@ -21,13 +24,18 @@ from cqueue.client.models import (
     History,
     Job,
     JobLog,
+    OutputEvent,
+    OutputTicket,
     Page,
     QueueHistory,
     Stats,
     StatusReport,
 )
 from cqueue.client.options import Criteria, WhichJob, id_of
-from cqueue.client.request import Request, path, query, reader
+from cqueue.client.request import Request, Seconds, encode_fields, path, query, reader
+
+OUTPUT_WAIT_S: Final = 20
+"""How long a request waits for more output: less than the time after which proxies give up."""
 
 
 class Freshness(TypedDict, total=False):
@@ -63,6 +71,10 @@ class _Count(Struct):
     next: str | None
 
 
+class _Output(Struct):
+    events: list[OutputEvent]
+
+
 class _Unfinished(int):
     """A partial count of jobs. The next request continues counting at `cursor`."""
 
@@ -87,6 +99,27 @@ def history(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[History]:
 def log(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[JobLog]:
     """Read the lines that the consumers of a job have logged."""
     return Request("GET", query(path("jobs", id_of(job), "log"), freshness), reader(JobLog))
+
+
+def read_output(job: WhichJob, after: str | None = None, *, wait: float = 0) -> Request[list[OutputEvent]]:
+    """Read the events of a job's output that follow the position `after`. Wait up to `wait` seconds for the first."""
+    target = query(path("jobs", id_of(job), "output"), {"after": after, "wait": wait or None})
+    return Request("GET", target, _read_events, wait_s=wait)
+
+
+def _read_events(body: bytes) -> list[OutputEvent]:
+    try:
+        return reader(_Output)(body).events
+    except msgspec.DecodeError:  # A number such as 1e400 must not stop the reader.
+        with suppress(ValueError):
+            return msgspec.convert(json.loads(body), _Output).events
+        raise
+
+
+def output_ticket(job: WhichJob, seconds: Seconds = 3_600) -> Request[OutputTicket]:
+    """Create a ticket that allows its holder to read the output of this job for `seconds`, and nothing else."""
+    target = path("jobs", id_of(job), "output-ticket")
+    return Request("POST", target, reader(OutputTicket), encode_fields({"seconds": seconds}))
 
 
 def explain(job: WhichJob, **freshness: Unpack[Freshness]) -> Request[Explanation]:

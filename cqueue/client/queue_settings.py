@@ -52,6 +52,7 @@ class QueueSettings(Struct, frozen=True):
     cost_burst: int = 0
     key_cost_per_second: float = 0
     key_cost_burst: int = 0
+    output_retention_seconds: float = 3600
 
 
 class Settings(TypedDict, total=False):
@@ -119,3 +120,5 @@ class Settings(TypedDict, total=False):
     """`cost_per_second` for each `limit_key`."""
     key_cost_burst: int
     """`cost_burst` for each `limit_key`."""
+    output_retention_seconds: WholeSeconds
+    """How long the output of a job stays after its end."""

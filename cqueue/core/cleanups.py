@@ -68,7 +68,7 @@ def check_move(state: State, job: Job, queue: str, *, force: bool) -> Refusal | 
     """Refuse to move a dead letter to `queue` if it may be undone, or if that would cancel its clean-up in vain."""
     refusal = check_redrive(state, job, force=force)
     if refusal is None and job.cleanup.job_id and queue != job.with_details().dead_letter_source:
-        why = f"job {job.id} has a clean-up, job {job.cleanup.job_id}, and can only return to the queue in which it failed"
+        why = f"job {job.id} has a clean-up, and can only return to the queue in which it has failed"
         return Refusal("cleanup_pending", why)
     return refusal
 

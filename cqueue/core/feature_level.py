@@ -66,15 +66,16 @@ _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
 Level 5 reads all but `_ADDED_BY_6` and `_ADDED_BY_7`.
 """
 _ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
-    **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Report, ops.Update)},
+    **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Update)},
+    ops.Report: fields(ops.Report)[-3:-2],
     ops.Held: fields(ops.Held)[-5:-3],
 }
 """The fields that level 6 has added at the end of these operations and parts."""
 _ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {
     **{kind: fields(kind)[-1:] for kind in (ops.Purge, ops.Redrive)},
-    Options: fields(Options)[-2:],
+    **{kind: fields(kind)[-2:] for kind in (Options, ops.Report)},
     **{kind: fields(kind)[-3:] for kind in (ops.Held, LimitSettings)},
-    SetQueue: fields(SetQueue)[-4:],
+    SetQueue: fields(SetQueue)[-5:],
 }
 """The same for level 7."""
 _LATER: Final = [

@@ -125,7 +125,7 @@ def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
     if job.group_keys is not None:
         beyond += GROUP_KEYS_BYTES + len(job.group_keys.fairness + job.group_keys.limit + job.group_keys.shared)
     if (details := job.details) is not None:
-        beyond += _options_bytes(details) + len(details.changes) * CHANGE_BYTES
+        beyond += _options_bytes(details) + len(details.changes) * CHANGE_BYTES + job.output_bytes
         histories = bool(details.changes)
         if details.origin is not None:
             beyond += CHILD_BYTES

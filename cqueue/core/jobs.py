@@ -497,6 +497,7 @@ class Job(Struct, array_like=True, gc=False):
         attempts_allowed: the queue's `max_attempts` when the job was last handed out or, if it never was, when it
             ended. Only shown to clients.
         cost: the estimate that it pays to its limits on cost each time that it is handed out.
+        output_bytes: the memory of its output, see `cqueue.core.job_output`; 0: it has none.
     """
 
     id: int
@@ -522,6 +523,7 @@ class Job(Struct, array_like=True, gc=False):
     group_keys: GroupKeys | None = None
     attempts_allowed: int = 0
     cost: int = 0
+    output_bytes: int = 0
 
     @property
     def tags(self) -> dict[str, str]:

@@ -212,6 +212,14 @@ SLOTS_PLANNED_MAX = 10
 SWEEP_SLOTS_MAX = 250
 """The most due runs (slots) of schedules that one log entry processes."""
 
+OUTPUT_BYTES_MAX = 1024 * 1024
+"""The output that a job keeps: the JSON of its chunks, and one more byte for each."""
+OUTPUT_RUNS_MAX = 10_000
+"""How often the output of a job may go on in another step than before, as it does when parallel steps write."""
+OUTPUT_PAGE_BYTES = 64 * 1024
+"""An answer with output ends with the chunk that exceeds this size."""
+OUTPUT_RETENTION_MS_DEFAULT = 3_600_000
+
 SESSIONS_MAX = 256
 """Replica sessions remembered to apply each batch exactly once; the least recently used is dropped first."""
 

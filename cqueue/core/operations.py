@@ -367,12 +367,24 @@ class StepError(Struct, array_like=True, frozen=True, gc=False):
     will_retry: bool = False
 
 
+class Written(Struct, array_like=True, frozen=True, gc=False):
+    """Chunks of a job's output, written in the step `step` or, with "", outside of steps.
+
+    lines: the JSON of each chunk, followed by a line break. Without lines, the consumer has passed a stored step.
+    """
+
+    step: str
+    lines: bytes
+
+
 class Report(Struct, array_like=True, frozen=True, gc=False):
     """A progress report on one job. Where `percent` (0 to 100) or `note` is None, the job keeps the previous value.
 
     log: lines to add to the job's log.
     steps: names and results (JSON text) of steps to store.
     step_errors: errors of steps to store or remove; None if the consumer never stores such errors.
+    output: see `cqueue.core.job_output`. output_number: counts the reports with output under one lease from 1, so that
+    a repeated report adds nothing; 0: the consumer does not count.
     """
 
     id: int
@@ -382,6 +394,14 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     log: tuple[str, ...] = ()
     steps: tuple[tuple[str, bytes], ...] = ()
     step_errors: tuple[StepError, ...] | None = None
+    output: tuple[Written, ...] = ()
+    output_number: Amount = 0
+
+    @property
+    def is_only_output(self) -> bool:
+        """Whether the report has output, and nothing else."""
+        has_more = self.percent is not None or self.note is not None or self.log or self.steps or self.step_errors
+        return bool(self.output) and not has_more
 
 
 class Progress(Struct, array_like=True, frozen=True, tag=8):

@@ -152,7 +152,30 @@ class GetGraph(Struct, array_like=True, frozen=True, tag=77):
     id: int
 
 
-JobQuery = GetJob | GetHistory | Explain | GetParents | GetChildren | GetGraph
+class Position(Struct, array_like=True, frozen=True, gc=False):
+    """How far a reader has got in the output of a job. It means the same on every node; see `cqueue.core.output`.
+
+    drop: the number of the last drop that the reader knows. offset: the bytes of the lines that the reader has.
+    knows_cut: whether the reader was told that the output is cut.
+    """
+
+    drop: Amount = 0
+    offset: Amount = 0
+    knows_cut: bool = False
+
+
+class GetOutput(Struct, array_like=True, frozen=True, tag=91):
+    """The output of a job after a position. Answer: `OutputFound`, or `Refusal` not_found or gone.
+
+    created_ms: unless 0, only a job that was created at this time. A cluster that has lost its data gives ids again.
+    """
+
+    id: int
+    after: Position = Position()
+    created_ms: Amount = 0
+
+
+JobQuery = GetJob | GetHistory | Explain | GetParents | GetChildren | GetGraph | GetOutput
 
 
 class ScopedQuery(Struct, array_like=True, frozen=True, tag=72):

@@ -14,6 +14,7 @@ from msgspec import Struct
 from cqueue.core import limits
 from cqueue.core.figures import FiguresFound
 from cqueue.core.jobs import Change, Job, Status
+from cqueue.core.queries import Position
 from cqueue.core.schedules import Schedule
 from cqueue.core.settings import LimitSettings, PushNote, QueueSettings
 
@@ -342,6 +343,25 @@ class Left(Struct, array_like=True, frozen=True, tag=28):
     in_progress: int
 
 
+class OutputFound(Struct, array_like=True, frozen=True, tag=30):
+    """What follows a reader's position in the output of a job.
+
+    start: the position before `lines`. keep: unless None, the reader first drops all but so many of its chunks.
+    is_cut: whether chunks are missing. status: how the job has ended; None while more output may follow.
+    """
+
+    start: Position
+    keep: int | None
+    lines: bytes
+    is_cut: bool
+    status: Status | None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether there is anything to tell the reader."""
+        return bool(self.lines or self.status or self.keep is not None or self.is_cut > self.start.knows_cut)
+
+
 StatisticsResult = FiguresFound | FailuresFound | ConsumersFound
 QueryResult = (
     Found
@@ -356,6 +376,7 @@ QueryResult = (
     | SchedulesFound
     | Limits
     | Quotas
+    | OutputFound
     | StatisticsResult
 )
 Result = Refusal | Enqueued | Dequeued | Settled | QueueState | LimitState | ScheduleFound | Accepted | QueryResult

@@ -229,9 +229,11 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
 
 
 def _forget_links(state: State, job: Job, details: Details) -> None:
-    """Remove a deleted job from the indexes of unique keys, children and dependencies."""
+    """Remove a deleted job from the indexes of unique keys, children and dependencies, and delete its output."""
     if details.unique is not None and state.rules >= V0_5:
         state.uniques.leave(job.queue, details.unique.key, job.id)
+    if job.output_bytes:
+        state.output_ends.discard(state.outputs.pop(job.id).due_ms, job.id)
     state.dead_debounced.discard(job)
     state.children.note(job, is_deleted=True)
     if details.steps and job.status != CONCLUDED:

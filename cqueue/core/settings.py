@@ -106,6 +106,9 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     ] = 0
     key_cost_milli: Annotated[CostRate, about("`cost_per_second` for each `limit_key`.", limits.COST_MAX)] = 0
     key_cost_burst: Annotated[Cost, about("`cost_burst` for each `limit_key`.", limits.COST_MAX)] = 0
+    output_retention_ms: Annotated[
+        Amount, about("How long the output of a job stays after its end.", limits.RETENTION_MS_MAX // 1000, low=1)
+    ] = limits.OUTPUT_RETENTION_MS_DEFAULT
 
 
 KEY_LIMITS: Final = ("key_max_in_progress", "key_rate_milli", "key_rate_burst", "key_cost_milli", "key_cost_burst")

@@ -24,6 +24,7 @@ from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
 from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, WAITING, Details, GroupKeys, Job
 from cqueue.core.outages import Grace
+from cqueue.core.output import Output
 from cqueue.core.queue_limits import plan_key_refill, plan_refill
 from cqueue.core.queues import Queue, QueueRecord
 from cqueue.core.relations import Ended, Taken
@@ -87,6 +88,7 @@ class Snapshot(Struct, array_like=True):
     grace: Grace = msgspec.field(default_factory=Grace)
     quotas: dict[str, int] = {}
     quota_families: dict[str, int] = {}
+    outputs: list[Output] = []
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -124,6 +126,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.grace,
         {pattern: quota.max_bytes for pattern, quota in state.accounts.quotas.items()},
         {pattern: quota.family_id for pattern, quota in state.accounts.quotas.items() if quota.family_id},
+        [state.outputs[job_id] for job_id in sorted(state.outputs)],
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -132,6 +135,9 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
             yield _array_head(len(state.jobs))
             for block in state.jobs.blocks():
                 yield from _encode_block(block, min(BLOCK_BYTES_MAX, state.bytes))
+        elif field is snapshot.outputs:  # each may have a megabyte
+            yield _array_head(len(field))
+            yield from map(_encode, field)
         elif isinstance(field, list):
             yield _array_head(len(field))
             for start in range(0, len(field), _ITEMS_AT_A_TIME):
@@ -193,6 +199,9 @@ def _load_state(snapshot: Snapshot) -> State:
     for stored in snapshot.queues:
         state.queues[stored.name] = Queue.load(stored, state.jobs, state.accounts.of(stored.name))
     state.dependencies.ended.extend(snapshot.ended)
+    for output in snapshot.outputs:
+        state.outputs[output.id] = output
+        state.output_ends.move(output.id, 0, output.due_ms)
     for sweep in snapshot.sweeps:
         state.children.add(sweep)
     try:

@@ -22,6 +22,7 @@ from cqueue.core.id_ranges import token_at
 from cqueue.core.job_history import add_change, book, change_of
 from cqueue.core.jobs import ChangeEvent, Job
 from cqueue.core.outages import Grace
+from cqueue.core.output import Output
 from cqueue.core.queues import Queue
 from cqueue.core.relations import DeadDebounced, Dependencies, OrderKeys, UniqueKeys
 from cqueue.core.results import Refusal
@@ -60,6 +61,7 @@ class State:
         retention: when to check the finished jobs of a queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
+        outputs: the output of the jobs that have any, by id. output_ends: when to delete it.
         switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
@@ -71,6 +73,7 @@ class State:
         shown: ids of jobs contained in one of its results, besides those that it handed out.
         ready_now: what it made ready.
         finished_now: ids of jobs that finished, were purged unfinished, or became dead letters.
+        written_now: ids of jobs whose output has changed.
         gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
         ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
         looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
@@ -105,6 +108,8 @@ class State:
     retention: TimerWheel[str] = field(default_factory=TimerWheel)
     refills: TimerWheel[str] = field(default_factory=TimerWheel)
     key_refills: TimerWheel[tuple[str, str]] = field(default_factory=TimerWheel)
+    outputs: dict[int, Output] = field(default_factory=dict)
+    output_ends: TimerWheel[int] = field(default_factory=TimerWheel)
     switching: set[str] = field(default_factory=set)
     pushed: dict[str, QueueSettings] = field(default_factory=dict)
     default_times: dict[str, tuple[int, int]] = field(default_factory=dict)
@@ -114,6 +119,7 @@ class State:
     shown: set[int] = field(default_factory=set)
     ready_now: set[Ready] = field(default_factory=set)
     finished_now: list[int] = field(default_factory=list)
+    written_now: list[int] = field(default_factory=list)
     gone_now: dict[int, Job] = field(default_factory=dict)
     ran_now: dict[int, int] = field(default_factory=dict)
     looked_now: int = 0
@@ -140,6 +146,8 @@ class State:
             self.ready_now = set()
         if self.finished_now:
             self.finished_now = []
+        if self.written_now:
+            self.written_now = []
         if self.gone_now:
             self.gone_now = {}
         if self.ran_now:
@@ -231,7 +239,7 @@ class State:
     @property
     def timers(self) -> tuple[TimerWheel[Any], ...]:
         """All timer wheels."""
-        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills
+        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills, self.output_ends
         return self.due, self.expiries, self.queue_expiries, self.retention, self.refills, self.key_refills, *others
 
     def emit(self, event: FeedEvent, jobs: list[Job], error: str | None = None) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final, get_args
 
 from msgspec import Struct
 
-from cqueue.core import expiry, limits, log_entry, retention, room, snapshots, switches
+from cqueue.core import expiry, job_output, limits, log_entry, retention, room, snapshots, switches
 from cqueue.core import operations as ops
 from cqueue.core.change_feed import Feed
 from cqueue.core.deduplication import Sessions
@@ -191,6 +191,7 @@ class StateMachine:
             state.refills.from_ms,
             state.key_refills.from_ms,
             state.shared_limits.refills.from_ms,
+            state.output_ends.from_ms,
             state.uniques.windows.from_ms,
             state.schedules.due.from_ms,
         )
@@ -291,15 +292,23 @@ def run_due(state: State) -> None:
     for job_id in state.expiries.take_due(now_ms, count_max):
         finish(state, state.jobs[job_id], "expire")
     _expire_unserved(state, count_max)
+    for job_id in state.output_ends.take_due(now_ms, count_max):
+        job_output.expire(state, state.jobs[job_id])
     for name in state.retention.take_due(now_ms, 1):
         retention.check(state, state.queues[name])
+    _refill_limits(state, count_max)
+    state.uniques.sweep(now_ms, count_max)
+
+
+def _refill_limits(state: State, count_max: int) -> None:
+    """Update the limits of queues and keys, and the shared limits, that are due."""
+    now_ms = state.now_ms
     for name in state.refills.take_due(now_ms, count_max):
         refill(state, state.queues[name])
     for name, key in state.key_refills.take_due(now_ms, count_max):
         refresh_key(state, state.queues[name], key)
     for name in state.shared_limits.refills.take_due(now_ms, limits.SHARED_LIMITS_MAX):
         update_limit(state, state.shared_limits[name])
-    state.uniques.sweep(now_ms, count_max)
 
 
 def _expire_unserved(state: State, count_max: int) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import expiry, limits, queue_limits, retention
+from cqueue.core import expiry, job_output, limits, queue_limits, retention
 from cqueue.core.children import Sweep, groups_of
 from cqueue.core.cleanups import new_cleanup
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
@@ -221,6 +221,8 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
         state.account_of(job).grow(size=-len(details.note or ""))
         details.percent = details.note = None
         details.progress_ms = 0
+    if job.output_bytes:
+        job_output.begin_lease(state, job)
 
 
 def undo_hand_out(state: State, job: Job) -> None:
@@ -445,6 +447,8 @@ def _count_finished(state: State, job: Job) -> None:
     state.finished_now.append(job.id)
     if job.details is not None:
         state.uniques.release(job)
+        if job.output_bytes:
+            job_output.plan_deletion(state, job)
         if job.order_key:
             state.order_keys.leave(job)
         retention.release_parents(state, job)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import secrets
 import shutil
 import sqlite3
 from collections.abc import Callable
@@ -38,6 +39,7 @@ REPLACED: Final = "replaced-{index}-of-term-{term}.cqueue"
 """Backup of the state that another cluster's leader replaced; `cqueue inspect` and `cqueue restore` read it."""
 
 LOCK_NAME: Final = "lock"
+SECRET: Final = "ticket-secret"  # noqa: S105 - the name of a file
 
 FILE_MODE: Final = 0o600
 _OF_DIRECTORIES: Final = 0o700
@@ -184,6 +186,25 @@ def write_file(path: Path, fill: Callable[[int], None]) -> None:
         with suppress(FileNotFoundError):
             Path(name).unlink()
     sync_directory(path.parent)
+
+
+def node_secret(directory: Path) -> str:
+    """The secret with which a single node signs tickets that outlast a restart. The first call creates the secret.
+
+    Returns "" if the directory cannot be used, because the replica then stops the node, and says why.
+    """
+
+    def fill(descriptor: int) -> None:
+        os.write(descriptor, secrets.token_hex().encode())
+        os.fsync(descriptor)
+
+    try:
+        if not (directory / SECRET).exists():
+            make_directory(directory, _OF_DIRECTORIES)
+            write_file(directory / SECRET, fill)
+        return (directory / SECRET).read_bytes().hex()
+    except OSError:
+        return ""
 
 
 def make_directory(directory: Path, mode: int = 0o777) -> None:

@@ -20,11 +20,11 @@ from msgspec import Raw, Struct
 from cqueue import ipc
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_4, without_ignorable
-from cqueue.core.jobs import FINISHED, Job
+from cqueue.core.jobs import FINISHED
 from cqueue.core.log_entry import count_of, is_long, part_of
 from cqueue.core.operations import Dequeue, Idempotent, Operation, Release
-from cqueue.core.queries import GetJob, Query, ScopedQuery
-from cqueue.core.results import Dequeued, Found, Refusal, Result
+from cqueue.core.queries import GetJob, GetOutput, Query, ScopedQuery
+from cqueue.core.results import Dequeued, Found, OutputFound, Refusal, Result
 from cqueue.core.snapshots import Piece
 from cqueue.core.state_machine import Applied, StateMachine
 from cqueue.ipc import Failure, NodeStatus
@@ -301,9 +301,10 @@ class Replica:
             self._consistency_check.on_mark(index, applied.number)
         if self.machine.state.pushed is not self._push_targets.seen:
             self._push_targets.advance(index, 0.0)
-        finished, ready = self.machine.state.finished_now, self.machine.state.ready_now
-        if finished:
-            for request in self._waiting.take_finished(finished):
+        state = self.machine.state
+        finished, written, ready = state.finished_now, state.written_now, state.ready_now
+        if finished or written:
+            for request in self._waiting.take_watching(dict.fromkeys(finished + written) if written else finished):
                 self._answer_query(request)
         if batch is not None:
             self._end_batch(batch, applied)
@@ -397,9 +398,9 @@ class Replica:
         now_ms = 0 if self._consensus.leader_id is None else self._consensus.now_ms()
         result = self.machine.query(request.body, now_ms)
         may_wait = request.wait_until_s > self._clock.monotonic_s()
-        if may_wait and isinstance(result, Found) and not is_over(request.body, result.job):
+        if may_wait and (job_id := awaited_job(request.body, result)) is not None:
             if self._waiting.admits(request, self.index):
-                self._waiting.watch(request, result.job.id)
+                self._waiting.watch(request, job_id)
         else:
             request.answer(ipc.RESULT, self.index, ipc.encode(result))
 
@@ -420,11 +421,19 @@ class Replica:
         )
 
 
-def is_over(query: Query, job: Job) -> bool:
-    """Whether a query's wait for `job` is over: the job has finished or, with `until_failed`, is a dead letter."""
+def awaited_job(query: Query, result: Result) -> int | None:
+    """The id of the job for which a query goes on waiting, or None if `result` ends the wait.
+
+    A query for a job waits until the job has finished or, with `until_failed`, is a dead letter. A query for output
+    waits until there is news.
+    """
     if isinstance(query, ScopedQuery):
         query = query.query
-    return job.status in FINISHED or (job.is_dead_letter and isinstance(query, GetJob) and query.until_failed)
+    if isinstance(query, GetOutput) and isinstance(result, OutputFound):
+        return None if result.has_news else query.id
+    if isinstance(query, GetJob) and isinstance(result, Found):
+        return None if result.job.status in FINISHED or (result.job.is_dead_letter and query.until_failed) else query.id
+    return None
 
 
 def is_divided(operation: Operation, consensus: Consensus) -> bool:

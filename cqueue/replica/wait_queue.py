@@ -1,4 +1,4 @@
-"""Parked requests: dequeues that wait for a job to arrive, and queries that wait for a job to finish.
+"""Parked requests: dequeues that wait for a job to arrive, and queries that wait for a job to finish or to write.
 
 This module knows which request waits for what, and selects those to try again. It knows neither time nor the log: the
 replica decides when a wait ends, and a dequeue that tries again is proposed like any other operation.
@@ -111,7 +111,7 @@ class WaitQueue:
     _found_by: the index {queue: {job type or tag (`What`): groups}}.
     candidates: the groups for which a job may have become available. Other groups are skipped, so that the cost of an
         iteration depends on what changed and not on how many requests wait.
-    _watched: {job id: the queries waiting for that job to finish}. _job_of: {query: the id of its job}.
+    _watched: {job id: the queries waiting for that job}. _job_of: {query: the id of its job}.
 
     Args:
         limit: maximum number of waiting requests, of both kinds together.
@@ -269,13 +269,13 @@ class WaitQueue:
             self._drop_if_empty(group)
 
     def watch(self, request: Request, job_id: int) -> None:
-        """Park a query until the job is finished."""
+        """Park a query until the job is finished, or its output changes."""
         request.parked = True
         self._watched.setdefault(job_id, {})[request] = None
         self._job_of[request] = job_id
 
-    def take_finished(self, job_ids: Iterable[int]) -> list[Request]:
-        """Remove and return the queries that waited for these jobs to finish."""
+    def take_watching(self, job_ids: Iterable[int]) -> list[Request]:
+        """Remove and return the queries that waited for these jobs."""
         watched = self._watched
         released = [request for job_id in job_ids for request in watched.get(job_id, ())] if watched else []
         for request in released:
@@ -285,7 +285,7 @@ class WaitQueue:
     def take_all_queries(self) -> list[Request]:
         """Remove and return all waiting queries, and check all dequeues again: a snapshot has replaced the state."""
         self.candidates = dict.fromkeys(self._groups.values())
-        return self.take_finished(list(self._watched))
+        return self.take_watching(list(self._watched))
 
     def leave(self, request: Request) -> None:
         """Remove a parked request."""

@@ -229,10 +229,10 @@ class OperationGenerator:
 
     _held: (id, token) of jobs that were handed out. _added: ids of enqueued jobs. _parents: ids of jobs that may have
     children. _stopped, _waiting: ids of jobs that a query found, for an operation on all jobs that match a filter.
-    _paused: the queue to resume next, if any.
+    _writers: ids of jobs that may have output. _paused: the queue to resume next, if any.
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
-    with_children: also let consumers add new jobs. Seeds recorded before that feature reproduce their bug without it.
+    with_children: also let consumers add new jobs, costs and output. Older seeds reproduce their bug without that.
     with_quotas: also set quotas, which are small enough to be reached.
     """
 
@@ -253,6 +253,7 @@ class OperationGenerator:
         self._held: list[tuple[int, int]] = []
         self._added: list[int] = [1]
         self._parents: list[int] = [1]
+        self._writers: list[int] = [1]
         self._stopped: list[int] = []
         self._waiting: list[int] = []
         self._paused: list[str] = []
@@ -280,6 +281,8 @@ class OperationGenerator:
             parent_id, step = self._rng.choice(self._parents), self._rng.choice(("", *STEPS))
             of_parent = (queries.GetChildren(parent_id, step, count=3), queries.Explain(parent_id))
             return self._rng.choice((*of_parent, queries.GetGraph(parent_id)))
+        if self._with_children and draw < 0.35:  # noqa: PLR2004
+            return queries.GetOutput(self._rng.choice(self._writers))
         filtered = queries.ListJobs(count=9, queue=self._queue(), statuses=self._rng.choice(FILTERS))
         return self._rng.choice(
             (
@@ -336,8 +339,8 @@ class OperationGenerator:
             pattern = self._rng.choice(("a", "b", "*a*", "d*", "*"))
             quota = ops.SetQuota(pattern, self._rng.choice((6_000, 20_000, 40_000, 80_000)))
             return quota if self._chance(0.7) else ops.DropQuota(pattern)
-        if self._with_children and self._held and self._chance(0.12):
-            return self._spawn() if self._chance(0.7) else self._change_parent()
+        if self._with_children and self._held and self._chance(0.22):
+            return self._rng.choices((self._spawn, self._change_parent, self._write), (7, 3, 10))[0]()
         if draw < 0.33:  # noqa: PLR2004
             return self._enqueue()
         if draw < 0.62 or not self._held:  # noqa: PLR2004
@@ -437,6 +440,18 @@ class OperationGenerator:
             return ops.Spawn([replace(item, held=held if self._chance(0.8) else self._released(job_id, token))])
         self._held.append((job_id, token))
         return ops.Spawn([replace(item, conclusion=ops.Conclusion(job_id, token) if draw < 0.7 else None)])  # noqa: PLR2004
+
+    def _write(self) -> Operation:
+        """Generate a report with output, if possible of a job that has written before, or change how long it stays."""
+        rng = self._rng
+        if self._chance(0.08):
+            return SetQueue(self._queue(), output_retention_ms=rng.choice((300, 2_000)))
+        job_id, token = rng.choice([held for held in self._held[-6:] if held[0] in self._writers] or self._held[-3:])
+        self._writers = [*self._writers, job_id][-12:]
+        lines = (b"", b"1\n", b"1\n", b"1\n1\n", b'"a"\n')
+        parts = [ops.Written(rng.choice(("", "", "s", "t")), rng.choice(lines)) for _ in range(rng.randint(1, 3))]
+        report = self._report(job_id, token) if self._chance(0.4) else ops.Report(job_id, token)
+        return ops.Progress([replace(report, output=tuple(parts), output_number=rng.choice((0, 0, 0, 1, 1, 2)))])
 
     def _change_parent(self) -> Operation:
         """An operator's change of a job that may have children."""

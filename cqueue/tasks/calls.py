@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar, cast
 
@@ -10,7 +10,7 @@ import msgspec
 
 from cqueue.client.job_fields import Job, NewJob, Status
 from cqueue.client.job_reader import DecodeError
-from cqueue.client.models import Enqueued
+from cqueue.client.models import Enqueued, OutputEvent
 from cqueue.client.request import Seconds
 from cqueue.client.values import encode
 from cqueue.tasks.clients import Clients
@@ -33,7 +33,7 @@ class TaskOfCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Handle(Generic[T_co]):
-    """Refers to the job of an enqueued task, to wait for its result, read its status, or cancel it.
+    """Refers to the job of an enqueued task, to wait for its result, read its status or output, or cancel it.
 
     duplicate: True if no job was added, because the existing job with this `id` has the same `unique_key`.
     """
@@ -71,6 +71,19 @@ class Handle(Generic[T_co]):
         """Cancel the job if it waits, or ask the task to stop if it runs."""
         return self.task.app.client.cancel(self.id)
 
+    def output(self, after: str | None = None) -> Iterator[OutputEvent]:
+        """Iterate over what the task writes, from the start or after the `position` of an event, to the end."""
+        return self.task.app.client.output(self.id, after)
+
+    def output_url(self, seconds: Seconds = 3_600, *, base: str | None = None) -> str:
+        """A URL for a browser's `EventSource`, which shows the job's output for `seconds`, and nothing else.
+
+        base: where browsers reach the nodes, such as `https://example.com/queue`. By default, where the app does.
+        """
+        client = self.task.app.client
+        path = client.output_ticket(self.id, seconds).path
+        return client.url_of(path) if base is None else base.rstrip("/") + path
+
     async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
         """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
         return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
@@ -86,6 +99,16 @@ class Handle(Generic[T_co]):
     async def cancel_async(self) -> Job:
         """Cancel the job if it waits, or ask the task to stop if it runs, from async code."""
         return await self.task.app.async_client.cancel(self.id)
+
+    def output_async(self, after: str | None = None) -> AsyncIterator[OutputEvent]:
+        """Iterate over what the task writes, with `async for`; see `output`."""
+        return self.task.app.async_client.output(self.id, after)
+
+    async def output_url_async(self, seconds: Seconds = 3_600, *, base: str | None = None) -> str:
+        """A URL for a browser's `EventSource`, from async code; see `output_url`."""
+        client = self.task.app.async_client
+        path = (await client.output_ticket(self.id, seconds)).path
+        return client.url_of(path) if base is None else base.rstrip("/") + path
 
     def _converted(self, result: Any) -> T_co:
         data, decode = encode(result), self.task.signature().decode_result

@@ -20,11 +20,11 @@ from typing import Any
 from cqueue.worker import processes
 from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Batching, Context
-from cqueue.worker.outcomes import Dead
+from cqueue.worker.outcomes import Cancelled, Dead
 
 
 class BatchContext(Context):
-    """The context of a batch function. Progress and log lines go to all of its jobs.
+    """The context of a batch function. Progress, output and log lines go to all of its jobs.
 
     `reason` is set when all of the jobs have to stop, because the function cannot leave out a single job.
     """
@@ -44,6 +44,13 @@ class BatchContext(Context):
         """Add this text to the log of each job of the batch."""
         for member in self.members:
             member.log(text)
+
+    def write(self, chunk: Any) -> None:
+        """Add this chunk to the output of each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
+        self.check()
+        for member in self.members:
+            with suppress(Cancelled):
+                member.write(chunk)
 
     def used(self, cost: float) -> None:
         """Divide this cost between the jobs of the batch, in proportion to their estimates."""

@@ -24,12 +24,15 @@ from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.options import DequeueOptions
 from cqueue.client.request import without_none
+from cqueue.client.values import encode
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
 from cqueue.worker.outcomes import Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
+from cqueue.worker.step_flow import inside, running_step
 from cqueue.worker.step_methods import StepAndWaitMethods
 from cqueue.worker.steps import Steps
 from cqueue.worker.stored_steps import NewStep
+from cqueue.worker.unsent_output import UnsentOutput
 
 NOTE_CHARS_MAX: Final = 1_024
 """The longest note in a progress report. Source: docs/api/jobs.md#report-on-a-job."""
@@ -56,6 +59,9 @@ class Link(Protocol):
 
     def send_within(self, seconds: float, slot: int, job: Job | None) -> None:
         """Send the pending progress and log lines of a job within this many seconds."""
+
+    def send_output_in(self, seconds: float, slot: int, job: Job | None) -> None:
+        """Send the unsent output of a job after this many seconds."""
 
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
         """Store a step's result or error. The future says whether the queue can store errors of steps.
@@ -88,6 +94,9 @@ class NoWorker:
         if self._send_within is not None:
             self._send_within(seconds)
 
+    def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
+        """Send nothing."""
+
     def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
         """Store nothing, and return a future that is done already."""
         return done(result=False)
@@ -116,7 +125,7 @@ def done(result: T) -> Future[T]:
 
 
 class Context(StepAndWaitMethods):
-    """Lets a handler store steps, wait, report progress, log, read the results of parents, and notice when to stop.
+    """Lets a handler store steps, wait, report progress, write output, log, read its parents, and notice when to stop.
 
     `Context()` belongs to no worker: it reports nothing, and its waits end at once. `Context(send_within,
     read_parents)` is the form of version 0.4, with which tests call their handlers; see `NoWorker`.
@@ -125,6 +134,7 @@ class Context(StepAndWaitMethods):
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
+        "unsent_output",
     )
 
     def __init__(
@@ -146,6 +156,8 @@ class Context(StepAndWaitMethods):
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
         self.used_cost: int | None = None
         """The sum of what the handler has passed to `used`; None if it has passed nothing."""
+        self.unsent_output: UnsentOutput | None = None
+        """For the worker: what the handler has passed to `write`; None if it has passed nothing."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
         self.at_time_limit: Callable[[], None] | None = None
@@ -232,6 +244,25 @@ class Context(StepAndWaitMethods):
         if not self._is_log_due:
             self._is_log_due = True
             self._link.send_within(LOG_WITHIN_S, self._slot, self._job)
+
+    def write(self, chunk: Any) -> None:
+        """Add a JSON value, such as a piece of text, to the output that readers of the job follow. Does not block.
+
+        Chunks are sent within 0.2 seconds, and before the result of their step or job. Work that runs again replaces
+        its output. A job keeps 1 MiB; beyond that, its readers are told that the output is cut.
+
+        Raises:
+            Cancelled: the handler must stop.
+            TypeError, ValueError: the chunk cannot be encoded as JSON.
+        """
+        self.check()
+        data, flow = encode(chunk), self._steps and self._steps.flow
+        if self.unsent_output is None:
+            with _creating:
+                self.unsent_output = self.unsent_output or UnsentOutput()
+        step = running_step.get() if flow and inside.get() is flow else ""
+        if (seconds := self.unsent_output.add(data, step, flow.replayed if flow else ())) is not None:
+            self._link.send_output_in(seconds, self._slot, self._job)
 
     def used(self, cost: float) -> None:
         """Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate.

@@ -135,7 +135,7 @@ class Executors:
     def ended(self, attempt: Attempt, ending: AttemptOutcome | None) -> bool:
         """Pass an outcome from the handler's thread to the engine. Returns whether another job may start instead."""
         has_room = self._free_room(attempt)
-        if ending is CONCLUDED:
+        if ending is CONCLUDED and attempt.context.unsent_output is None:  # The keeper cannot send the last chunks.
             # Do not change the state: if the lease was lost, the slot may belong to another job by now.
             self.held.slots.done[attempt.slot] = attempt.job.lease_token or 0
         if ending is not None:

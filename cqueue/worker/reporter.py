@@ -1,7 +1,8 @@
 """Reports the progress, steps, children and outcomes of held jobs to the queue, and acts on the responses.
 
-Progress and log lines go before the outcome of their job, because a job that has ended takes none. A request that
-concludes jobs also dequeues the next ones, if there is room. It does not wait for a job, so that no report is delayed.
+Progress, log lines and output go before the outcome of their job, because a job that has ended takes none. A request
+that concludes jobs also dequeues the next ones, if there is room. It does not wait for a job, so that no report is
+delayed.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ _LANES: Final = {
     "release": jobs.release_many(()),
     "steps": jobs.progress_many(()),
     "progress": jobs.progress_many(()),
+    "output": jobs.progress_many(()),
 }
 """For each kind of report, its request without jobs.
 
@@ -146,7 +148,10 @@ class Reporter:
     def _report(self, attempt: Attempt, ending: AttemptOutcome, *, is_last: bool = False) -> None:
         """Send an outcome. With `is_last`, no other outcome follows if this one can never pass."""
         attempt.ending = ending
-        if attempt.context.has_reports or attempt in self._telling:
+        output = attempt.context.unsent_output
+        if output is not None:
+            output.close()
+        if attempt.context.has_reports or attempt in self._telling or (output is not None and output.is_pending):
             self._tell(attempt)  # which sends the outcome afterwards
             return
         line = attempt.line(ending.fields)
@@ -216,9 +221,40 @@ class Reporter:
                     self._leases.answered(attempt, outcome)
             if ending is not None:  # A handler that has exceeded its time limit may log for ever.
                 attempt.context.take_reports()
+        if attempt.ending is not None:
+            await self._send_output(attempt)
         self._telling.discard(attempt)
         if attempt.ending is not None:
             self._report(attempt, attempt.ending)
+
+    def send_output_in(self, seconds: float, slot: int, job: Job | None) -> None:
+        """Have the output of a job sent after `seconds`, if this worker still holds the job."""
+        attempt, loop = self._held.find(slot, job), self._courier.loop
+        if attempt is not None and not loop.is_closed():
+            loop.call_soon_threadsafe(loop.call_at, loop.time() + seconds, self._start_output, attempt)
+
+    def _start_output(self, attempt: Attempt) -> None:
+        if attempt.ending is None:
+            self._courier.start(self._send_output(attempt))
+
+    async def _send_output(self, attempt: Attempt) -> None:
+        """Send what the handler has written so far. If a report can never pass, the output is cut there."""
+        if (output := attempt.context.unsent_output) is None:
+            return
+        async with output.sending:
+            for fields in output.take():
+                if not await self._send_chunks(attempt, fields):
+                    await self._send_chunks(attempt, output.cut_report())
+                    break
+
+    async def _send_chunks(self, attempt: Attempt, fields: dict[str, Any]) -> bool:
+        line = attempt.line(fields)
+        outcome = await self._ask(
+            "output", partial(Report, attempt, line, weight_bytes=len(encode(line)), if_never="drop")
+        )
+        if isinstance(outcome, Outcome):
+            self._leases.answered(attempt, outcome)
+        return isinstance(outcome, Outcome)
 
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
         """Store a step's result or error. The future says whether the queue can store errors, as of version 0.6.
@@ -231,6 +267,7 @@ class Reporter:
         return self._run(slot, job, partial(self._store, step))
 
     async def _store(self, step: NewStep, attempt: Attempt) -> bool:
+        await self._send_output(attempt)
         name, result, error, will_retry = step
         failed = name if result is None else errors_name(name)
         errors = [] if error is None else [{"name": failed, "error": Raw(error), "will_retry": will_retry}]

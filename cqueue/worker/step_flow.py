@@ -19,6 +19,8 @@ from cqueue.worker.stored_steps import NAME_CHARS_MAX
 
 inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
 """The `Flow` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""
+running_step: Final[ContextVar[str]] = ContextVar("cqueue_step", default="")
+"""The name of that step."""
 
 
 class Host(Protocol):
@@ -43,6 +45,8 @@ class Flow:
         self.asked: set[str] = set()
         """The steps that run, or have returned."""
         self.running: set[str] = set()
+        self.replayed: list[str] = []
+        """The stored steps whose results the handler has got, in this order."""
         self.replaying: set[Position] = set()
         """The positions of stored outcomes that wait until the handler has got the outcomes stored before them."""
         self.reading: set[Position] = set()

@@ -27,7 +27,7 @@ from cqueue.client.values import check_arrival, decode_as, encode, is_plain
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
-from cqueue.worker.step_flow import Flow, Host, inside
+from cqueue.worker.step_flow import Flow, Host, inside, running_step
 from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, listed
 from cqueue.worker.waits import Waits
 
@@ -150,6 +150,7 @@ class Steps:
         if name not in self.stored.results:
             return None
         await self.flow.take_turn(self.stored.positions[name], caller)
+        self.flow.replayed.append(name)
         return Returned(self.stored.results[name].value)
 
     async def _replay_error(self, name: str, record: ErrorRecord, caller: Caller) -> Returned | None:
@@ -188,7 +189,7 @@ class Steps:
 
     async def _call(self, name: str, function: Callable[[], object], caller: Caller) -> Returned:
         await self.stored.store_errors(caller)
-        token = inside.set(self.flow)
+        token, name_token = inside.set(self.flow), running_step.set(name)
         try:
             return await caller.call(function)
         except asyncio.CancelledError as cancellation:
@@ -199,6 +200,7 @@ class Steps:
             raise
         finally:
             inside.reset(token)
+            running_step.reset(name_token)
 
     async def _store_result(self, name: str, result: Any, caller: Caller) -> Any:
         """Store the result of a step, and return it decoded from JSON, as later calls of the handler will get it."""

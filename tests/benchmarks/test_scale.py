@@ -32,6 +32,7 @@ MOMENTS = {
     "steps": ["--jobs", "10000"],
     "scrape": ["--jobs", "10000", "--queues", "10", "--scrapes", "1"],
     "overload": ["--connections", "8", "--seconds", "0.2", "--repetitions", "1"],
+    "output": ["--jobs", "2", "--seconds", "1"],
     "push": ["--jobs", "20"],
     "relay": ["--rows", "20", "--repetitions", "1", "--singles", "2"],
     "clusters": ["--repetitions", "1", "--slice-s", "0.05", "--quota", "0"],

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from websockets.sync.client import connect
@@ -305,6 +306,18 @@ def test_events_of_a_queue_come_from_its_cluster(two: Two) -> None:
         with following(two.north, query) as stream:
             added = two.ask("PUT", "/jobs/enqueue", {"queue": "south-f"})[1]["id"]
             assert stream.events(1)[0][1:] == ("enqueue", added)
+
+
+def test_the_output_of_a_job_comes_from_its_cluster(two: Two) -> None:
+    """As JSON, and as a stream with a ticket."""
+    added = two.ask("PUT", "/jobs/enqueue", {"queue": "south-output"})[1]["id"]
+    two.ask("POST", "/jobs/dequeue", {"queue": "south-output"})
+    two.ask("POST", f"/jobs/{added}/progress", {"output": [{"chunks": ["sun"]}]})
+    assert two.ask("GET", f"/jobs/{added}/output")[1]["events"][0]["value"] == "sun"
+    path = two.ask("POST", f"/jobs/{added}/output-ticket")[1]["path"]
+    with urlopen(f"http://{HOST}:{two.north.port}{path}", timeout=30) as stream:
+        assert next(line for line in stream if line.startswith(b"data")) == b'data: "sun"\n'
+    two.ask("POST", f"/jobs/{added}/conclude")
 
 
 def test_a_stream_is_open_to_the_chosen_cluster(two: Two) -> None:

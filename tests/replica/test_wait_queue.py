@@ -380,9 +380,9 @@ def test_queries_are_released_when_their_job_finishes(driver: Driver) -> None:
     for job_id in (1, 2, 1):
         driver.watching(job_id)
     driver.apply(Dequeue(2))
-    assert driver.waiting.take_finished(driver.machine.state.finished_now) == []
+    assert driver.waiting.take_watching(driver.machine.state.finished_now) == []
     driver.apply(Conclude([Conclusion(1)]))
-    released = driver.waiting.take_finished(driver.machine.state.finished_now)
+    released = driver.waiting.take_watching(driver.machine.state.finished_now)
     assert [request.number for request in released] == [0, 2]
     assert [request.parked for request in driver.requests] == [False, True, False]
     driver.waiting.leave(driver.requests[1])

@@ -67,6 +67,13 @@ async function call() {
       for await (const job of client.iterJobs(which)) jobs.push(job);
       return jobs;
     },
+    async output(job) {
+      const events = [];
+      for await (const event of client.output(job)) events.push(event);
+      const chunks = events.filter(({ kind }) => kind === "chunk").map(({ value }) => value);
+      const { status, cut = false } = events.at(-1);
+      return { count: chunks.length, text: chunks.join(" ").slice(0, 99), status, cut };
+    },
     delete_queue: (name) => client.call("DELETE /queues/{name}", { name }),
     delete_schedule: (name) => client.call("DELETE /schedules/{name}", { name }),
     run_schedule: (name) => client.call("POST /schedules/{name}/run", { name }),
@@ -181,6 +188,9 @@ const actions = {
   throw_long: (chars) => Promise.reject(new Error(`${"x".repeat(chars)}\ud800 the end`)),
   nested,
   say: (text) => console.log(text),
+  write: (chunks, job, context) => chunks.forEach((chunk) => context.write(chunk)),
+  write_attempt: (_, job, context) => context.write(job.attempt),
+  write_long: (count, job, context) => Array(count).fill("x".repeat(9_997)).forEach((chunk) => context.write(chunk)),
   log: (text, job, context) => context.log(text),
   progress: (values, job, context) => context.progress(...values),
   step: ([name, value], job, context) => context.step(name, () => (context.log(name), value)),

@@ -136,6 +136,7 @@ class Caller:
         others = {
             "begin": lambda *calls: self._in_loop(self._begin(calls)),
             "end": lambda how: self._in_loop(self._end(how)),
+            "output": self._output,
             "logged": lambda: self._logged,
             "wall_clock": hold_wall_clock,
             "answer_where": lambda which, *answer: self._client.answer_where(*answer, **which),
@@ -147,6 +148,11 @@ class Caller:
             "run_without_handlers": lambda nodes: Worker(nodes).run(),
         }
         return (others.get(name) or getattr(self._client, name))(*resolve(arguments, self._known), **options)
+
+    def _output(self, job: Any) -> dict[str, Any]:
+        *events, end = self._client.output(job)
+        chunks = [event.value for event in events if event.kind == "chunk"]
+        return {"count": len(chunks), "text": " ".join(map(str, chunks))[:99], "status": end.status, "cut": end.cut}
 
     def _open(self, *nodes: str, **settings: Any) -> None:
         self._client.close()
@@ -343,6 +349,9 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "throw_long": lambda value, _job, _context: fail(ValueError("x" * value + "\ud800 the end")),
     "nested": lambda value, _job, _context: nested(value),
     "say": lambda value, _job, _context: say(value),
+    "write": lambda value, _job, context: [context.write(chunk) for chunk in value] and None,
+    "write_attempt": lambda _value, job, context: context.write(job.attempt),
+    "write_long": lambda value, _job, context: [context.write("x" * 9_997) for _ in range(value)] and None,
     "log": lambda value, _job, context: context.log(value),
     "progress": lambda value, _job, context: context.progress(*value),
     "step": lambda value, _job, context: context.step(value[0], lambda: context.log(value[0]) or value[1]),

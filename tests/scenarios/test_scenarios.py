@@ -30,6 +30,7 @@ of which are options; or one of these:
     wall_clock: hold the wall clock of the client at so many seconds, until `null`
     open, make_worker: make a client or a worker with these settings
     open_with_variable: make a client while `CQUEUE_NODE` is the first argument; a second one is its own address
+    output: read the output of a job to its end. It gives the `count` and the `text` of the chunks, `status` and `cut`
     index: the attribute of the client
     register: give a new worker a handler for each list of types; a number stands for a list of so many types
     run_without_handlers: run a new worker

@@ -21,11 +21,11 @@ from cqueue.core import log_entry
 from cqueue.core.feature_level import LEVEL
 from cqueue.core.operations import Dequeue, Idempotent, Operation
 from cqueue.core.queries import Query
-from cqueue.core.results import Dequeued, Found, Refusal, Settled
+from cqueue.core.results import Dequeued, Refusal, Settled
 from cqueue.core.state_machine import StateMachine
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.metrics import ReplicaMetrics
-from cqueue.replica.replica import is_over
+from cqueue.replica.replica import awaited_job
 from cqueue.replica.requests import ReplyCallback
 from cqueue.replica.wait_queue import with_default_wait
 from tests.raft import images
@@ -308,8 +308,7 @@ class StandInReplica:
         if parked.kind == ipc.OPERATE:
             return result == _EMPTY
         query = _decode_query(parked.body)
-        found = self.machine.query(query)
-        return isinstance(found, Found) and not is_over(query, found.job)
+        return awaited_job(query, self.machine.query(query)) is not None
 
     def _has_a_job_for(self, parked: _Parked) -> bool:
         operation = _decode_operation(parked.body)

@@ -28,7 +28,8 @@ WITHOUT_BODY: Final = """
     GET /jobs/{id}/history  GET /jobs/{id}/log  GET /jobs/{id}/explain  GET /jobs/{id}/parents  GET /jobs/{id}/children
     GET /jobs/{id}/graph  GET /queues  GET /queues/{name}  DELETE /queues/{name}  POST /queues/{name}/pause
     POST /queues/{name}/resume  POST /queues/{name}/purge  POST /queues/{name}/redrive  GET /limits  GET /limits/{name}
-    GET /quotas  DELETE /quotas/{name}
+    GET /quotas  DELETE /quotas/{name}  GET /jobs/{id}/output  GET /jobs/{id}/output-events
+    POST /jobs/{id}/output-ticket
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
     GET /cluster  GET /cluster/backup  POST /cluster/bootstrap  POST /cluster/members  DELETE /cluster/members/{id}
@@ -71,7 +72,7 @@ def secured(own_replica: StandInReplica, tmp_path: Path) -> Iterator[SecuredApp]
 
         call("PUT", "/jobs/enqueue", [job, job, {"queue": "mail"}])
         call("POST", "/jobs/dequeue", {"queue": QUEUE, "count": 2})
-        call("POST", f"/jobs/{HELD}/progress", {"log": [PRIVATE], "note": PRIVATE})
+        call("POST", f"/jobs/{HELD}/progress", {"log": [PRIVATE], "note": PRIVATE, "output": [{"chunks": [PRIVATE]}]})
         call("POST", f"/jobs/{DEAD}/fail", {"error": PRIVATE, "retryable": False})
         token = call("POST", "/jobs/dequeue", {"queue": "mail"}, "mailer")["lease_token"]
         call("POST", f"/jobs/{OWN}/progress", {"lease_token": token, "children": "pay", "enqueue": [job]}, "mailer")

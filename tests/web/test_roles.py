@@ -51,6 +51,9 @@ TABLE: Final = """
     GET /jobs/{id}                 -      yes      yes      yes    yes       yes      -      yes
     GET /jobs/{id}/history         -      yes      yes      yes    yes       yes      -      yes
     GET /jobs/{id}/log             -      yes      yes      yes    yes       yes      -      yes
+    GET /jobs/{id}/output          -      yes      yes      yes    yes       yes      -      yes
+    GET /jobs/{id}/output-events   -      yes      yes      yes    yes       yes      -      yes
+    POST /jobs/{id}/output-ticket  -      yes      yes      yes    yes       yes      -      yes
     GET /jobs/{id}/explain         -      yes      yes      yes    yes       yes      -      yes
     GET /jobs/{id}/parents         -      yes      yes      yes    yes       yes      -      yes
     GET /jobs/{id}/children        -      yes      yes      yes    yes       yes      -      yes

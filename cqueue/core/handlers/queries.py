@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, results
+from cqueue.core import job_output, limits, results
 from cqueue.core import queries as asked
 from cqueue.core.expiry import as_answer
 from cqueue.core.figures import MINUTE_MS, FiguresFound
@@ -283,6 +283,7 @@ _JOB_HANDLERS: Final[dict[type, Callable[[State, Job, Any, Reach | None], Result
     asked.GetParents: lambda state, job, query, _reach: parents_of(state, job, query.after),
     asked.GetChildren: lambda state, job, query, _reach: children_of(state, job, query),
     asked.GetGraph: lambda state, job, _query, reach: graph_of(state, job, reach),
+    asked.GetOutput: lambda state, job, query, _reach: job_output.read(state, job, query),
 }
 _HANDLERS: Final[dict[type, Callable[..., Result]]] = {
     asked.GetStats: _stats,

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import cleanups, limits, queue_limits, room, transitions
+from cqueue.core import cleanups, job_output, limits, queue_limits, room, transitions
 from cqueue.core import operations as ops
 from cqueue.core.children import open_groups
 from cqueue.core.expiry import as_answer, left
@@ -342,6 +342,8 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
         return
     state.dead_debounced.discard(job)
     transitions.change_status(state, job, event, error)
+    if job.output_bytes:
+        job_output.plan_deletion(state, job)
     change_queue(state, job, name)
     job.with_details().dead_letter_source = source.name
     state.dead_debounced.add(job)
@@ -360,6 +362,8 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
         _undo_failure(state, job)
     _correct_cost(state, job, item.used)
     if not job.cancel_requested:
+        if job.output_bytes:
+            job_output.conclude(state, job)
         transitions.note_runs(state, [item])
     transitions.finish(state, job, "cancel" if job.cancel_requested else "conclude", result=item.result)
 
@@ -476,7 +480,10 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
         details.note = item.note
     if item.log:
         _log(state, job, item.log)
-    state.emit("progress", [job])
+    if state.rules >= V0_7:
+        job_output.write(state, job, item)
+    if not item.is_only_output:  # Several reports a second from each job would push all other events out.
+        state.emit("progress", [job])
     if state.statistics is not None:
         state.statistics.is_alive(job, state.now_ms)
     return None

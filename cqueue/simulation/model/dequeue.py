@@ -10,7 +10,7 @@ from cqueue.core import limits
 from cqueue.core.feature_level import V0_6
 from cqueue.core.handlers.dequeue import shares
 from cqueue.core.operations import Dequeue, Reach
-from cqueue.simulation.model import own_values, rate_limits
+from cqueue.simulation.model import output, own_values, rate_limits
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -74,6 +74,7 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job["usual_attempts"] = queue["max_attempts"]
     fairness.serve(queue, fairness_key(job))
     state.change_status(job, "hand_out", "IN_PROGRESS")
+    output.begin_lease(job)
     rate_limits.pay(state, job, 1, job["cost"])
     state.release_key(job)
 

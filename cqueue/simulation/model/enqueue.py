@@ -35,6 +35,7 @@ from cqueue.simulation.model.state import State
 COUNTERS_AND_TIMES: Final = (
     *("attempt", "lease_token", "started_ms", "started_index", "finished_ms", "finished_index"),
     *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before", "uncounted_attempts"),
+    *("output", "output_bytes"),
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")

@@ -25,12 +25,12 @@ REDRIVABLE: Final = ("DEAD", "CANCELLED", "EXPIRED")
 INTERNAL: Final = (
     *("history", "kept", "forgotten", "finish_number", "expires_in_ms", "cancelled_by_parent", "is_held_back"),
     *("own", "receives_before", "was_dead_letter", "usual_attempts", "ready_ms", "late_ms", "is_taken", "newer_id"),
-    *("was_taken", "is_debounced", "grace_ms", "prolonged_ms"),
+    *("was_taken", "is_debounced", "grace_ms", "prolonged_ms", "output"),
 )
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
-    *("waits", "uncounted_attempts", "origin", "cleanup", "cost"),
+    *("waits", "uncounted_attempts", "origin", "cleanup", "cost", "output_bytes"),
     *TEXTS,
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
@@ -225,7 +225,7 @@ def job_bytes(job: Record) -> int:
     size: int = fixed_bytes(job) + len(changes) * CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_history.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_history.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
-    size += job_history.CHILD_BYTES if job["origin"] else 0
+    size += job["output_bytes"] + (job_history.CHILD_BYTES if job["origin"] else 0)
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
         size += 0 if job["status"] == "QUEUED" else job_history.GROUP_KEYS_BYTES

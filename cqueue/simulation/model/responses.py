@@ -26,7 +26,7 @@ from cqueue.core.queries import (
 )
 from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
-from cqueue.simulation.model import children, own_values, rate_limits, steps
+from cqueue.simulation.model import children, output, own_values, rate_limits, steps
 from cqueue.simulation.model.dequeue import wanted_jobs
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -347,6 +347,7 @@ _OF_ONE: Final[dict[type, Callable[[State, Record, Reach | None], Record]]] = {
     queries.GetHistory: _history,
     queries.GetParents: _parents,
     queries.GetGraph: _graph,
+    queries.GetOutput: lambda _state, job, _reach: output.show(job),
     queries.Explain: _explain,
 }
 _OF_ALL: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
@@ -447,6 +448,7 @@ _SHOWN: Final[dict[type, Callable[[Any], Any]]] = {
     results.Queues: lambda queues: {"queues": [_queue(queue) for queue in queues.queues], "next": queues.next},
     results.LimitState: _limit,
     results.Limits: lambda found: {"limits": [_limit(limit) for limit in found.limits], "next": found.next},
+    results.OutputFound: lambda found: {"lines": found.lines, "is_cut": found.is_cut, "status": found.status},
     results.Accepted: lambda _: {},
     results.Graph: lambda graph: {"jobs": [asdict(node) for node in graph.jobs], "is_whole": graph.is_whole},
     results.ScheduleFound: lambda found: asdict(found.schedule),

@@ -36,8 +36,9 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
+from cqueue.core.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.room import FULL, MARGIN, PARENTS
-from cqueue.simulation.model import children, cleanups, jobs, own_values, rate_limits, room, steps
+from cqueue.simulation.model import children, cleanups, jobs, output, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
@@ -220,6 +221,7 @@ def conclude(state: State, job: Record, item: Any) -> None:
                 state.restore_children(job)
         elif job["status"] == "DEAD" and not job["dead_letter_source"]:
             state.restore_children(job)
+    output.conclude(job)
     state.finish(job, *(("cancel", "CANCELLED") if job["cancel_requested_ms"] else ("conclude", "CONCLUDED")))
 
 
@@ -467,7 +469,31 @@ def progress(state: State, job: Record, item: Any) -> str | None:
         dropped = max(len(lines) - limits.LOG_LINES_MAX, 0)
         job["log"] = JobLog(tuple(lines[dropped:]), log.forgotten + dropped)
         room.trim_quotas(state, [job["queue"]], FULL)
+    if state.rules >= V0_7 and not job["dead_letter_source"] and (item.output or item.output_number or job["output"]):
+        write_output(state, job, item)
     return None
+
+
+def write_output(state: State, job: Record, report: Report) -> None:
+    """Add the chunks of a report unless the report is repeated, and drop the chunks of the steps that have failed."""
+    added_bytes = sum(RUN_BYTES + len(part.step) + len(part.lines) for part in report.output)
+    if not job["output"]:
+        added_bytes += OUTPUT_BYTES
+        job["output"] = {"passed": [], "later": [], "receives": job["attempt"] + job["receives_before"], "number": 0}
+        job["output"] |= {"is_cut": False, "is_full": False, "is_gone": False, "due_ms": 0}
+    before, number = job["output"], report.output_number
+    if number > before["number"] + 1:
+        output.change(job, is_cut=True, is_full=True)
+    elif (number > before["number"] or (report.output and not number)) and not before["is_full"]:
+        has_room = not state.full_quota([(job["queue"], added_bytes)], FULL)
+        has_room = has_room and room.make_room(state, added_bytes, only_concluded=True)
+        for part in report.output:
+            output.write(job, part.step, part.lines.splitlines(keepends=True))
+        output.cut(job, limits.OUTPUT_BYTES_MAX if has_room else output.size_of(before["passed"] + before["later"]))
+    failed = [error.name for error in report.step_errors or () if error.value is not None]
+    kept = {which: [each for each in job["output"][which] if each[0] not in failed] for which in ("passed", "later")}
+    output.change(job, number=max(number, before["number"]), **kept)
+    room.trim_quotas(state, [job["queue"]], FULL)
 
 
 def store_steps(state: State, job: Record, report: Report) -> str | None:

@@ -13,7 +13,7 @@ from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.room import MARGIN, NEW_WORK, Share
 from cqueue.core.settings import QueueSettings
-from cqueue.simulation.model import children, cleanups, jobs, own_values, steps
+from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
 from cqueue.simulation.model.costs import Balance
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -339,6 +339,7 @@ class State:
             return
         self.change_status(job, event, "DEAD", error)
         job["due_ms"] = 0
+        output.plan_deletion(job, self.now_ms + self.settings(source)["output_retention_ms"])
         self.change_queue(job, target, source)
         if self.rules < V0_4:
             expires_in_ms = self.settings(target)["expires_in_ms"]
@@ -370,6 +371,7 @@ class State:
         if event == "expire" and self.rules >= V0_6:
             self.queue(job["queue"])["expired_ms"] = self.now_ms
         self.release_key(job)
+        output.plan_deletion(job, self.now_ms + self.settings(job["queue"])["output_retention_ms"])
         if status != "DEAD":
             children.plan(self, "let_go" if status == "CONCLUDED" else "cancel", children.ids_of(job))
         if status == "CONCLUDED" and children.ids_of(job) and self.rules >= V0_7:

@@ -7,7 +7,7 @@ from typing import Final
 from cqueue.core import limits
 from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
-from cqueue.simulation.model import costs, own_values, rate_limits
+from cqueue.simulation.model import costs, output, own_values, rate_limits
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
 from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within, needed_bytes
@@ -27,6 +27,8 @@ def process_due(state: State) -> None:
             job["due_ms"] = 0
             state.change_status(job, "become_due", "QUEUED")
     expire(state)
+    for each in due(state, output_ends(state), "due_ms", "id"):
+        output.expire(each["job"])
     for queue in due(state, state.queues, "cleanup_ms", "name")[:1]:
         clean_up(state, queue)
     refill(state)
@@ -36,6 +38,11 @@ def process_due(state: State) -> None:
     for schedule in due(state, state.schedules, "due_ms", "name")[: limits.SWEEP_SLOTS_MAX]:
         run_slot(state, schedule)
     follow_up(state)
+
+
+def output_ends(state: State) -> list[Record]:
+    """When the output of each job is deleted."""
+    return [{"due_ms": job["output"]["due_ms"], "id": job["id"], "job": job} for job in state.jobs if job["output"]]
 
 
 def go_on_switching(state: State) -> None:
@@ -106,7 +113,7 @@ def key_refills(state: State) -> list[tuple[int, str, Record, str]]:
 
 def next_due_ms(state: State) -> int | None:
     """The next time at which something changes without an operation."""
-    times = [job["due_ms"] for job in (*state.jobs, *state.schedules) if job["due_ms"]]
+    times = [job["due_ms"] for job in (*state.jobs, *state.schedules, *output_ends(state)) if job["due_ms"]]
     times += [job["expires_ms"] for job in state.jobs_of(None, *WAITING) if job["expires_ms"]]
     times += [ends_ms for job in state.jobs_of(None, "QUEUED") if (ends_ms := own_values.expires_ms(state, job))]
     times += [queue["cleanup_ms"] for queue in state.queues if queue["cleanup_ms"] is not None]

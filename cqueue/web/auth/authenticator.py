@@ -35,15 +35,18 @@ log = logs.of(__name__)
 class Access:
     """Identifies callers by their credentials.
 
+    node_secret: signs the tickets of a single node, which has no cluster secret. With "", a random secret does.
+
     Raises:
         Unusable: a file is invalid. The message names the option and the file.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, node_secret: str = "") -> None:
         self._settings = settings
         self.is_on = settings.requires_authentication
         """Whether this node requires authentication."""
         self.tickets = Tickets(settings.cluster_secret)
+        self.output_signer = Signer(settings.cluster_secret or node_secret, b"cqueue output tickets 1")
         self._use(*self._read())
         self._reload_failed = mmap.mmap(-1, 1)  # shared with the processes that the supervisor forks
 
@@ -118,6 +121,11 @@ class Access:
         token = self._by_identity.get(caller.identity)
         return token is not None and token.principal == caller and not token.has_expired
 
+    def has_token(self, credential: str) -> bool:
+        """Whether the API token with this `Principal.credential` is still valid."""
+        token = self._by_credential.get(credential)
+        return token is not None and not token.has_expired
+
     def check_unchanged(self, caller: Principal) -> None:
         """Raise `Refused` unless the node `still_accepts` the caller."""
         if not self.still_accepts(caller):
@@ -126,6 +134,7 @@ class Access:
     def _use(self, tokens: dict[bytes, Token], jwts: Jwts | None) -> None:
         self._tokens, self._jwts = tokens, jwts
         self._by_identity = {token.principal.identity: token for token in tokens.values()}
+        self._by_credential = {token.principal.credential: token for token in tokens.values()}
 
     def _read(self) -> tuple[dict[bytes, Token], Jwts | None]:
         """Read the files. Return the API tokens by their SHA-256, and the JWT verifier, or None without a JWKS file."""
@@ -164,6 +173,30 @@ class _Claims(Struct, array_like=True, frozen=True):
 _decode = msgspec.msgpack.Decoder(_Claims).decode
 
 
+class Signer:
+    """Turns claims into a text for a URL that only processes with the same secret can make, and reads such texts.
+
+    The key depends on `label`, so that one kind of ticket is never valid as another. Without a secret, it is random.
+    """
+
+    def __init__(self, secret: str, label: bytes) -> None:
+        self._key = hmac.digest(secret.encode() or secrets.token_bytes(_KEY_BYTES), label, "sha256")
+
+    def sign(self, claims: Struct) -> str:
+        """The claims with their HMAC. Anybody can read the claims."""
+        data = _encode(claims)
+        return urlsafe_b64encode(hmac.digest(self._key, data, "sha256") + data).decode().rstrip("=")
+
+    def verify(self, ticket: str) -> bytes | None:
+        """The encoded claims of a ticket, or None if the ticket was not signed with this key."""
+        try:
+            data = urlsafe_b64decode(ticket.encode("ascii") + b"=" * (-len(ticket) % 4))
+        except (binascii.Error, UnicodeError):
+            return None
+        mac, claims = data[:_MAC_BYTES], data[_MAC_BYTES:]
+        return claims if hmac.compare_digest(mac, hmac.digest(self._key, claims, "sha256")) else None
+
+
 class Tickets:
     """Issues and verifies tickets, short-lived credentials for browser APIs that cannot send headers.
 
@@ -173,16 +206,14 @@ class Tickets:
     """
 
     def __init__(self, cluster_secret: str = "") -> None:
-        secret = cluster_secret.encode() or secrets.token_bytes(_KEY_BYTES)
-        self._key = hmac.digest(secret, _LABEL, "sha256")
+        self._signer = Signer(cluster_secret, _LABEL)
 
     def issue(self, principal: Principal) -> tuple[str, int]:
         """A ticket and its expiry, in ms since the Unix epoch."""
         expires_ms = time.time_ns() // 1_000_000 + TICKET_S * 1000
         if principal.expires_s is not None:
             expires_ms = int(min(expires_ms, principal.expires_s * 1000))
-        claims = _encode(_Claims(expires_ms, principal))
-        return urlsafe_b64encode(self._mac(claims) + claims).decode().rstrip("="), expires_ms
+        return self._signer.sign(_Claims(expires_ms, principal)), expires_ms
 
     def redeem(self, ticket: str) -> Principal | None:
         """Return the caller of a ticket, or None if it is invalid or expired.
@@ -194,18 +225,9 @@ class Tickets:
         return next(filter(None, map(self._caller_of, ticket.split("."))), None)
 
     def _caller_of(self, ticket: str) -> Principal | None:
-        try:
-            data = urlsafe_b64decode(ticket.encode("ascii") + b"=" * (-len(ticket) % 4))
-        except (binascii.Error, UnicodeError):
-            return None
-        mac, claims = data[:_MAC_BYTES], data[_MAC_BYTES:]
-        if not hmac.compare_digest(mac, self._mac(claims)):
-            return None
-        known = _decode(claims)
-        return known.principal if time.time_ns() // 1_000_000 < known.expires_ms else None
-
-    def _mac(self, claims: bytes) -> bytes:
-        return hmac.digest(self._key, claims, "sha256")
+        claims = self._signer.verify(ticket)
+        known = None if claims is None else _decode(claims)
+        return known.principal if known is not None and time.time_ns() // 1_000_000 < known.expires_ms else None
 
 
 # -- requests that are signed for AWS ------------------------------------------------------------------

@@ -224,6 +224,8 @@ class Router(Forwarder):
                 path = path_of("schedules", request.name) if kind in _OF_SCHEDULE else path_of("queues", request.queue)
                 setters: dict[type, Any] = {SetSchedule: self._set_schedule, operations.SetQueue: self._set_queue}
                 raise ForwardRequest(partial(setters.get(kind, self._change), homes[0], path))
+            if environ["PATH_INFO"].endswith("/output-events"):
+                raise ForwardRequest(partial(self._tunnelled, homes[0]))
             is_found = kind in _FOUND and environ["PATH_INFO"] != "/"
             raise ForwardRequest(partial(self._find if is_found else self.ask, homes[0]))
         if kind in _OF_JOBS and kind is not operations.Spawn and not (kind is Update and request.changes.queue):

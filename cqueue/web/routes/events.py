@@ -37,7 +37,7 @@ RETRY_MS: Final = 1_000
 """How long clients wait before they reconnect."""
 
 _PLACE: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,9})")
-_HELLO: Final = f"retry: {RETRY_MS}\n\n".encode()
+HELLO: Final = f"retry: {RETRY_MS}\n\n".encode()
 
 
 class EventAnswer(Struct, omit_defaults=True):
@@ -79,7 +79,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
     def stream(
         wanted: ChangeFilter, followed: Followed, caller: ClientConnection, principal: Principal
     ) -> Iterator[bytes]:
-        yield _HELLO
+        yield HELLO
         while True:
             yield _text(followed)
             try:
@@ -104,15 +104,15 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
             # An EventSource reconnects only after a response with status 200 (HTML, 9.2.3).
             if KINDS[error.code].retry_after_s is None or environ.get("HTTP_ACCEPT") != EVENTS:
                 raise
-            return _response((_HELLO, _end(error.code, error.detail)))
+            return stream_response((HELLO, _end(error.code, error.detail)))
         caller.give_up_after(STALLED_S_MAX)
-        response = _response(stream(wanted, followed, caller, principal_of(environ)))
+        response = stream_response(stream(wanted, followed, caller, principal_of(environ)))
         response.headers["X-Cqueue-Index"] = str(index)
         return response
 
 
-def _response(events: Iterable[bytes]) -> Response:
-    # Keep caches from storing the events, and proxies such as nginx from buffering them.
+def stream_response(events: Iterable[bytes]) -> Response:
+    """An answer with Server-Sent Events, which caches do not store, and proxies such as nginx do not buffer."""
     return Response(events, 200, {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}, mimetype=EVENTS)
 
 

@@ -124,6 +124,9 @@ ErrorText = Annotated[str, about("what went wrong", "connection refused")]
 Note = Annotated[str, about("in words", "resizing", max_length=limits.NOTE_CHARS_MAX)]
 Payload = Annotated[Raw, about("any JSON value", {"to": "ada@example.org"})]
 Result = Annotated[Raw, about("any JSON value", {"sent": True})]
+Chunk = Annotated[Raw, about("any JSON value", "Hello")]
+POSITION: Final = r"^([0-9]{1,15})\.([0-9]{1,9})(\.cut)?$"
+OutputPosition = Annotated[str, about("the `position` of an event of the output", "1798000000000.8", pattern=POSITION)]
 Flag = Annotated[bool, about(None, True)]
 Cursor = Annotated[str, about("where the list continues: `next` of its last page", "MTAw")]
 EventId = Annotated[

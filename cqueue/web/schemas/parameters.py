@@ -24,6 +24,7 @@ from cqueue.core.jobs import STATUSES, Status
 from cqueue.core.operations import Dequeue, DequeueKey, Idempotent, Operation, Scoped
 from cqueue.errors import Refused
 from cqueue.web.auth.authenticator import Ticket
+from cqueue.web.auth.output_tickets import OutputTicket
 from cqueue.web.auth.principal import CallerOperation, principal_of
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
@@ -161,6 +162,19 @@ class EventsParameters(TicketParameters, forbid_unknown_fields=True):
     type: Types = []
     status: Statuses = []
     job: fields.Id | UnsetType = UNSET
+
+
+class OutputEventsParameters(Struct, forbid_unknown_fields=True):
+    """Parameters of the routes that read the output of a job. The route's handler checks the ticket."""
+
+    after: fields.OutputPosition | UnsetType = UNSET
+    ticket: OutputTicket | UnsetType = UNSET
+
+
+class OutputParameters(OutputEventsParameters, forbid_unknown_fields=True):
+    """Parameters of `GET /jobs/{id}/output`."""
+
+    wait: fields.WaitSeconds | UnsetType = UNSET
 
 
 def refuse_all(environ: WSGIEnvironment) -> None:

@@ -36,6 +36,7 @@ from cqueue.core.operations import (
     Release,
     Report,
     StepError,
+    Written,
 )
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
@@ -141,10 +142,22 @@ class StepErrorBody(Struct, forbid_unknown_fields=True, gc=False):
     will_retry: fields.Flag = False
 
 
+class OutputBody(Struct, forbid_unknown_fields=True, gc=False):
+    """Chunks of output that were written in the step `step`, or without that field outside of steps.
+
+    A `step` without chunks says that the consumer has passed that stored step, so that later chunks follow its output.
+    """
+
+    chunks: list[fields.Chunk] = []
+    step: fields.StepName | UnsetType = UNSET
+
+
 class ProgressBody(HeldBody):
     """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
 
     A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+
+    output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
     """
 
     percent: fields.Percent | UnsetType = UNSET
@@ -154,6 +167,8 @@ class ProgressBody(HeldBody):
     )
     steps: Annotated[list[StepBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
     step_errors: Annotated[list[StepErrorBody], Meta(max_length=limits.STEPS_MAX)] | UnsetType = UNSET
+    output: Annotated[list[OutputBody], Meta(max_length=limits.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
+    output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -235,9 +250,21 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     """Convert the request for one job to its entry in a `Progress` operation."""
     percent, note = None if body.percent is UNSET else body.percent, None if body.note is UNSET else body.note
     log = () if body.log is UNSET else tuple([line[: limits.LOG_LINE_CHARS_MAX] for line in body.log])
-    if body.steps is UNSET and body.step_errors is UNSET:
-        return Report(job_id, _token(body), percent, note, log)
-    return Report(job_id, _token(body), percent, note, log, *_steps(body, place(position, array)))
+    pointer = place(position, array)
+    steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
+    output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
+    return Report(job_id, _token(body), percent, note, log, *steps, output, body.output_number or 0)
+
+
+def _written(body: OutputBody, pointer: str) -> Written:
+    """Check a part of the output, and put each of its chunks on one line."""
+    lines = []
+    for raw in body.chunks:
+        chunk = bytes(raw)
+        if len(chunk) > SHALLOW_BYTES:
+            request_body.check_nesting(chunk, pointer, "chunks")
+        lines.append(chunk.translate(None, b"\r\n") + b"\n")  # JSON has line breaks only between its tokens
+    return Written("" if body.step is UNSET else fields.check_printable(body.step, f"{pointer}/step"), b"".join(lines))
 
 
 def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], ...], tuple[StepError, ...] | None]:

@@ -21,13 +21,14 @@ from cqueue.core.structures.limiters import TokenBucket
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access, bearer_of
 from cqueue.web.auth.jwt import InvalidToken
+from cqueue.web.auth.output_tickets import UNCHECKED
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL, Principal
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import client_of, parse_address
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.routes.route_spec import Application, Route, RouteSpec
-from cqueue.web.schemas.parameters import TicketParameters
+from cqueue.web.schemas.parameters import OutputEventsParameters, TicketParameters
 
 log = logs.of(__name__)
 
@@ -81,11 +82,13 @@ class Admission:
     def _caller(self, environ: Environ, spec: RouteSpec) -> Principal:
         header = bearer_of(environ) if spec.speaks_sqs else environ.get("HTTP_AUTHORIZATION")
         if header is None:
-            takes_ticket = spec.query is not None and issubclass(spec.query, TicketParameters)
+            is_of_output = spec.query is not None and issubclass(spec.query, OutputEventsParameters)
+            takes_ticket = is_of_output or (spec.query is not None and issubclass(spec.query, TicketParameters))
             shown = parse_qs(environ["QUERY_STRING"]).get("ticket") if takes_ticket else None
             if shown is None:
                 raise Problem("unauthenticated", f"authentication required: {_HINT}")
-            principal = self._access.redeem(shown[0])
+            # Only the cluster of the job can check a ticket for its output, so the route's handler does that.
+            principal = UNCHECKED if is_of_output else self._access.redeem(shown[0])
             if principal is None:
                 raise self._refusal(environ, "ticket", "the ticket is invalid or has expired")
             return principal
@@ -125,7 +128,7 @@ class RateLimiter:
     def check(self, environ: Environ, headers: list[tuple[str, str]]) -> None:
         """Count a request, append the `RateLimit` headers to `headers`, and raise `Problem` if the rate is exceeded."""
         principal: Principal | None = environ.get(PRINCIPAL)
-        if principal is None or principal is ANYBODY:
+        if principal is None or principal is ANYBODY or principal is UNCHECKED:
             caller = address_key(environ.get("REMOTE_ADDR", ""))
         else:
             caller = principal.identity

@@ -18,6 +18,7 @@ from cqueue.web.routes import (
     job_queries,
     jobs,
     metrics,
+    output,
     queues,
     quotas,
     schedules,
@@ -51,6 +52,7 @@ def create_app(
     statistics.add_routes(app, replica)
     cluster.add_routes(app, replica, spool_dir=settings.data_dir or None)
     events.add_routes(app, replica, access)
+    output.add_routes(app, replica, access)
     session.add_routes(app, replica, access, message_bytes_max=body_bytes_max, silence_s=settings.stream_silence_s)
     metrics.add_routes(app, replica, settings, access, tls)
     callers.add_routes(app, access.tickets, router)

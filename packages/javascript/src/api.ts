@@ -1036,6 +1036,54 @@ export interface Ordered {
   leader: string | null;
 }
 
+/** The next events of the output of a job; none if nothing has happened in time. */
+export interface OutputAnswer {
+  events: OutputEventAnswer[];
+}
+
+/**
+ * Chunks of output that were written in the step `step`, or without that field outside of steps.
+ *
+ * A `step` without chunks says that the consumer has passed that stored step, so that later chunks follow its output.
+ */
+export interface OutputBody {
+  chunks?: Json[];
+  /** the name of a step */
+  step?: string;
+}
+
+/**
+ * One event of the output of a job. To go on after this event, send its `position` as `after`.
+ *
+ * `chunk` adds `value` to the output. `drop` takes back all chunks but the first `keep`. `cut` says that chunks are
+ * missing. `end` is the last event, with the `status` of the job, and with `cut` if the final output lacks chunks.
+ */
+export interface OutputEventAnswer {
+  kind: "chunk" | "cut" | "drop" | "end";
+  /** the `position` of an event of the output */
+  position: string;
+  /** any JSON value */
+  value?: Json;
+  /** how many */
+  keep?: number;
+  status?: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
+  cut?: boolean;
+}
+
+/** A ticket for the output of one job, and its expiry. path: the stream of the output, with the ticket. */
+export interface OutputTicketAnswer {
+  /** allows to read the output */
+  ticket: string;
+  /** RFC 3339 */
+  expires_at: string;
+  path: string;
+}
+
+/** Asks for a ticket that is valid for `seconds`. */
+export interface OutputTicketBody {
+  seconds?: number;
+}
+
 /**
  * One page of jobs. `next` is the cursor of the next page, or null on the last page.
  *
@@ -1088,6 +1136,8 @@ export interface ProgressAnswer {
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
  * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+ *
+ * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
  */
 export interface ProgressBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -1098,6 +1148,8 @@ export interface ProgressBody {
   log?: string[];
   steps?: StepBody[];
   step_errors?: StepErrorBody[];
+  output?: OutputBody[];
+  output_number?: number;
   /** jobs to add in the same log entry; either both happen, or neither */
   enqueue?: EnqueueBody[];
   /** the jobs are children under the step with this name */
@@ -1110,6 +1162,8 @@ export interface ProgressBody {
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
  * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+ *
+ * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
  */
 export interface ProgressBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1120,6 +1174,8 @@ export interface ProgressBodyOfMany {
   log?: string[];
   steps?: StepBody[];
   step_errors?: StepErrorBody[];
+  output?: OutputBody[];
+  output_number?: number;
   /** a job's id */
   id: number;
 }
@@ -1262,6 +1318,8 @@ export interface QueueBody {
   key_cost_per_second?: number;
   /** `cost_burst` for each `limit_key`. */
   key_cost_burst?: number;
+  /** How long the output of a job stays after its end. */
+  output_retention_seconds?: number;
 }
 
 /** One page of queues by name. `next` is the cursor of the next page, or null on the last page. */
@@ -1558,6 +1616,8 @@ export interface SettingsAnswer {
   key_cost_per_second: number;
   /** `cost_burst` for each `limit_key`. */
   key_cost_burst: number;
+  /** How long the output of a job stays after its end. */
+  output_retention_seconds: number;
 }
 
 /**
@@ -2027,6 +2087,18 @@ export interface Routes {
     parameters: { id: number; consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;
     answer: LogAnswer;
+  };
+  /** Reads the next events of the output of a job, or waits for them. */
+  "GET /jobs/{id}/output": {
+    parameters: { id: number; after?: string; ticket?: string; wait?: number; };
+    body: undefined;
+    answer: OutputAnswer;
+  };
+  /** Creates a ticket that allows to read the output of this job, and nothing else. */
+  "POST /jobs/{id}/output-ticket": {
+    parameters: { id: number; };
+    body: OutputTicketBody;
+    answer: OutputTicketAnswer;
   };
   /** Lists the jobs that a job depends on, with their results. */
   "GET /jobs/{id}/parents": {

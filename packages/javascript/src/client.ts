@@ -32,13 +32,15 @@ export type Take = Omit<api.DequeueBody, "count"> & { consumer?: string } & Call
 /** The fields of a report, and how to call. */
 export type Report<Body> = Omit<Body, "next"> & CallOptions;
 
-type Lease = { lease_token?: number | undefined; log?: unknown };
+type Lease = { lease_token?: number | undefined; log?: unknown; output?: unknown };
 type Besides = { count?: number; report?: object; again?: Call["again"] };
 type Settled = { results: api.ResultAnswer[]; next: Job[] };
 
 const WAIT_SECONDS_MAX = 60;
+/** How long a request waits for more output: less than the time after which proxies give up. */
+const OUTPUT_WAIT_SECONDS = 20;
 const FINISHED = new Set(["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]);
-/** Reports that may be repeated with the lease token, except to add to a log. */
+/** Reports that may be repeated with the lease token, except to add to a log or to output. */
 const IDEMPOTENT = new Set(["conclude", "extend", "progress"]);
 /** Larger jobs are sent on their own. */
 const JOB_CHARS_MAX = 20_000;
@@ -198,6 +200,29 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   /** What the consumers of a job have logged. */
   async log(job: WhichJob, options: CallOptions = {}): Promise<api.LogAnswer> {
     return (await this.#call("GET /jobs/{id}/log", { id: idOf(job) }, undefined, options)).value as api.LogAnswer;
+  }
+
+  /** The output of a job as it is written, from its start or `after` the `position` of an event, up to its end. */
+  async *output(job: WhichJob, options: { after?: string | undefined } & CallOptions = {}): AsyncGenerator<api.OutputEventAnswer, void> {
+    let { after } = options;
+    for (;;) {
+      const which = { id: idOf(job), after, wait: OUTPUT_WAIT_SECONDS };
+      const { value } = await this.#call("GET /jobs/{id}/output", which, undefined, { signal: options.signal });
+      for (const event of (value as api.OutputAnswer).events) {
+        yield event;
+        if (event.kind === "end") return;
+        after = event.position;
+      }
+    }
+  }
+
+  /**
+   * A URL for a browser's `EventSource`, which shows the output of this job for `seconds`, and nothing else.
+   * base: where browsers reach the nodes; by default, where this client does.
+   */
+  async outputUrl(job: WhichJob, { seconds, base }: { seconds?: number; base?: string } = {}): Promise<string> {
+    const { value } = await this.#call("POST /jobs/{id}/output-ticket", { id: idOf(job) }, { seconds });
+    return (base?.replace(/\/$/, "") ?? this.#policy.origin) + (value as api.OutputTicketAnswer).path;
   }
 
   /** Delete a job. force: even if a consumer holds it. */
@@ -416,7 +441,7 @@ function definedFields(job: WhichJob, isWanted: (name: string) => boolean): obje
 
 /** Without the token, a repeated report could concern a later attempt of another consumer. */
 function againOf(verb: string, reports: readonly Lease[]): Call["again"] {
-  const isSafe = reports.every(({ lease_token, log }) => lease_token !== undefined && log === undefined);
+  const isSafe = reports.every(({ lease_token, log, output }) => lease_token !== undefined && !(log ?? output));
   return IDEMPOTENT.has(verb) && isSafe ? "always" : "with key";
 }
 

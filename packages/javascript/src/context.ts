@@ -19,10 +19,11 @@ import { messageOf } from "./error-text.js";
 import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
 import type { AsJson, NewJob, Undeclared } from "./job-types.js";
-import { encode, type Job } from "./jobs.js";
+import { decode, encode, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
 import { checkFields } from "./routes.js";
 import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
+import { UnsentOutput } from "./unsent-output.js";
 
 /** Why a handler has to stop. */
 export type Reason = "cancelled" | "lease_lost" | "timed_out" | "stopping";
@@ -89,6 +90,8 @@ export class Context<Jobs = Undeclared> {
   nextJobs: string[] | undefined;
   /** @internal For the worker: the sum of what `used` has got. */
   usedCost: number | undefined;
+  /** @internal For the worker: what `write` has got. */
+  unsentOutput: UnsentOutput | undefined;
 
   constructor(job: Job, host: Host) {
     this.#job = job;
@@ -264,6 +267,22 @@ export class Context<Jobs = Undeclared> {
       this.#hasDroppedProgress = true;
       this.log(`a report of progress was left out: ${messageOf(error)}`);
     }
+  }
+
+  /**
+   * Add a JSON value, such as a piece of text, to the output that readers of the job follow. Chunks are sent within
+   * 0.2 s, and before the result of their step or job. Work that runs again replaces its output.
+   *
+   * Throws if the chunk is no JSON value. Also throws if the handler has to stop, but only in code that it awaits.
+   */
+  write(chunk: Json): void {
+    if (isAwaitedByHandler()) this.check();
+    if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a text");
+    if (this.#isClosed) return;
+    // Nodes refuse half a surrogate pair. And a copy is kept, because the handler may change an object afterwards.
+    const json = encode(typeof chunk === "string" ? chunk.toWellFormed() : chunk);
+    this.unsentOutput ??= new UnsentOutput();
+    this.unsentOutput.add(decode(json), Buffer.byteLength(json), this.#steps?.runningStep, this.#steps?.replayed ?? []);
   }
 
   /** Add lines to the log of the job, which are there before its result. */

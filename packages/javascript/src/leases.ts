@@ -5,12 +5,16 @@ import { now } from "./clock.js";
 import type { Held, Plan } from "./held.js";
 import { PAUSE_MS, type Reports } from "./reports.js";
 
+/** The output of all jobs is sent together, this often. */
+const OUTPUT_EVERY_MS = 190;
+
 export class Leases {
   readonly #plan: Plan;
   readonly #held: Held;
   readonly #reports: Reports;
   readonly #leaseMs: number;
   readonly #doubted = new WeakSet<Attempt>();
+  #outputMs = 0;
 
   constructor(plan: Plan, held: Held, reports: Reports) {
     this.#plan = plan;
@@ -29,11 +33,14 @@ export class Leases {
 
   watch(): void {
     const nowMs = now();
+    const isOutputDue = nowMs - this.#outputMs >= OUTPUT_EVERY_MS;
+    if (isOutputDue) this.#outputMs = nowMs;
     for (const attempt of this.#held.attempts.values()) {
       const isDue = nowMs - attempt.extendedMs >= this.#leaseMs / 4;
       if (isDue && nowMs >= attempt.extendableMs) void this.#extend(attempt, nowMs);
       if (attempt.phase === "reporting") continue;
       if (!attempt.sending) void this.sendProgress(attempt);
+      if (isOutputDue) void this.sendOutput(attempt);
       if (this.isInDoubt(attempt, nowMs) && !this.#doubted.has(attempt)) {
         this.#doubted.add(attempt);
         this.#plan.log("lease_in_doubt", { ...attempt.lease, type: attempt.job.type });
@@ -60,6 +67,18 @@ export class Leases {
       attempt.sending = undefined;
     };
     return (attempt.sending = sendAll());
+  }
+
+  /** Send what the handler has written so far. If a report can never pass, the output is cut there. */
+  sendOutput(attempt: Attempt): Promise<void> | undefined {
+    const output = attempt.context.unsentOutput;
+    if (!output) return undefined;
+    const sendAll = async () => {
+      for (const fields of output.take()) {
+        if (!(await this.#send(attempt, "progress", fields))) return void (await this.#send(attempt, "progress", output.cutReport()));
+      }
+    };
+    return (output.sending = output.sending.then(sendAll));
   }
 
   /** Returns whether a node has answered. */

@@ -122,6 +122,11 @@ export class RetryPolicy {
     this.#connections = new Connections(settings);
   }
 
+  /** The URL of the node that has answered last, without a login. */
+  get origin(): string {
+    return this.#nodes[this.#preferred]!.origin;
+  }
+
   close(): void {
     this.#connections.close();
   }

@@ -78,9 +78,10 @@ export class Settler {
   }
 
   async #report(attempt: Attempt, verb: Verb, fields: object, ifNever: IfNever): Promise<void> {
-    // A job that has ended takes no progress.
+    // A job that has ended takes neither progress nor output.
     if (attempt.sending) await attempt.sending;
     if (this.#leases.sendProgress(attempt)) await attempt.sending;
+    if (attempt.context.unsentOutput) await this.#leases.sendOutput(attempt);
     const jobs = verb === "conclude" && attempt.context.nextJobs?.length ? attempt.context.nextJobs : undefined;
     let code: ResultAnswer["code"];
     let detail: string | undefined;
@@ -126,6 +127,7 @@ export class Settler {
   async store(attempt: Attempt | undefined, name: string, report: ProgressBody): Promise<boolean> {
     // A step that has seen the request to stop may have returned early, so its result must not count.
     if (!attempt || attempt.hasEnded || attempt.context.hasSeenDoubt) throw cancelled(attempt);
+    if (attempt.context.unsentOutput) await this.#leases.sendOutput(attempt);
     let answer: ResultAnswer;
     try {
       answer = await this.#reports.send(attempt, "progress", report, "fail_job");

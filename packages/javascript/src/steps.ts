@@ -83,10 +83,12 @@ const LOST_RACE_MS = 1_000;
 const NAMED_MAX = 10; // in a message
 
 /** Has `steps` while the function of a step runs. A timer that the function has set keeps the store for longer. */
-const inside = new AsyncLocalStorage<{ steps: Steps | undefined }>();
+const inside = new AsyncLocalStorage<{ steps: Steps | undefined; name: string }>();
 
 export class Steps {
   readonly #job: Job;
+  /** The stored steps whose results the handler has got, in this order. */
+  readonly replayed: string[] = [];
   readonly #host: StepHost;
   readonly #owner: Owner;
   /** The steps that the job had when it was handed out, with their order. */
@@ -162,11 +164,18 @@ export class Steps {
       const stored = this.#stored.get(name);
       if (!stored) return await this.#runNew(name, act, retries);
       await this.#inTurn(stored.position);
+      this.replayed.push(name);
       return stored.value;
     } catch (error) {
       this.#asked.delete(name); // the handler may call it again
       throw error;
     }
+  }
+
+  /** The name of the step whose function has called this; undefined outside of steps. */
+  get runningStep(): string | undefined {
+    const running = inside.getStore();
+    return running?.steps === this ? running.name : undefined;
   }
 
   async #runNew(name: string, act: () => unknown, retries: Retries): Promise<Json> {
@@ -176,7 +185,7 @@ export class Steps {
       await this.#checkNew([name]);
       const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
       if (!isBackingOff && (await this.#storeErrors())) {
-        const running: { steps: Steps | undefined } = { steps: this };
+        const running = { steps: this as Steps | undefined, name };
         const outcome = await inside.run(running, outcomeOf, act);
         running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);

@@ -116,7 +116,7 @@ export const look = async (path, query = {}) => (await looked(path, query)).json
 
 /** The same with its text: {json, text}. */
 export function looked(path, query = {}) {
-  const own = PLAIN.has(path) ? {} : { consistency: "stale", min_index: seenIndex || "" };
+  const own = PLAIN.has(path) || path.endsWith("/output") ? {} : { consistency: "stale", min_index: seenIndex || "" };
   return call("GET", path, { query: { ...query, ...own } });
 }
 

@@ -8,6 +8,7 @@ import { ago, brief, clock, count, happened, many, span, typed, UNTYPED } from "
 import { graph } from "./graph.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
+import { output } from "./output.js";
 import { to } from "./router.js";
 import { reason } from "./schedules.js";
 import { may } from "./session.js";
@@ -61,6 +62,7 @@ export function show(main, { parts, signal }) {
   const id = parts[1];
   const path = `/jobs/${encodeURIComponent(id)}`;
   const dependencies = graph(id, signal);
+  const written = output(id, signal);
 
   async function refresh() {
     try {
@@ -72,7 +74,7 @@ export function show(main, { parts, signal }) {
       ]);
       if (!signal.aborted) chooseThatOf(id);
       const groups = await groupsOf(id, why, found.json.steps);
-      if (!signal.aborted) fill(main, view(found, { history, why, log, groups }, dependencies, path, refresh));
+      if (!signal.aborted) fill(main, view(found, { history, why, log, groups, written }, dependencies, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "It finished some time ago, or it was purged."));
@@ -87,7 +89,7 @@ export function show(main, { parts, signal }) {
 
 const crumb = () => h("a", { class: "crumb", href: to(["jobs"]) }, "Jobs");
 
-function view({ json: job, text }, { history, why, log, groups }, dependencies, path, refresh) {
+function view({ json: job, text }, { history, why, log, groups, written }, dependencies, path, refresh) {
   return [
     head(`Job ${job.id}`, { above: crumb(), beside: [badge(job.status)], actions: actions(job, why, text, path, refresh) }),
     explained(why, job),
@@ -101,6 +103,7 @@ function view({ json: job, text }, { history, why, log, groups }, dependencies, 
         { class: "column" },
         job.errors && errors(job),
         (job.steps || job.step_errors) && steps(stepsOf(parsed(text)), history.changes),
+        written,
         block("Payload", member(text, "payload")),
         "result" in job && block("Result", member(text, "result")),
         job.attributes && attributes(job),

@@ -42,6 +42,7 @@ const NUMBERS = [
       ["wait_seconds", "Consumers wait", decimal(60), "seconds, if they set no time"],
       ["retention_jobs", "Finished jobs kept", whole(1, COUNT_MAX), "at most"],
       ["retention_seconds", "Finished jobs stay", decimal(316_224_000), "seconds"],
+      ["output_retention_seconds", "Their output stays", decimal(316_224_000), "seconds"],
     ],
   ],
 ];

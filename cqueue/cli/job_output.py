@@ -1,0 +1,53 @@
+"""`cqueue output`: prints the output of a job as it is written."""
+
+from __future__ import annotations
+
+import click
+import msgspec
+
+from cqueue.cli import output as printing
+from cqueue.cli.client import NodeOptions, change_options, connect
+from cqueue.cli.command import Command
+from cqueue.cli.job_selection import id_argument
+from cqueue.text_output import escaped
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        ("cqueue output 17", "print the output of a job, and wait for more until the job has ended"),
+        ("cqueue output 17 --json", "print each event as a line of JSON"),
+    ],
+)
+@id_argument
+@change_options
+def output(nodes: NodeOptions, job_id: int, *, as_json: bool) -> None:
+    """Follow the output of a job until the job has ended.
+
+    Prints texts as they are, with control characters escaped, and other values as lines of JSON. Printed text cannot be
+    taken back, so when the job replaces output, a notice follows, and then the whole output again. The exit code is 1
+    unless the job is CONCLUDED.
+    """
+    texts: list[str] = []
+    with connect(nodes) as client:
+        for event in client.output(job_id):
+            if as_json:
+                printing.line(event)
+            elif event.kind == "chunk":
+                texts.append(_text_of(event.value))
+                click.echo(texts[-1], nl=False)
+            else:
+                if texts and not texts[-1].endswith("\n") and (event.kind == "drop" or printing.for_person()):
+                    click.echo()
+                if event.kind == "drop":
+                    printing.words("the job has replaced output, which now is:")
+                    del texts[event.keep :]
+                    click.echo("".join(texts), nl=False)
+                elif event.kind == "cut":
+                    printing.words("the output is cut: chunks are missing")
+            if event.status not in {None, "CONCLUDED"}:
+                raise click.ClickException(f"job {job_id} is {event.status}")
+
+
+def _text_of(value: object) -> str:
+    return escaped(value if isinstance(value, str) else msgspec.json.encode(value).decode() + "\n", "\n\t")
