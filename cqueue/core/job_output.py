@@ -47,12 +47,12 @@ def _has_room(state: State, job: Job, report: Report) -> bool:
 def begin_lease(state: State, job: Job) -> None:
     """Drop the output of the work that runs again, as a job with output is about to be handed out.
 
-    That work is every step without a result, and after a failure also the job outside of steps.
+    That work is every step without a consumer's result, and after a failure also the job outside of steps.
     """
     if job.is_dead_letter:
         return
     output, receives = state.outputs[job.id], job.receives + 1
-    stored = {name for name, step in steps_of(job).items() if not step.is_error}
+    stored = {name for name, step in steps_of(job).items() if step.attempt and not step.is_error}
     kept = stored | {""} if receives == output.receives else stored
     output.keep(kept.__contains__, state.now_ms)
     output.written, output.number, output.receives = 0, 0, receives

@@ -57,13 +57,14 @@ class Output(Struct, array_like=True):
         """Add what the current lease has written. If the lines would exceed `bytes_max`, the last ones are cut off.
 
         A handler that is called again repeats its output outside of steps, and passes its stored steps. The old lines
-        of these steps stay. The other old lines stay for as long as the handler repeats them.
+        of these steps stay. The other old lines stay for as long as the handler repeats them. New lines come before
+        the old lines that the handler has not reached yet.
         """
         old, new = deque(self._between(self.written, len(self.lines))), []
         left = Counter([part.step for part in old])
         for part in parts:
             if part.step:
-                while old and (part.lines or left[part.step]):
+                while left[part.step]:
                     passed = old.popleft()
                     left[passed.step] -= 1
                     new += [passed] if passed.step else []

@@ -28,7 +28,6 @@ from cqueue.client.values import encode
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
 from cqueue.worker.outcomes import Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
-from cqueue.worker.step_flow import inside, running_step
 from cqueue.worker.step_methods import StepAndWaitMethods
 from cqueue.worker.steps import Steps
 from cqueue.worker.stored_steps import NewStep
@@ -260,8 +259,8 @@ class Context(StepAndWaitMethods):
         if self.unsent_output is None:
             with _creating:
                 self.unsent_output = self.unsent_output or UnsentOutput()
-        step = running_step.get() if flow and inside.get() is flow else ""
-        if (seconds := self.unsent_output.add(data, step, flow.replayed if flow else ())) is not None:
+        step, replayed = (flow.writing_step(), flow.replayed) if flow else ("", [])
+        if (seconds := self.unsent_output.add(data, step, replayed)) is not None:
             self._link.send_output_in(seconds, self._slot, self._job)
 
     def used(self, cost: float) -> None:

@@ -82,11 +82,11 @@ class BlockingCaller:
 
     async def let_others_begin(self) -> None:
         """Pause so that other threads reach their next steps, but only in a thread that the handler has started."""
-        await self.sleep(POLL_S if _is_branch() else 0)
+        await self.sleep(POLL_S if is_branch() else 0)
 
     async def take_turn(self, position: Position) -> None:
         """Let other threads replay outcomes stored before `position`. The pause is limited, as none may ever ask."""
-        if _is_branch():
+        if is_branch():
             until_s = time.monotonic() + POLL_S
             while self._untaken[-1:] < [position] and self._untaken and time.monotonic() < until_s:
                 await self.sleep(TURN_S)
@@ -113,7 +113,7 @@ class BlockingCaller:
         """Do nothing: a thread cannot be cancelled, so there is never a deferred cancellation to raise."""
 
 
-def _is_branch() -> bool:
+def is_branch() -> bool:
     """Whether the current thread was started by a handler, and is not one in which the worker calls handlers."""
     thread = threading.current_thread()
     return not thread.name.startswith(HANDLER_THREADS) and thread is not threading.main_thread()

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Suspended
-from cqueue.worker.step_callers import POLL_S, Caller, Position
+from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch
 from cqueue.worker.stored_steps import NAME_CHARS_MAX
 
 inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
@@ -64,6 +64,16 @@ class Flow:
         """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
         self.left = self.left or Dead(error)
         return self.left
+
+    def writing_step(self) -> str:
+        """The step to which output belongs that is written here and now; "" outside of steps.
+
+        A thread of a pool has no context variables of the step that uses the pool. It writes for the only running step.
+        """
+        if inside.get() is self:
+            return running_step.get()
+        running = list(self.running)
+        return running[0] if len(running) == 1 and is_branch() else ""
 
     def check_outside(self, what: str) -> None:
         """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""

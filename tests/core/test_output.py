@@ -114,6 +114,15 @@ def test_after_a_sleep_output_stays_until_the_first_difference(queue: Compared) 
     assert reader.text() == "193"
 
 
+def test_a_step_that_runs_again_writes_before_a_stored_step_that_follows_it(queue: Compared) -> None:
+    """As with a step in a `finally`. A step that an operator has answered loses the output of its failed call."""
+    write(queue, "s:1", "t:2", "u:3", stores="t")
+    queue.answer(1, "u", b"0")
+    again(queue, queue.end_lease)
+    write(queue, "s:4", "t:", "u:", "5")
+    assert Reader(queue).text() == "425"
+
+
 def test_readers_at_any_position_end_up_with_the_output_of_the_model(queue: Compared) -> None:
     """Some readers miss more drops than the output remembers. The node restarts from its snapshot meanwhile."""
     chance = random.Random(1)  # noqa: S311 - the same choices each time

@@ -12,6 +12,7 @@ const plain = (value) =>
 
 const snake = (name) => name.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const tenant = new AsyncLocalStorage();
+const elsewhere = AsyncLocalStorage.snapshot();
 
 async function call() {
   const known = {};
@@ -189,6 +190,7 @@ const actions = {
   nested,
   say: (text) => console.log(text),
   write: (chunks, job, context) => chunks.forEach((chunk) => context.write(chunk)),
+  write_elsewhere: (chunk, job, context) => new Promise((done) => elsewhere(() => setTimeout(() => done(context.write(chunk))))),
   write_attempt: (_, job, context) => context.write(job.attempt),
   write_long: (count, job, context) => Array(count).fill("x".repeat(9_997)).forEach((chunk) => context.write(chunk)),
   log: (text, job, context) => context.log(text),

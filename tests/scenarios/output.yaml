@@ -18,7 +18,7 @@
       types:
         writes:
           - {write_attempt: true}
-          - {step_of: [one, [{write: [one]}, {write_attempt: true}]]}
+          - {step_of: [one, [{write_elsewhere: one}, {write_attempt: true}]]}
           - {write: [between]}
           - {catch: [{step_of: [given up, [{write: [half]}, {fail: odd}]]}]}
           - {step_of: [two, [{write: [two]}, {write_attempt: true}, {throw: once}]]}

@@ -33,7 +33,7 @@ def write(job: Record, step: str, lines: list[bytes]) -> None:
     passed, later = job["output"]["passed"], job["output"]["later"]
     new = [(step, line) for line in lines]
     if step:
-        count = len(later) if lines else max([at + 1 for at, chunk in enumerate(later) if chunk[0] == step], default=0)
+        count = max([at + 1 for at, chunk in enumerate(later) if chunk[0] == step], default=0)
         change(job, passed=passed + of_steps(later[:count]) + new, later=later[count:])
     elif later[: len(new)] == new:
         change(job, passed=passed + new, later=later[len(new) :])
@@ -51,7 +51,7 @@ def cut(job: Record, bytes_max: int) -> None:
 def begin_lease(job: Record) -> None:
     """Keep the output of stored steps, and the output outside of steps unless the job has failed since."""
     if (output := job["output"]) and not job["dead_letter_source"]:
-        stored = [name for name, step in job["steps"] if not step.is_error]
+        stored = [name for name, step in job["steps"] if step.attempt and not step.is_error]
         receives = job["attempt"] + job["receives_before"]
         chunks = output["passed"] + output["later"]
         later = [chunk for chunk in chunks if (chunk[0] in stored if chunk[0] else receives == output["receives"])]

@@ -276,13 +276,13 @@ export class Context<Jobs = Undeclared> {
    * Throws if the chunk is no JSON value. Also throws if the handler has to stop, but only in code that it awaits.
    */
   write(chunk: Json): void {
-    if (isAwaitedByHandler()) this.check();
+    if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
     if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a text");
     if (this.#isClosed) return;
     // Nodes refuse half a surrogate pair. And a copy is kept, because the handler may change an object afterwards.
     const json = encode(typeof chunk === "string" ? chunk.toWellFormed() : chunk);
     this.unsentOutput ??= new UnsentOutput();
-    this.unsentOutput.add(decode(json), Buffer.byteLength(json), this.#steps?.runningStep, this.#steps?.replayed ?? []);
+    this.unsentOutput.add(decode(json), Buffer.byteLength(json), this.#steps?.writingStep, this.#steps?.replayed ?? []);
   }
 
   /** Add lines to the log of the job, which are there before its result. */

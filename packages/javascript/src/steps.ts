@@ -24,7 +24,7 @@ import { nextTurn, now, sleep } from "./clock.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, Dead, FailedPositions, Retry, Throttled } from "./errors.js";
 import { decode, encode, type Job } from "./jobs.js";
-import { type Outcome, outcomeOf } from "./outcomes.js";
+import { isAwaitedByHandler, type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
   ofCall,
@@ -83,12 +83,14 @@ const LOST_RACE_MS = 1_000;
 const NAMED_MAX = 10; // in a message
 
 /** Has `steps` while the function of a step runs. A timer that the function has set keeps the store for longer. */
-const inside = new AsyncLocalStorage<{ steps: Steps | undefined; name: string }>();
+const inside = new AsyncLocalStorage<{ steps: Steps | undefined; name: string; of: Steps }>();
 
 export class Steps {
   readonly #job: Job;
   /** The stored steps whose results the handler has got, in this order. */
   readonly replayed: string[] = [];
+  /** The steps whose functions run now. */
+  readonly #called = new Set<string>();
   readonly #host: StepHost;
   readonly #owner: Owner;
   /** The steps that the job had when it was handed out, with their order. */
@@ -172,10 +174,15 @@ export class Steps {
     }
   }
 
-  /** The name of the step whose function has called this; undefined outside of steps. */
-  get runningStep(): string | undefined {
-    const running = inside.getStore();
-    return running?.steps === this ? running.name : undefined;
+  /**
+   * The step to which output belongs that is written here and now; undefined: none. A callback of an emitter that is
+   * older than a step does not know that step, so it writes for the only running step.
+   */
+  get writingStep(): string | undefined {
+    const known = inside.getStore();
+    if (known?.steps === this) return known.name;
+    if (this.#called.size === 1 && !isAwaitedByHandler()) return [...this.#called][0];
+    return known?.of === this ? known.name : undefined;
   }
 
   async #runNew(name: string, act: () => unknown, retries: Retries): Promise<Json> {
@@ -185,8 +192,10 @@ export class Steps {
       await this.#checkNew([name]);
       const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
       if (!isBackingOff && (await this.#storeErrors())) {
-        const running = { steps: this as Steps | undefined, name };
+        const running = { steps: this as Steps | undefined, name, of: this };
+        this.#called.add(name);
         const outcome = await inside.run(running, outcomeOf, act);
+        this.#called.delete(name);
         running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
         else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encode(outcome.result));
