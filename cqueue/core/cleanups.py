@@ -124,9 +124,14 @@ def check_expiry(job: Job, changes: Changes) -> Refusal | None:
 
 
 def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
-    """Refuse to delete a job that its clean-up may still need, or by a filter, a clean-up that has not ended."""
-    if by_filter and job.cleanup.failed_id and job.status not in FINISHED:
+    """Refuse to delete a job that a clean-up may still need, or by a filter, a clean-up that is still owed."""
+    if by_filter and job.cleanup.failed_id and job.status not in {CONCLUDED, CANCELLED}:
         return Refusal("cleanup_pending", f"job {job.id} has yet to clean up after job {job.cleanup.failed_id}")
+    owner = next((each for each in state.family_line(job)[1:] if each.cleanup.type), None)
+    if owner is not None and state.children.has_unfinished_descendants(job.id):
+        return Refusal(
+            "cleanup_pending", f"a clean-up of job {owner.id} would not wait for the children of job {job.id}"
+        )
     cleanup = state.jobs.get(job.cleanup.job_id) if job.cleanup.job_id else None
     if cleanup is None or cleanup.status in {CONCLUDED, CANCELLED}:
         return None

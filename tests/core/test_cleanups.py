@@ -256,3 +256,23 @@ def test_cleanups_need_feature_level_7() -> None:
     new = ops.NewJob("order", b"null", options=UNDONE)
     assert {level_of(ops.Enqueue([new])), level_of(ops.Spawn([ops.Spawning(1, 1, [new])]))} == {V0_7}
     assert Driver(V0_6).perform(ops.Enqueue([new]))[0].code == "not_upgraded"
+
+
+def test_a_cleanup_that_has_died_stays_where_it_can_be_redriven(shop: Compared) -> None:
+    """It moves to no dead-letter queue, and no purge by a filter deletes it."""
+    dead_order(shop)
+    shop.set_queue(dead_letter_queue="failed")
+    assert shop.fail(*take(shop, "undo"), retryable=False) == "DEAD"
+    assert (shop.settle(ops.Purge([2], by_filter=True)), shop.redrive(2)) == ("cleanup_pending", "QUEUED")
+
+
+def test_a_child_is_not_purged_while_a_cleanup_has_to_wait_for_its_children(shop: Compared) -> None:
+    """The grandchild would ship the order after the refund."""
+    shop.enqueue("order", on_failure="undo")
+    start_child(shop, take(shop, "order"), "pack")
+    start_child(shop, pack := take(shop, "pack"), "ship")
+    shop.release(*pack)
+    ship = take(shop, "ship")
+    assert shop.purge(2) == "cleanup_pending"
+    shop.conclude(*ship)
+    assert shop.purge(2) == "QUEUED"

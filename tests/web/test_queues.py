@@ -31,6 +31,7 @@ DEFAULTS = {
     "key_rate_per_second": 0,
     "key_rate_burst": 0,
     **dict.fromkeys(("cost_per_second", "cost_burst", "key_cost_per_second", "key_cost_burst"), 0),
+    "output_retention_seconds": 3_600,
     "fairness_weights": {},
     "ageing_seconds": 0,
     "push_url": "",

@@ -331,12 +331,12 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     """Make a leased job DEAD, or move it to the dead-letter queue of its queue, if that can be created.
 
     Of the limits of the dead-letter queue, only the margin of another quota keeps the job out. For its dependents, the
-    job has failed either way.
+    job has failed either way. A clean-up never moves, because it could expire in the other queue.
     """
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
     can_move = name in state.queues or len(state.queues) < limits.QUEUES_MAX
-    can_move = can_move and not check_moved_memory(state, job, name, room.MARGIN)
+    can_move = can_move and not job.cleanup.failed_id and not check_moved_memory(state, job, name, room.MARGIN)
     if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
         transitions.finish(state, job, event, error)
         return

@@ -34,11 +34,21 @@ def drop_action(state: State, job: Record | None) -> str:
     return drop_action(state, job["origin"] and state.find(job["origin"].parent_id))
 
 
+def is_below_cleanup(state: State, job: Record) -> bool:
+    """Whether one of the stored ancestors of a job has `on_failure`."""
+    parent = job["origin"] and state.find(job["origin"].parent_id)
+    return bool(parent and (cleanup_of(parent).type or is_below_cleanup(state, parent)))
+
+
 def why_no_purge(state: State, job: Record, *, by_filter: bool) -> str | None:
     """The error code if a job is a clean-up that a filter must not delete, or if its clean-up may still need it."""
-    is_owed = by_filter and cleanup_of(job).failed_id and job["status"] not in FINISHED
+    is_owed = by_filter and cleanup_of(job).failed_id and job["status"] not in {"CONCLUDED", "CANCELLED"}
     is_needed = state.status(cleanup_of(job).job_id) not in {None, "CONCLUDED", "CANCELLED"}
-    return "cleanup_pending" if is_owed or is_needed else None
+    return (
+        "cleanup_pending"
+        if is_owed or is_needed or (is_below_cleanup(state, job) and is_busy(state, job["id"]))
+        else None
+    )
 
 
 def why_no_redrive(state: State, job: Record, *, force: bool = False) -> str | None:
