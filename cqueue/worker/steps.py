@@ -324,6 +324,9 @@ class Steps:
         throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)]
         causes |= {id(each.__context__) for each in throttles if each is not self._thrown_in_step}
         passed = [raised for raised in self._raised if id(raised.error) in causes]
+        if ending is not self._thrown_in_step and throttles and self._raised and not passed:
+            advice = "to run it again, raise Throttled in the `except` block"
+            self.flow.host.log(f"the error of the step {self._raised[-1].name} stays stored: {advice}")
         for name, error, flaw in passed:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]
