@@ -100,7 +100,7 @@ def test_the_cleanup_waits_for_the_lease_and_for_all_descendants(shop: Compared)
 
 
 def test_the_cleanup_starts_when_the_link_to_a_running_grandchild_is_purged(shop: Compared) -> None:
-    """The purge cancels the grandchild, whose end could no longer reach the clean-up."""
+    """That needs `force`. The purge cancels the grandchild, whose end could no longer reach the clean-up."""
     shop.enqueue("order", on_failure="undo")
     start_child(shop, order := take(shop, "order"), "ship")
     start_child(shop, ship := take(shop, "ship"), "label")
@@ -108,7 +108,7 @@ def test_the_cleanup_starts_when_the_link_to_a_running_grandchild_is_purged(shop
     for job in (ship, order):
         shop.fail(*job, retryable=False)
     assert shop.status(4) == "BLOCKED"
-    shop.purge(2)
+    shop.settle(ops.Purge([2], force=True))
     assert shop.status(4) == "QUEUED"
 
 
