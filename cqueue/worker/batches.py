@@ -45,12 +45,12 @@ class BatchContext(Context):
         for member in self.members:
             member.log(text)
 
-    def write(self, chunk: Any) -> None:
+    def write(self, chunk: Any, *, step: str | None = None) -> None:
         """Add this chunk to the output of each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
         self.check()
         for member in self.members:
             with suppress(Cancelled):
-                member.write(chunk)
+                member.write(chunk, step=step)
 
     def used(self, cost: float) -> None:
         """Divide this cost between the jobs of the batch, in proportion to their estimates."""

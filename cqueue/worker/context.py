@@ -244,11 +244,13 @@ class Context(StepAndWaitMethods):
             self._is_log_due = True
             self._link.send_within(LOG_WITHIN_S, self._slot, self._job)
 
-    def write(self, chunk: Any) -> None:
+    def write(self, chunk: Any, *, step: str | None = None) -> None:
         """Add a JSON value, such as a piece of text, to the output that readers of the job follow. Does not block.
 
         Chunks are sent within 0.2 seconds, and before the result of their step or job. Work that runs again replaces
         its output. A job keeps 1 MiB; beyond that, its readers are told that the output is cut.
+
+        step: the step to which the chunk belongs, or "" for none. Only a thread of a pool has to say that.
 
         Raises:
             Cancelled: the handler must stop.
@@ -259,8 +261,8 @@ class Context(StepAndWaitMethods):
         if self.unsent_output is None:
             with _creating:
                 self.unsent_output = self.unsent_output or UnsentOutput()
-        step, replayed = (flow.writing_step(), flow.replayed) if flow else ("", [])
-        if (seconds := self.unsent_output.add(data, step, replayed)) is not None:
+        found, replayed = (flow.writing_step(), flow.replayed) if flow else ("", [])
+        if (seconds := self.unsent_output.add(data, found if step is None else step, replayed)) is not None:
             self._link.send_output_in(seconds, self._slot, self._job)
 
     def used(self, cost: float) -> None:

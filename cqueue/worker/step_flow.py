@@ -68,12 +68,12 @@ class Flow:
     def writing_step(self) -> str:
         """The step to which output belongs that is written here and now; "" outside of steps.
 
-        A thread of a pool has no context variables of the step that uses the pool. It writes for the only running step.
+        A thread of a pool has no context variables of the step that uses the pool. It writes for a running step, so
+        that its output is not lost when the handler is called again.
         """
         if inside.get() is self:
             return running_step.get()
-        running = list(self.running)
-        return running[0] if len(running) == 1 and is_branch() else ""
+        return min(list(self.running), default="") if is_branch() else ""
 
     def check_outside(self, what: str) -> None:
         """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""

@@ -191,6 +191,7 @@ const actions = {
   say: (text) => console.log(text),
   write: (chunks, job, context) => chunks.forEach((chunk) => context.write(chunk)),
   write_elsewhere: (chunk, job, context) => new Promise((done) => elsewhere(() => setTimeout(() => done(context.write(chunk))))),
+  write_for: ([chunk, step], job, context) => context.write(chunk, { step }),
   write_attempt: (_, job, context) => context.write(job.attempt),
   write_long: (count, job, context) => Array(count).fill("x".repeat(9_997)).forEach((chunk) => context.write(chunk)),
   log: (text, job, context) => context.log(text),

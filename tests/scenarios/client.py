@@ -351,6 +351,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "say": lambda value, _job, _context: say(value),
     "write": lambda value, _job, context: [context.write(chunk) for chunk in value] and None,
     "write_elsewhere": lambda value, _job, context: ThreadPoolExecutor().submit(context.write, value).result(),
+    "write_for": lambda value, _job, context: context.write(value[0], step=value[1]),
     "write_attempt": lambda _value, job, context: context.write(job.attempt),
     "write_long": lambda value, _job, context: [context.write("x" * 9_997) for _ in range(value)] and None,
     "log": lambda value, _job, context: context.log(value),

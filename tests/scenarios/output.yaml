@@ -22,6 +22,7 @@
           - {write: [between]}
           - {catch: [{step_of: [given up, [{write: [half]}, {fail: odd}]]}]}
           - {step_of: [two, [{write: [two]}, {write_attempt: true}, {throw: once}]]}
+          - {step_of: [three, [{write_for: [not repeated, ""]}]]}
           - {sleep: [rest, 0.05]}
           - {write: [last]}
     - {result: [$added]}

@@ -176,12 +176,12 @@ export class Steps {
 
   /**
    * The step to which output belongs that is written here and now; undefined: none. A callback of an emitter that is
-   * older than a step does not know that step, so it writes for the only running step.
+   * older than a step does not know that step, so it writes for a running step.
    */
   get writingStep(): string | undefined {
     const known = inside.getStore();
     if (known?.steps === this) return known.name;
-    if (this.#called.size === 1 && !isAwaitedByHandler()) return [...this.#called][0];
+    if (this.#called.size > 0 && !isAwaitedByHandler()) return [...this.#called][0];
     return known?.of === this ? known.name : undefined;
   }
 
