@@ -206,7 +206,9 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
     """Convert the request for one job to its entry in a `Release` operation."""
     has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
     if body.pause_seconds is not UNSET or body.pause_queue:
-        if has_wait or not body.begun or body.pause_seconds is UNSET:
+        if body.pause_seconds is UNSET:
+            raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", "`pause_queue` requires it")
+        if has_wait or not body.begun:
             why = "a throttled job waits for its limit: send `pause_seconds` without a delay, waits or `begun`"
             raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", why)
         return Held(
