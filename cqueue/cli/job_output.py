@@ -37,7 +37,7 @@ def output(nodes: NodeOptions, job_id: int, *, as_json: bool) -> None:
                 texts.append(_text_of(event.value))
                 click.echo(texts[-1], nl=False)
             else:
-                if texts and not texts[-1].endswith("\n") and (event.kind == "drop" or printing.for_person()):
+                if texts and not texts[-1].endswith("\n") and (event.kind != "end" or printing.for_person()):
                     click.echo()
                 if event.kind == "drop":
                     printing.words("the job has replaced output, which now is:")

@@ -250,14 +250,16 @@ class Context(StepAndWaitMethods):
         Chunks are sent within 0.2 seconds, and before the result of their step or job. Work that runs again replaces
         its output. A job keeps 1 MiB; beyond that, its readers are told that the output is cut.
 
-        step: the step to which the chunk belongs, or "" for none. Only a thread of a pool has to say that.
+        step: the running step to which the chunk belongs, or "" for none. Only a thread of a pool has to say that.
 
         Raises:
             Cancelled: the handler must stop.
-            TypeError, ValueError: the chunk cannot be encoded as JSON.
+            TypeError, ValueError: the chunk cannot be encoded as JSON, or the step does not run.
         """
         self.check()
         data, flow = encode(chunk), self._steps and self._steps.flow
+        if step and not (flow and step in flow.running):
+            raise ValueError(f"step: expected the name of a step that is running, but got {step!r}")
         if self.unsent_output is None:
             with _creating:
                 self.unsent_output = self.unsent_output or UnsentOutput()

@@ -43,3 +43,9 @@
     - {proxy: {refusals: [{when: forbidden, always: true, status: 413}]}}
     - {work: {queues: $queue}, types: {writes: [{write: [a]}, {step: [one, 1]}, {write: [forbidden]}]}}
     - {output: [$added], gives: {text: a, status: CONCLUDED, cut: true}}
+
+- name: A handler cannot write for a step that does not run
+  steps:
+    - {enqueue: [1, {queue: $queue, type: writes, max_attempts: 1}], as: added}
+    - {work: {queues: $queue}, types: {writes: [{step: [one, 1]}, {write_for: [late, one]}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: {like: step that is running}}]}}

@@ -272,18 +272,21 @@ export class Context<Jobs = Undeclared> {
   /**
    * Add a JSON value, such as a piece of text, to the output that readers of the job follow. Chunks are sent within
    * 0.2 s, and before the result of their step or job. Work that runs again replaces its output.
-   * step: the step to which the chunk belongs, or "" for none. Only a callback of an older emitter has to say that.
+   * step: the running step to which the chunk belongs, or "" for none. Only an older emitter has to say that.
    *
    * Throws if the chunk is no JSON value. Also throws if the handler has to stop, but only in code that it awaits.
    */
-  write(chunk: Json, { step = this.#steps?.writingStep }: { step?: string } = {}): void {
+  write(chunk: Json, { step }: { step?: string } = {}): void {
+    const isWrong = Boolean(step) && !this.#steps?.called.has(step!);
+    if (isWrong && isAwaitedByHandler()) throw new RangeError(`step: expected a step that is running, but got ${step}`);
     if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
     if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a text");
     if (this.#isClosed) return;
     // Nodes refuse half a surrogate pair. And a copy is kept, because the handler may change an object afterwards.
     const json = encode(typeof chunk === "string" ? chunk.toWellFormed() : chunk);
     this.unsentOutput ??= new UnsentOutput();
-    this.unsentOutput.add(decode(json), Buffer.byteLength(json), step || undefined, this.#steps?.replayed ?? []);
+    const owner = step === undefined || isWrong ? this.#steps?.writingStep : step || undefined;
+    this.unsentOutput.add(decode(json), Buffer.byteLength(json), owner, this.#steps?.replayed ?? []);
   }
 
   /** Add lines to the log of the job, which are there before its result. */

@@ -90,7 +90,7 @@ export class Steps {
   /** The stored steps whose results the handler has got, in this order. */
   readonly replayed: string[] = [];
   /** The steps whose functions run now. */
-  readonly #called = new Set<string>();
+  readonly called = new Set<string>();
   readonly #host: StepHost;
   readonly #owner: Owner;
   /** The steps that the job had when it was handed out, with their order. */
@@ -181,7 +181,7 @@ export class Steps {
   get writingStep(): string | undefined {
     const known = inside.getStore();
     if (known?.steps === this) return known.name;
-    if (this.#called.size > 0 && !isAwaitedByHandler()) return [...this.#called][0];
+    if (this.called.size > 0 && !isAwaitedByHandler()) return [...this.called][0];
     return known?.of === this ? known.name : undefined;
   }
 
@@ -193,9 +193,9 @@ export class Steps {
       const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
       if (!isBackingOff && (await this.#storeErrors())) {
         const running = { steps: this as Steps | undefined, name, of: this };
-        this.#called.add(name);
+        this.called.add(name);
         const outcome = await inside.run(running, outcomeOf, act);
-        this.#called.delete(name);
+        this.called.delete(name);
         running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
         else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encode(outcome.result));
