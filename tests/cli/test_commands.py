@@ -286,7 +286,7 @@ def test_jobs_are_cancelled_redriven_and_purged_by_filter(q: LocalQueue) -> None
     q.enqueue_many([{"queue": "mail", "type": "A", "tags": {"t": "1"}}, {"queue": "mail"}, {}])
     assert good(at(q, "cancel", "--queue", "mail", "--type", "A", "--tag", "t:1", "--yes")).stdout == "1\n"
     assert good(at(q, "cancel", "--created-before", "2999-01-01T00:00:00Z", "--yes", "--json")).values == [
-        {"matched": 2, "done": True, "refused": {}, "cancelled_dependents": 0}
+        {"matched": 2, "done": True, "refused": {}, "cancelled_dependents": 0, "skipped_children": 0}
     ]
     assert good(at(q, "purge", "--status", "CANCELLED", "--yes")).stdout == "3\n"
     assert good(at(q, "redrive", "--queue", "mail", "--yes")).stdout == "0\n"

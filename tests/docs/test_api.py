@@ -202,7 +202,7 @@ MEANT: Final = {
     "status": set(STATUSES),
 }
 """What words in the column "value" stand for; docs/protocol.md defines them."""
-UNSTATED: Final = {"cron", "time_zone", "ticket"}
+UNSTATED: Final = {"cron", "time_zone", "ticket", "output_number"}
 """Fields with bounds that no valid value reaches."""
 
 

@@ -60,6 +60,8 @@ GIVEN: Final[dict[Property, Callable[[int], dict[str, Any]]]] = {
     "delay_seconds": lambda _: {"delay_ms": 1_000},
     "unique_key": lambda n: {"unique": Unique(f"k{n}", ("queued", "unfinished")[n % 2])},
     "unique_seconds": lambda n: {"unique": Unique(f"k{n}", "window", 100_000)},
+    "on_failure": lambda _: {"on_failure": "undo"},
+    "cost": lambda _: {"cost": 40},
     "depends_on": lambda _: {"depends_on": DependsOn((1,))},
     **dict.fromkeys(WORKED, lambda _: {}),
 }

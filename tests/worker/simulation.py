@@ -81,9 +81,6 @@ class Coroutines(executors.LoopExecutor):
 class Functions(Coroutines):
     """Stands in for the threads of plain functions. The worker never interrupts these tasks."""
 
-    def __init__(self, plan, owner, _wait_for):
-        super().__init__(plan, owner)
-
 
 class NoKeeper:
     """The shared memory of a worker without a lease keeper."""

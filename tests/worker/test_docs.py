@@ -44,6 +44,8 @@ def test_every_name_is_documented() -> None:
         "context.next_jobs",
         "context.stop",
         "context.take_reports",
+        "context.unsent_output",
+        "context.used_cost",
     }
     names |= set(get_args(context.Reason))
     assert {name for name in names if not re.search(rf"`{name}[`(]", TEXT)} == set()
