@@ -72,6 +72,7 @@ FIELDS: Final[dict[Property, str]] = {
     "lease_seconds": "lease_ms",
     "expires_in_seconds": "expires_ms",
     "depends_on": "parents",
+    "on_failure": "cleanup",
 }
 """Where a query shows a property, if the name differs."""
 BACKOFF: Final = Backoff("linear", 1_000, 9_000)
@@ -206,6 +207,7 @@ def update(jobs: Jobs) -> None:
 def debounce(jobs: Jobs) -> None:
     """Newer requests with the same unique keys replace them."""
     options = Options(2, 2_000, 0, 70_000, 9_000, 7, BACKOFF, None, {"to": "bob"}, GroupKeys("bob"), debounce_ms=0)
+    options = replace(options, on_failure="other", cost=5) if jobs.level == LEVEL else options
     news = [NewJob("sms", b"9", "work", replace(options, unique=each["unique"])) for each in jobs.options]
     for group in [[new] for new in news] if jobs.way == "singly" else [news]:
         jobs.perform(Enqueue(group))

@@ -308,6 +308,7 @@ def simulate(seed):
     try:
         with (
             patch.multiple(executors, LoopExecutor=Coroutines, ThreadExecutor=Functions),
+            patch("cqueue.worker.processes.is_fork", new=False),  # the tests themselves run in a forked process
             asyncio.Runner(loop_factory=VirtualLoop) as runner,
         ):
             runner.run(run())
