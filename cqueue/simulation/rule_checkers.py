@@ -164,6 +164,7 @@ class Unfinished:
                 if (
                     job.status == DEAD
                     and job.finished_index == machine.applied_index
+                    and not job.cleanup.failed_id  # a clean-up never moves
                     and _could_move(machine, job)
                     and not _meets_other_quota(machine, job)
                 ):

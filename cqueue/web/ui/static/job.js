@@ -20,7 +20,7 @@ const LINKS_MAX = 5;
 /** Longer values of steps are folded. */
 const VALUE_LENGTH_MAX = 90;
 /** Fields that are shown in their own way, or not at all. Other texts are shown under their names. */
-const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|dead_letter_source|last_error|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
+const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|on_failure|dead_letter_source|last_error|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
 const REASONS = {
   next: () => "It is the next one, for a consumer that takes its type and tags.",
   behind: ({ ahead }, { type }) => `It waits for a consumer that takes the ${typed(type)}, with ${many(ahead, "job")} before it.`,
