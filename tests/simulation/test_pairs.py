@@ -72,7 +72,6 @@ FIELDS: Final[dict[Property, str]] = {
     "lease_seconds": "lease_ms",
     "expires_in_seconds": "expires_ms",
     "depends_on": "parents",
-    "on_failure": "cleanup",
 }
 """Where a query shows a property, if the name differs."""
 BACKOFF: Final = Backoff("linear", 1_000, 9_000)
@@ -113,6 +112,8 @@ class Jobs(Compared):
 
     def shown(self, name: Property) -> list[object]:
         """What a query shows of a property of each job."""
+        if name == "on_failure":
+            return [self.job(job_id).cleanup.type for job_id in self.ids]
         return [show(self.machine.query(GetJob(job_id))).get(FIELDS.get(name, name)) for job_id in self.ids]
 
     def live_on(self) -> None:
