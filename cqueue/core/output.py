@@ -71,7 +71,7 @@ class Output(Struct, array_like=True):
             elif old and not old[0].step and old[0].lines.startswith(part.lines):
                 rest = old.popleft().lines[len(part.lines) :]
                 old.extendleft([Written("", rest)] if rest else [])
-            elif left.pop("", 0):
+            elif part.lines and left.pop("", 0):
                 old = deque([each for each in old if each.step])
             new.append(part)
         self._replace(self.written, new, old, bytes_max, now_ms)

@@ -47,11 +47,12 @@ def test_the_page_of_the_guide_ends_with_the_text_of_the_successful_attempt(
         job = client.enqueue({"end_file": str(tmp_path / "end")}, type="answer", max_attempts=100)
         page = open_page(site.near)
         html = (ROOT / "docs" / "output.md").read_text(encoding="utf-8").partition("```html\n")[2].partition("```")[0]
-        page.route(f"{site.near}/page.html*", lambda route: route.fulfill(body=html, content_type="text/html"))
         page.goto(f"{site.near}/page.html?url={quote(proxy + client.output_ticket(job).path, safe='')}")
+        page.set_content(html)
         text = page.locator("#text")
         expect(text).to_contain_text("-5 ")
         page.reload()
+        page.set_content(html)
         expect(text).to_contain_text("-15 ")
         worker.kill()
         start_command(command)

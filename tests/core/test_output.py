@@ -103,7 +103,7 @@ def test_after_a_sleep_output_stays_until_the_first_difference(queue: Compared) 
     assert reader.text() == "12345"
     again(queue, queue.release)
     write(queue, "1")
-    write(queue, "2", "s:", "456")
+    write(queue, "2", "", "s:", "456")
     assert (reader.text(), reader.drops) == ("123456", 0)
     again(queue, queue.release)
     write(queue, "19", "s:", "45")

@@ -5,3 +5,6 @@ from __future__ import annotations
 from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]
+
+collect_ignore = ["project"]
+"""Django runs the tests of that project, in an environment of its own."""
