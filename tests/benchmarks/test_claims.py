@@ -88,20 +88,36 @@ def _capacity(clusters: int) -> list[float]:
 
 
 def _task_queue(name: str) -> list[float]:
-    """A library's adds and runs a second, to the nearest hundred, and its milliseconds to a result."""
-    adds, runs, ms = (
-        _long_run("task_queues", f"memory, {name}: {what}")[0] for what in ("(async )?adds", "worker", "result")
-    )
-    return [round(adds, -2), round(runs, -2), round(ms)]
+    """A library's adds (alone, by 3, by 20) and runs a second, to the nearest hundred, and its ms to a result."""
+    whats = ("(async )?adds", "by 3, adds", "by 20, adds", "worker", "result")
+    *rates, ms = (_long_run("task_queues", f"memory, {name}: {what}")[0] for what in whats)
+    return [*(round(rate, -2) for rate in rates), round(ms)]
+
+
+def _broker(name: str) -> tuple[float, float]:
+    """Celery's tasks a second with a broker, to the nearest hundred, and the milliseconds of a `delay`."""
+    rate, delay_us = (_long_run("celery_broker", f"{name}: {what}")[0] for what in ("tasks run", "delay"))
+    return round(rate, -2), round(delay_us / 1000, 1)
 
 
 CLAIMS: dict[str, Callable[[], bool]] = {
-    "| cqueue | 1,900 | 26,800 | 3 |": lambda: _task_queue("cqueue") == [1_900, 26_800, 3],
-    "| Celery 5.7 | 1,300 | 800 | 4 |": lambda: _task_queue("celery") == [1_300, 800, 4],
-    "| Dramatiq 2.2 | 3,100 | 1,900 | 9 |": lambda: _task_queue("dramatiq") == [3_100, 1_900, 9],
-    "| Taskiq 0.13 | 2,500 | 1,400 | 203 |": lambda: _task_queue("taskiq") == [2_500, 1_400, 203],
-    "over ten times as fast": lambda: all(
-        _task_queue("cqueue")[1] > 10 * _task_queue(other)[1] for other in ("celery", "dramatiq", "taskiq")
+    "| cqueue | 2,000 | 5,400 | 23,400 | 20,700 | 3 |": lambda: (
+        _task_queue("cqueue") == [2_000, 5_400, 23_400, 20_700, 3]
+    ),
+    "| Celery 5.7 | 1,200 | 2,000 | 2,500 | 900 | 4 |": lambda: _task_queue("celery") == [1_200, 2_000, 2_500, 900, 4],
+    "| Dramatiq 2.2 | 6,200 | 6,900 | 7,000 | 2,000 | 8 |": lambda: (
+        _task_queue("dramatiq") == [6_200, 6_900, 7_000, 2_000, 8]
+    ),
+    "| Taskiq 0.13 | 5,200 | 5,500 | 6,300 | 2,300 | 202 |": lambda: (
+        _task_queue("taskiq") == [5_200, 5_500, 6_300, 2_300, 202]
+    ),
+    "| cqueue, in memory | 1,800 | 1.1 |": lambda: _broker("memory, cqueue") == (1_800, 1.1),
+    "| Redis, in memory | 800 | 0.5 |": lambda: _broker("memory, redis") == (800, 0.5),
+    "| cqueue, synced to disk | 1,700 | 1.9 |": lambda: _broker("fsync, cqueue") == (1_700, 1.9),
+    "| Redis, synced to disk | 500 | 0.8 |": lambda: _broker("fsync, redis") == (500, 0.8),
+    "within 235 ms": lambda: round(_long_run("output", "write to reader")[0]) == 235,
+    "nine times as fast": lambda: all(
+        _task_queue("cqueue")[3] >= 9 * _task_queue(other)[3] for other in ("celery", "dramatiq", "taskiq")
     ),
     "8,000 to 24,000 requests a second on two cores": lambda: (
         (round(min(_rates(*ONE_BY_ONE)), -3), round(max(_rates(*ONE_BY_ONE)), -3)) == (8_000, 24_000)
