@@ -2,7 +2,7 @@
 
 Both reading routes give the same events. Programs ask for them again and again as JSON, which passes any proxy, and a
 browser gets them as Server-Sent Events. More output is fetched only after the client has taken the last, so a slow
-reader delays nobody.
+reader delays no other reader, and no job.
 """
 
 from __future__ import annotations
