@@ -16,11 +16,17 @@ from cqueue.system.processes import allowed_cores
 
 MEMBERSHIPS: Final = Path("/proc/self/cgroup")
 MOUNTS: Final = Path("/sys/fs/cgroup")
+_USAGE_FILES: Final = {"": "memory.current", "memory": "memory.usage_in_bytes"}
+"""The file with the memory that a group uses, in version 2 and in version 1."""
+_LIMIT_FILES: Final = {"": ("memory.max", "memory.high"), "memory": ("memory.limit_in_bytes",)}
+"""The files with its limits. Above `memory.high` the kernel kills nothing, but throttles a node until it seems dead."""
+_INHERITED: Final = "hierarchical_memory_limit"
+"""The line of `memory.stat` in version 1 with the lowest limit of all ancestors, also of those that are hidden."""
 _CACHES: Final = {
     "": ("active_file", "inactive_file", "slab_reclaimable"),
     "memory": ("total_active_file", "total_inactive_file"),
 }
-"""The lines of `memory.stat` with memory that the kernel can free, in version 2 and in version 1."""
+"""The lines of `memory.stat` with memory that the kernel can free."""
 _UNLIMITED_BYTES: Final = 2**62
 
 
@@ -40,25 +46,54 @@ def _cpu_quotas() -> Iterator[float]:
                     yield quota_us / period_us
 
 
-def memory_limits() -> Iterator[tuple[int, int]]:
+def memory_limits() -> Iterator[tuple[int, int | None]]:
     """Yield (limit, free bytes) for this process's cgroup and each of its ancestors that has a memory limit.
 
-    Cached files count as free, because the kernel drops them before it kills a process.
+    Cached files count as free, because the kernel drops them before it kills a process. The free bytes are None if the
+    group does not show what it uses.
     """
-    for controller, limit_name, usage_name in (
-        ("", "memory.max", "memory.current"),
-        ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes"),
-    ):
+    for controller, limit_files in _LIMIT_FILES.items():
         for group in _groups(controller):
             # A group without a limit has no such file, or has "max" (version 2) or a huge number (version 1) in it.
-            with suppress(OSError, ValueError):
-                limit_bytes = int((group / limit_name).read_bytes())
-                if limit_bytes >= _UNLIMITED_BYTES:
-                    continue
-                used_bytes = int((group / usage_name).read_bytes())
-                lines = map(str.split, (group / "memory.stat").read_text().splitlines())
-                cached_bytes = sum(int(size) for name, size in lines if name in _CACHES[controller])
-                yield limit_bytes, limit_bytes - used_bytes + cached_bytes
+            found = [_number_in(group / name) for name in limit_files]
+            if not any(found):
+                continue
+            sizes = _sizes_in(group / "memory.stat")
+            limit_bytes = min(size for size in (*found, sizes.get(_INHERITED)) if size)
+            if limit_bytes < _UNLIMITED_BYTES:
+                used_bytes = _number_in(group / _USAGE_FILES[controller])
+                cached_bytes = sum(sizes.get(name, 0) for name in _CACHES[controller])
+                yield limit_bytes, None if used_bytes is None else limit_bytes - used_bytes + cached_bytes
+
+
+def unknown_memory() -> str | None:
+    """Explain why this process may have a memory limit that it cannot read; None if all limits can be read."""
+    found = list(memory_limits())
+    if any(free_bytes is None for _, free_bytes in found):
+        return "the control group has a memory limit, but does not show how much of it is in use"
+    if found:
+        return None
+    # In version 2 the real root has no `memory.max`, so that file is the top of a container's own view.
+    if (MOUNTS / "memory.max").exists():
+        return "the container has no memory limit of its own, and cannot see the limit of a task or pod around it"
+    is_in_group = _group_of("memory") != "/" or _group_of("") != "/"
+    if is_in_group and not any((MOUNTS / name).exists() for name in ("cgroup.controllers", "memory")):
+        return f"the limits of the control group are not in {MOUNTS}"
+    return None
+
+
+def _number_in(file: Path) -> int | None:
+    """The number in a file; None if the file cannot be read, or has a word such as "max"."""
+    with suppress(OSError, ValueError):
+        return int(file.read_bytes())
+    return None
+
+
+def _sizes_in(file: Path) -> dict[str, int]:
+    """The lines of `memory.stat` by their names; none if the file cannot be read."""
+    with suppress(OSError, ValueError):
+        return {name: int(size) for name, size in map(str.split, file.read_text().splitlines())}
+    return {}
 
 
 def _groups(controller: str) -> list[Path]:
@@ -67,13 +102,17 @@ def _groups(controller: str) -> list[Path]:
     `controller` names a controller of cgroup version 1, or is "" for version 2. Some of the directories may not exist,
     because a container sees its own group as the topmost one.
     """
-    group = "/"
+    return _directories(MOUNTS, controller, _group_of(controller))
+
+
+def _group_of(controller: str) -> str:
+    """The path of this process's cgroup below the root."""
     with suppress(OSError):
         for line in MEMBERSHIPS.read_text(errors="surrogateescape").splitlines():
             _, controllers, path = line.split(":", 2)
             if controller in controllers.split(","):
-                group = path
-    return _directories(MOUNTS, controller, group)
+                return path
+    return "/"
 
 
 @lru_cache

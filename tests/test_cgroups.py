@@ -71,12 +71,51 @@ def test_the_lowest_quota_limits_the_usable_cores(layout: str, tmp_path: Path, m
             },
             [(1000, 300)],
         ),
+        (
+            "0::/\n",
+            {"memory.max": "max\n", "memory.high": "1000\n", "memory.current": "900\n", "memory.stat": "anon 900\n"},
+            [(1000, 100)],
+        ),
+        (
+            "9:memory:/ecs/task/container\n",
+            {
+                "memory/memory.limit_in_bytes": "9223372036854771712\n",
+                "memory/memory.usage_in_bytes": "900\n",
+                "memory/memory.stat": "hierarchical_memory_limit 1000\n",
+            },
+            [(1000, 100)],
+        ),
+        ("5:memory:/\n", {"memory/memory.limit_in_bytes": "1000\n"}, [(1000, None)]),
     ],
-    ids=["no limit", "a service in a limited slice", "version 1, a container"],
+    ids=[
+        "no limit",
+        "a service in a limited slice",
+        "version 1, a container",
+        "throttled, but never killed",
+        "version 1, the limit of a hidden task",
+        "a sandbox that shows only the limit",
+    ],
 )
-def test_cached_files_count_as_free_memory(
+def test_each_limit_on_memory_is_found_with_what_is_free(
     memberships: str, files: dict[str, str], expected: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel drops them before it kills a process."""
+    """Cached files count as free, because the kernel drops them before it kills a process."""
     given_groups(memberships, files, tmp_path, monkeypatch)
     assert list(cgroups.memory_limits()) == expected
+
+
+@pytest.mark.parametrize(
+    ("memberships", "files", "why"),
+    [
+        (None, {}, None),
+        ("0::/user.slice\n", {"cgroup.controllers": "memory\n", "user.slice/memory.max": "max\n"}, None),
+        ("0::/\n", {"memory.max": "1000\n", "memory.current": "900\n"}, None),
+        ("0::/\n", {"memory.max": "1000\n"}, "how much of it is in use"),
+        ("0::/\n", {"memory.max": "max\n"}, "no memory limit of its own"),
+        ("0::/jail\n", {}, "are not in"),
+    ],
+)
+def test_a_limit_that_may_be_hidden_is_reported(memberships, files, why, tmp_path, monkeypatch):
+    given_groups(memberships, files, tmp_path, monkeypatch)
+    found = cgroups.unknown_memory()
+    assert found is None if why is None else why in found

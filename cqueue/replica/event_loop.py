@@ -36,7 +36,7 @@ from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 from cqueue.raft.transport import LinkSettings, NoTransport, Resolver, TcpTransport, host_of
 from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
-from cqueue.replica.memory import MemoryWatch
+from cqueue.replica.memory import MemoryWatch, warn_of_unknown_memory
 from cqueue.replica.replica import Replica
 from cqueue.tls import TlsFiles
 
@@ -130,6 +130,7 @@ def prepare(settings: Settings, listener: socket.socket, clock: Clock) -> tuple[
         clock_offset=ClockOffset(clock) if settings.is_cluster else None,
         memory=MemoryWatch(settings.max_bytes),
     )
+    warn_of_unknown_memory()
     replica.metrics.labels_max = settings.metrics_labels_max
     state = partial(disk_reserve.encode_if_it_fits, replica.state)
     consensus = _consensus(settings, replica, clock, session, state)

@@ -92,13 +92,25 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
     """Yield (limit, free) in bytes for each memory limit of this process; `own` has the process's current sizes."""
     machine = machine_memory()
     total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    yield total_bytes, machine.get("MemAvailable", total_bytes) + machine.get("SwapFree", 0)
-    yield from cgroups.memory_limits()
+    # Where the free memory cannot be read, at least the memory of this process is known not to be free.
+    own_bytes = own.get("RssAnon", 0)
+    yield total_bytes, machine.get("MemAvailable", total_bytes - own_bytes) + machine.get("SwapFree", 0)
+    for limit_bytes, free_bytes in cgroups.memory_limits():
+        yield limit_bytes, limit_bytes - own_bytes if free_bytes is None else free_bytes
     # A start maps the snapshot, which takes about as much address space as the jobs do.
     for kind, size, copies in ((resource.RLIMIT_DATA, "VmData", 1), (resource.RLIMIT_AS, "VmSize", 2)):
         limit_bytes = resource.getrlimit(kind)[0]
         if limit_bytes != resource.RLIM_INFINITY:
             yield limit_bytes // copies, limit_bytes - own.get(size, 0)
+
+
+def warn_of_unknown_memory() -> None:
+    """Log each figure that `measure` needs but cannot read, because the node then cannot protect itself."""
+    if "MemAvailable" not in machine_memory():
+        why = "/proc/meminfo cannot be read, so the node does not notice when other programs use up the memory"
+        log.warning("memory_unknown", why=why)
+    if in_group := cgroups.unknown_memory():
+        log.warning("memory_unknown", why=in_group)
 
 
 class MemoryWatch:
