@@ -159,7 +159,7 @@ def inspect(file: str, *, as_json: bool) -> None:
         output.echo(f"{name:{_SHOWN_CHARS}}{value:,}" if isinstance(value, int) else f"{name:{_SHOWN_CHARS}}{value}")
     for queue, counts in sorted(queues.items()):
         shown = ", ".join(f"{status} {count:,}" for status, count in counts.items())
-        output.echo(f"queue {escaped(queue):{_SHOWN_CHARS - 6}}{shown}")
+        output.echo(f"queue {escaped(queue):{_SHOWN_CHARS - 7}} {shown}")
 
 
 def _read(file: str) -> tuple[Image, memoryview, StateMachine]:

@@ -61,7 +61,10 @@ def _lines(found: StatusReport) -> Iterator[str]:
 def _lines_of_failing(failing: Failing, *, is_partial: bool) -> Iterator[str]:
     dead = f", {failing.dead:,}{'+' * is_partial} dead" if failing.dead else ""
     yield f"  {_named(failing.queue, failing.cluster)} {_about(failing)}{dead}"
-    yield f"    {output.shown(failing.error) or 'no error text'}"
+    if failing.jobs:
+        yield f"    {output.shown(failing.error) or 'no error text'}"
+    elif not is_partial:
+        yield "    each job that failed has since succeeded, or was cancelled or deleted"
     if failing.dead:
         yield _list_errors(failing, "--died-from", _exact(failing.since))
     elif failing.failure:
