@@ -459,8 +459,8 @@ class LogCompaction:
             held = self._journal.entry_at(applied)
             if held is not None:
                 members = encode_members(self._journal.configuration_at(applied))
-                self._bytes_begun, self.applying_s = self._state_bytes(), 0.0
-                self._snapshots.begin(applied, held.term, self._state, members)
+                if self._snapshots.begin(applied, held.term, self._state, members):
+                    self._bytes_begun, self.applying_s = self._state_bytes(), 0.0
         base = self._journal[0].index
         if base < self._drop_before:
             self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))

@@ -261,6 +261,19 @@ def test_entries_that_took_long_to_apply_trigger_a_snapshot() -> None:
         assert stage.node(node_id).compaction.applying_s == 0
 
 
+def test_the_time_to_apply_entries_still_counts_if_no_snapshot_begins():
+    class Busy(Snapshots):
+        def begin(self, *_):
+            return False
+
+    journal = Journal(Store())
+    journal.add(b"x", 2, 1)
+    compaction = LogCompaction(journal, Busy(), bytes, lambda: 0, compact_bytes=10_000, trailing_entries=0)
+    compaction.applying_s = REPLAY_S
+    compaction.advance(2)
+    assert compaction.applying_s == REPLAY_S
+
+
 def test_a_node_that_stores_no_snapshot_drops_its_log() -> None:
     """It would grow for ever."""
     journal = Journal(Store())
