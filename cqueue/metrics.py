@@ -73,6 +73,9 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_queue_oldest_job_age_seconds": _of_queues(
         "gauge", "Longest time for which a job has been ready to be handed out, or 0."
     ),
+    "cqueue_queue_runnable_jobs": _of_queues(
+        "gauge", "Jobs that run now, or that pauses and limits let start within a minute."
+    ),
     "cqueue_queue_bytes": _of_queues("gauge", "Memory that the jobs of the queue take."),
     "cqueue_quota_used_bytes": Metric(
         "gauge", "Memory under a quota, without finished jobs that can be deleted.", ("quota",), of="queue", known=()

@@ -99,6 +99,7 @@ def _age(queue: Queue) -> timedelta | None:
 def _record_of(queue: Queue) -> Pairs:
     pairs: Pairs = [("name", queue.name), ("paused", queue.paused), ("depth", queue.depth)]
     pairs += [(status.lower(), count) for status, count in queue.jobs.items() if count]
+    pairs += [("runnable", queue.runnable)] if queue.runnable is not None else []
     pairs += [("bytes", output.size(queue.bytes))]
     pairs += [("oldest", _age(queue))] if queue.oldest_age_seconds is not None else []
     pairs += [

@@ -246,6 +246,7 @@ class Queue(Struct, frozen=True):
     bytes: the memory that the queue's jobs take.
     cost_rate: the `cost` that its jobs have paid per second, over the last minute or two.
     limited_by: the limits that hold back its oldest QUEUED job, named as in an `Explanation`, and until when.
+    runnable: how many of its jobs run now, or could start within a minute as far as pauses and limits allow.
     """
 
     name: str
@@ -261,6 +262,7 @@ class Queue(Struct, frozen=True):
     bytes: int = 0
     cost_rate: float = 0
     limited_by: dict[str, datetime | None] = {}
+    runnable: int | None = None
 
 
 class QueuePage(Struct, frozen=True):

@@ -14,7 +14,7 @@ from cqueue.core import expiry
 from cqueue.core.expiry import expire_in, set_deadline
 from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.job_history import size
-from cqueue.core.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, TEXTS, WAITING, Details, Job, Own
+from cqueue.core.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Own
 from cqueue.core.queues import Finished, Queue
 from cqueue.core.retention import load_finished, rank_again
 from cqueue.core.settings import QueueSettings
@@ -188,8 +188,12 @@ def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True
         if isinstance(ready, FairQueue) and flow is not None:
             ready.keys.keep(flow)
     state.book(job, -1, size(job))
+    if job.status == SCHEDULED:
+        queue.demand.count_scheduled(job, -1)
     yield job.with_details()
     state.book(job, 1, size(job))
+    if job.status == SCHEDULED:
+        queue.demand.count_scheduled(job, 1)
     if is_ready:
         make_ready(state, queue, job)
 

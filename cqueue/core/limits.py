@@ -101,6 +101,11 @@ SHARE = 100
 RESERVE = 10
 """The last 1/RESERVE of a common limit is reserved for callers that use at most 1/`SHARE` of the limit."""
 
+RUNNABLE_MS = 60_000
+"""How far the count of a queue's runnable jobs looks ahead."""
+RUNNABLE_LIMITS_MAX = 200
+"""The most shared limits that this count visits. If the queue's jobs name more, the count ignores all of them."""
+
 QUEUES_MAX = 10_000
 """The most queues in a cluster. A queue without jobs and with default settings is deleted, so it does not count."""
 QUEUE_PRIORITIES_MAX = 100

@@ -60,7 +60,7 @@ def take(state: State, queue: Queue, group_keys: GroupKeys, cost: int) -> None:
         if limit.bucket is not None:
             limit.bucket.spend(group_keys.weight, state.now_ms)
         limit.budget = limit.budget and limit.budget.pay(cost, 0, state.now_ms)
-        _use(state, limit, group_keys.weight)
+        _use(state, queue, group_keys, 1)
     elif group_keys.limit:
         update_key(state, queue, group_keys.limit, partial(KeyLimiter.hand_out, cost=cost, now_ms=state.now_ms))
 
@@ -124,7 +124,7 @@ def limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, 
 def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     """Count a leased job from a snapshot against its concurrency limit, without charging the rate limit."""
     if group_keys.shared:
-        _use(state, state.shared_limits[group_keys.shared], group_keys.weight)
+        _use(state, queue, group_keys, 1)
     elif group_keys.limit:
         update_key(state, queue, group_keys.limit, KeyLimiter.hold)
 
@@ -132,7 +132,7 @@ def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 def release(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     """Free the share of a job whose lease has ended in the concurrency limit of its limit key or shared limit."""
     if group_keys.shared:
-        _use(state, state.shared_limits[group_keys.shared], -group_keys.weight)
+        _use(state, queue, group_keys, -1)
         leave(state, queue, group_keys)
     elif group_keys.limit:
         update_key(state, queue, group_keys.limit, KeyLimiter.release)
@@ -141,6 +141,7 @@ def release(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     """Register a job with its shared limit, before the job becomes ready or is restored as leased."""
     limit = state.shared_limits.of(group_keys.shared)
+    queue.demand.count_shared(group_keys, 1)
     limiter = limit.enter(group_keys.weight, queue.name)
     if limiter is not None:
         queue.as_fair().keys.limiters.put(limiter.key, limiter)
@@ -151,6 +152,7 @@ def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
 def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     """Unregister a job from its shared limit, once the job is neither ready nor leased."""
     limit = state.shared_limits[group_keys.shared]
+    queue.demand.count_shared(group_keys, -1)
     if limit.leave(group_keys.weight, queue.name):
         queue.as_fair().keys.limiters.remove(shared_key(group_keys.shared, group_keys.weight))
         state.shared_limits.plan(limit)
@@ -165,8 +167,11 @@ def room_for(state: State, job: Job) -> int:
     return 1 if group_keys is None or limit is None else limit.jobs_max(group_keys.weight, state.now_ms)
 
 
-def _use(state: State, limit: SharedLimit, units: int) -> None:
-    limit.in_use += units
+def _use(state: State, queue: Queue, group_keys: GroupKeys, sign: int) -> None:
+    """Count the beginning (`sign` 1) or the end (`sign` -1) of the lease of a job with a shared limit."""
+    limit = state.shared_limits[group_keys.shared]
+    limit.in_use += sign * group_keys.weight
+    queue.demand.shares[group_keys.shared].leased += sign
     update_limit(state, limit)
 
 

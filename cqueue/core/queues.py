@@ -17,6 +17,7 @@ from cqueue.core.operations import SetQueue
 from cqueue.core.settings import PushNote, QueueSettings
 from cqueue.core.structures.budgets import Budget, budget_for
 from cqueue.core.structures.containers import Counts, Jobs, TimeCounts, TimerWheel
+from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.keyed_jobs import Turns
 from cqueue.core.structures.limiters import ROOM_MAX, TokenBucket, bucket_for, content_of
@@ -70,6 +71,7 @@ class Queue:
         _totals_before, _totals_before_that: `totals` before the current minute of log time, and
             before the previous one.
         ready_times: how many of the ready jobs became ready at each time.
+        demand: when the SCHEDULED jobs are due, and which shared limits the jobs name.
         with_step_errors: how many of the ready jobs have errors of steps.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
         spared: the successes and the failures that are kept outside `finished`, because a redrivable job depends on
@@ -97,6 +99,7 @@ class Queue:
         self.totals: dict[str, int] = dict.fromkeys(COUNTED, 0)
         self.ready: ReadyJobs | FairQueue = ReadyJobs(jobs, account)
         self.ready_times = TimeCounts()
+        self.demand = Demand()
         self.with_step_errors = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
         self.spared = (Finished([]), Finished([]))

@@ -170,6 +170,8 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     expired_ms: when a job last expired; 0 if none ever did.
     bytes: the memory that the queue takes.
     limited_by: {reason: end, or 0} for the limits that hold back the oldest QUEUED job; see `Explanation`.
+    runnable: how many jobs run now or could start within a minute; see `cqueue.core.runnable`.
+    secret_digest: the SHA-256 of the push secret in hexadecimal, which `settings` lacks; empty if there is no secret.
     """
 
     queue: str
@@ -185,6 +187,8 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     expired_ms: int = 0
     bytes: int = 0
     limited_by: dict[str, int] = {}
+    runnable: int = 0
+    secret_digest: str = ""
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):

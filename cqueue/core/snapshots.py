@@ -22,7 +22,7 @@ from cqueue.core.deduplication import Delivered, Deliveries, Sessions, SessionSt
 from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
 from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
-from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, WAITING, Details, GroupKeys, Job
+from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
 from cqueue.core.outages import Grace
 from cqueue.core.output import Output
 from cqueue.core.queue_limits import plan_key_refill, plan_refill
@@ -284,6 +284,8 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     if job.status == QUEUED:
         queue.ready_times.add(job.ready_ms, 1)
         queue.count_step_errors(job, 1)
+    elif job.status == SCHEDULED:
+        queue.demand.count_scheduled(job, 1)
     queue.account.grow(BEYOND_SIZE_BYTES, size=size(job))
     if job.details is not None or job.group_keys is not None:
         state.book(job)

@@ -256,7 +256,7 @@ class StateMachine:
 
     def query(self, query: Query, now_ms: int = 0) -> Result:
         """Answer a query without changing the state. `now_ms` is the log time, if later than the last entry's."""
-        return queries.as_of(now_ms, queries.answer(self.state, query))
+        return queries.as_of(self.state, now_ms, queries.answer(self.state, query))
 
     def snapshot_pieces(self) -> Iterator[snapshots.Piece]:
         """The whole state as bytes, in pieces of a few megabytes at most; equal states give equal bytes."""

@@ -127,10 +127,24 @@ def _index_details(state: State, job: Job, details: Details) -> bool:
         state.expiries.add(details.expires_ms, [job.id])
     if job.status != QUEUED:
         if job.due_ms:
-            state.due.add(job.due_ms, [job.id])
+            add_delay(state, job, job.due_ms)
         _count_new(state, job)
         return False
     return True
+
+
+def add_delay(state: State, job: Job, due_ms: int) -> None:
+    """Set the time at which a SCHEDULED job becomes ready. The job must have no timer."""
+    job.due_ms = due_ms
+    state.due.add(due_ms, [job.id])
+    state.queues[job.queue].demand.count_scheduled(job, 1)
+
+
+def drop_timer(state: State, job: Job) -> None:
+    """Remove the timer of a job's delay or lease, if it has one."""
+    state.due.discard(job.due_ms, job.id)
+    if job.status == SCHEDULED:
+        state.queues[job.queue].demand.count_scheduled(job, -1)
 
 
 def make_ready(state: State, queue: Queue, job: Job) -> None:
@@ -254,8 +268,7 @@ def requeue(
             state.expiries.add(details.expires_ms, [job.id])
         state.uniques.take_again(job, state.now_ms)
     if job.status == SCHEDULED:
-        job.due_ms = state.now_ms + wait_ms
-        state.due.add(job.due_ms, [job.id])
+        add_delay(state, job, state.now_ms + wait_ms)
     elif job.status == QUEUED:
         if details.waits_for or details.waits:
             end_waits(state, job)
@@ -428,7 +441,7 @@ def purge(state: State, job: Job) -> None:
     if job.status not in FINISHED:
         queue = state.queues[job.queue]
         queue.account.reserve(-RESERVED_FOR_NEW_BYTES)
-        state.due.discard(job.due_ms, job.id)
+        drop_timer(state, job)
         if job.status == QUEUED:
             take_out(state, queue, job)
         elif job.status == IN_PROGRESS:
@@ -473,7 +486,7 @@ def _move(state: State, job: Job, event: Event) -> Queue:
     to = TRANSITIONS[job.status, event]
     queue = state.queues[job.queue]
     if job.due_ms:
-        state.due.discard(job.due_ms, job.id)
+        drop_timer(state, job)
         job.due_ms = 0
     if job.status == QUEUED:
         take_out(state, queue, job)

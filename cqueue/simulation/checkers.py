@@ -32,7 +32,6 @@ import msgspec
 from cqueue import ipc
 from cqueue.core import log_entry
 from cqueue.core.feature_level import LEVEL
-from cqueue.core.handlers.queries import as_of
 from cqueue.core.jobs import IN_PROGRESS
 from cqueue.core.limits import KEY_MS
 from cqueue.core.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
@@ -174,7 +173,7 @@ class Replay:
         if not isinstance(query, Query):
             return
         result = self.machine.query(query)
-        if self._body_of(query, as_of(_now_ms(result, request.body), result)) != request.body:
+        if self._body_of(query, self.machine.query(query, _now_ms(result, request.body))) != request.body:
             self.violations.append(f"query {request.number} does not show the state at index {request.index}")
         if show(result) != answer(self.model, query, getattr(result, "next", None)):
             self.violations.append(f"query {request.number} has another response than in the model")

@@ -42,6 +42,7 @@ from cqueue.core.state_machine import StateMachine
 from cqueue.core.steps import awaited_names
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import NEVER_MS, Sharded, each_of, ids_of
+from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
@@ -557,6 +558,7 @@ def entries(state: State) -> Iterator[str]:
             for span in queue.ready_times._spans.values()
             for at_ms, jobs in span.items()
         )
+        yield from _demand_entries(queue.name, queue.demand)
     yield from (f"queue {name} expires a job at {due_ms}" for due_ms, name in state.queue_expiries)
     yield from (f"queue {name} checked at {due_ms}" for due_ms, name in state.retention)
     yield from (f"queue {name} refilled at {due_ms}" for due_ms, name in state.refills)
@@ -570,6 +572,22 @@ def entries(state: State) -> Iterator[str]:
     for limit in state.shared_limits:
         yield _of_shared_limit(limit.name, limit.in_use, {each[:2]: each[2].jobs for each in limit.places})
     yield from _relations(state)
+
+
+def _demand_entries(queue: str, demand: Demand) -> Iterator[str]:
+    yield from (f"{jobs} jobs of queue {queue} are due in slot {slot}" for slot, jobs in demand.due.items())
+    yield from (f"queue {queue} has {share} of shared limit {name}" for name, share in demand.shares.items())
+
+
+def _expected_demands(state: State) -> dict[str, Demand]:
+    """Count the jobs of each queue anew."""
+    demands = {name: Demand() for name in state.queues}
+    for job in state.jobs:
+        if job.status == SCHEDULED:
+            demands[job.queue].count_scheduled(job, 1)
+        elif job.status in {QUEUED, IN_PROGRESS} and job.group_keys is not None and job.group_keys.shared:
+            demands[job.queue].count_shared(job.group_keys, 1).leased += job.status == IN_PROGRESS
+    return demands
 
 
 def _relations(state: State) -> Iterator[str]:
@@ -598,6 +616,8 @@ def expected_entries(state: State) -> Iterator[str]:
     yield from (f"queue {each.name} expires a job at {each.expiry_due_ms}" for each in queues if each.expiry_due_ms)
     since = Counter((job.queue, job.ready_ms) for job in state.jobs if job.status == QUEUED)
     yield from (f"{jobs} jobs of queue {name} are ready since {at_ms}" for (name, at_ms), jobs in since.items())
+    for name, demand in _expected_demands(state).items():
+        yield from _demand_entries(name, demand)
     for queue, limiter in limiters(state):
         if limiter.due_ms:
             yield f"limit key {limiter.key} of queue {queue.name} refilled at {limiter.due_ms}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from hashlib import sha256
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -19,6 +20,7 @@ from cqueue.core.operations import Reach, reaches
 from cqueue.core.queue_limits import limits_reached
 from cqueue.core.queues import COUNTED, Queue
 from cqueue.core.results import Refusal, Result, first_page
+from cqueue.core.runnable import count_runnable
 from cqueue.core.schedules import Schedule
 from cqueue.core.state import State
 from cqueue.core.statistics import JOBS_KEPT, SECOND_MS, Consumer, Failure
@@ -115,19 +117,23 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
         queue.expired_ms,
         queue.account.bytes,
         {} if oldest is None else dict(limits_reached(state, queue, oldest)),
+        count_runnable(state, queue, state.now_ms),
+        sha256(settings.push_secret.encode()).hexdigest() if settings.push_secret else "",
     )
 
 
-def as_of(now_ms: int, result: Result) -> Result:
+def as_of(state: State, now_ms: int, result: Result) -> Result:
     """Advance the queue states in a result to `now_ms`, since the state's own time advances only with log entries."""
+    if now_ms <= state.now_ms:
+        return result
     if isinstance(result, results.Queues):
-        return replace(result, queues=[_aged(now_ms, queue) for queue in result.queues])
-    return _aged(now_ms, result) if isinstance(result, results.QueueState) else result
+        return replace(result, queues=[_aged(state, now_ms, queue) for queue in result.queues])
+    return _aged(state, now_ms, result) if isinstance(result, results.QueueState) else result
 
 
-def _aged(now_ms: int, queue: results.QueueState) -> results.QueueState:
-    still_ms = max(now_ms - queue.now_ms, 0)
-    return replace(queue, now_ms=queue.now_ms + still_ms, recent_ms=queue.recent_ms + still_ms)
+def _aged(state: State, now_ms: int, shown: results.QueueState) -> results.QueueState:
+    runnable = count_runnable(state, state.queues[shown.queue], now_ms)
+    return replace(shown, now_ms=now_ms, recent_ms=shown.recent_ms + now_ms - shown.now_ms, runnable=runnable)
 
 
 def find_limit(state: State, name: str) -> results.LimitState | Refusal:

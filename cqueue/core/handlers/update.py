@@ -39,7 +39,7 @@ from cqueue.core.operations import Changes, NewJob, Update
 from cqueue.core.results import Refusal
 from cqueue.core.retention import check_capacity, delete_queue
 from cqueue.core.state import State
-from cqueue.core.transitions import make_ready, requeue, take_out
+from cqueue.core.transitions import add_delay, drop_timer, make_ready, requeue, take_out
 
 _FIELDS: Final = ("payload", "priority", "tags", "backoff", "max_attempts", "lease_ms")
 """The fields of `Changes` that are copied to the job's field of the same name."""
@@ -232,7 +232,8 @@ def _reschedule(state: State, job: Job, run_at_ms: int) -> None:
     """Make a job that is not BLOCKED ready at `run_at_ms`, or now if that time has passed."""
     wait_ms = run_at_ms - state.now_ms
     if job.status == SCHEDULED and wait_ms > 0:
-        job.due_ms = state.due.move(job.id, job.due_ms, run_at_ms)
+        drop_timer(state, job)
+        add_delay(state, job, run_at_ms)
     elif job.status == SCHEDULED:
         requeue(state, job, "become_due")
     elif wait_ms > 0:
@@ -285,3 +286,5 @@ def _book_whole(state: State, job: Job, sign: int) -> None:
     state.account_of(job).grow(sign * BEYOND_SIZE_BYTES)
     state.account_of(job).reserve(sign * RESERVED_FOR_NEW_BYTES)
     state.book(job, sign, size(job))
+    if job.status == SCHEDULED:
+        state.queues[job.queue].demand.count_scheduled(job, sign)

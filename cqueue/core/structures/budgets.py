@@ -64,6 +64,11 @@ class Budget(Struct, array_like=True, frozen=True, gc=False):
         spent = now.spent + min(cost * PARTS, debt_max) - min(paid * PARTS, debt_max)
         return replace(now, spent=min(max(spent, 0), self._burst_parts + debt_max))
 
+    def jobs_between(self, now_ms: int, end_ms: int, cost: int) -> int:
+        """How many jobs with this cost, which is not 0, may start until `end_ms`, if each goes as soon as it may."""
+        parts = self._burst_parts - self.at(now_ms).spent + (end_ms - now_ms) * self.rate_milli
+        return parts // (cost * PARTS) + 1
+
     def reasons(self, prefix: str, now_ms: int) -> list[tuple[str, int]]:
         """The reasons why the budget holds jobs back, each with its end. prefix: begins the names of the reasons."""
         ends = {"cost_limit": self.repaid_ms, "throttled": self.paused_ms}

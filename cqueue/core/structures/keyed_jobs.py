@@ -76,6 +76,7 @@ class QueueKeys:
             those of shared limits, which `cqueue.core.queue_limits` adds and deletes.
         passing: number of ready jobs with a limit key that may be handed out now.
         passing_by_type: `passing` for each job type.
+        waiting_jobs, waiting_keys: the number of ready jobs with a limit key, and of their keys.
         _busy: the limit keys whose limiters are not idle.
     """
 
@@ -90,12 +91,14 @@ class QueueKeys:
         "passing",
         "passing_by_type",
         "settings",
+        "waiting_jobs",
+        "waiting_keys",
     )
 
     def __init__(self, settings: QueueSettings, account: Account) -> None:
         self.settings = self.limits = settings
         self._memory = account
-        self.now = self.joined = self.passing = 0
+        self.now = self.joined = self.passing = self.waiting_jobs = self.waiting_keys = 0
         self.flows: Sharded[str, Flow] = Sharded()
         self.limiters: Sharded[str, KeyLimiter] = Sharded()
         self.passing_by_type: Counts[str] = Counts()
@@ -165,9 +168,12 @@ class QueueKeys:
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
         self._account(limiter, -1)
+        self.waiting_keys += not limiter.ready
         limiter.ready[kind] = limiter.ready.get(kind, 0) + jobs
         if not limiter.ready[kind]:
             del limiter.ready[kind]
+        self.waiting_keys -= not limiter.ready
+        self.waiting_jobs += jobs
         self._account(limiter, 1)
 
     def _account(self, limiter: KeyLimiter, sign: int) -> None:

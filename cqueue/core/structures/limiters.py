@@ -61,6 +61,11 @@ class TokenBucket:
         """How many jobs may be handed out now."""
         return self._parts_at(now_ms) // PARTS
 
+    def jobs_between(self, now_ms: int, end_ms: int, weight: int) -> int:
+        """How many jobs with this weight may be handed out until `end_ms`, if each goes as soon as it may."""
+        parts = self._parts_at(now_ms) + (end_ms - now_ms) * self._rate_milli
+        return max((parts - min(weight * PARTS, self._capacity)) // (weight * PARTS) + 1, 0)
+
     def spend(self, count: int, now_ms: int) -> None:
         """Refill the bucket up to `now_ms`, and take the tokens for `count` jobs. The content may fall below zero."""
         self.parts = self._parts_at(now_ms) - count * PARTS

@@ -6,6 +6,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable
+from hashlib import sha256
 from typing import Any, Final
 
 from msgspec.structs import asdict, replace
@@ -26,7 +27,7 @@ from cqueue.core.queries import (
 )
 from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
-from cqueue.simulation.model import children, output, own_values, rate_limits, steps
+from cqueue.simulation.model import children, output, own_values, rate_limits, runnable, steps
 from cqueue.simulation.model.dequeue import wanted_jobs
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -313,10 +314,12 @@ def show_queue(state: State, name: str) -> Record:
     """A queue in a response; one that does not exist has the defaults."""
     queue = state.queue(name) if state.has_queue(name) else {"events": [], "costs": [], "push": None, "expired_ms": 0}
     settings = state.settings(name)
+    recent = events_since(queue, state.now_ms - state.now_ms % 60_000 - 60_000)
     return {
         "name": name,
         **{setting: settings[setting] for setting in SETTINGS},
         "push_secret": "",
+        "secret_digest": sha256(secret.encode()).hexdigest() if (secret := settings["push_secret"]) else "",
         "push": queue["push"],
         "counts": {status: len(state.jobs_of(name, status)) for status in (*UNFINISHED, *FINISHED)},
         "totals": events_since(queue, 0),
@@ -326,6 +329,7 @@ def show_queue(state: State, name: str) -> Record:
         "expired_ms": queue["expired_ms"],
         "bytes": state.part(name.__eq__).taken_bytes(is_complete=True) if state.has_queue(name) else 0,
         "now_ms": state.now_ms,
+        "runnable": runnable.count(state, queue, recent) if state.has_queue(name) else 0,
     }
 
 

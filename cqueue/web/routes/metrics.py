@@ -133,6 +133,7 @@ def _together(one: QueueState, other: QueueState) -> QueueState:
         ready_ms=min(one.ready_ms or other.ready_ms, other.ready_ms or one.ready_ms),
         now_ms=max(one.now_ms, other.now_ms),
         bytes=one.bytes + other.bytes,
+        runnable=one.runnable + other.runnable,
     )
 
 
@@ -142,6 +143,7 @@ def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
         yield name, [((each.queue,), sum([each.totals.get(event, 0) for event in events])) for each in states]
     ages_s = (((each.queue,), (each.now_ms - each.ready_ms) / 1000 if each.ready_ms else 0) for each in states)
     yield "cqueue_queue_oldest_job_age_seconds", ages_s
+    yield "cqueue_queue_runnable_jobs", (((each.queue,), each.runnable) for each in states)
     yield "cqueue_queue_bytes", (((each.queue,), each.bytes) for each in states)
     limited = [each for each in states if each.settings.max_depth and each.queue != OTHER]
     yield "cqueue_queue_depth_allowed", [((each.queue,), each.settings.max_depth) for each in limited]

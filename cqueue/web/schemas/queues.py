@@ -312,6 +312,7 @@ def _queue_answer(state: QueueState) -> models.Queue:
         state.bytes,
         round(max(state.recent.get("cost", 0), 0) * 1000 / state.recent_ms, 3) or 0,
         limited_by(state),
+        state.runnable,
     )
 
 
@@ -382,15 +383,16 @@ decode_limits = msgspec.msgpack.Decoder(Refusal | Limits).decode
 
 def limit_json(state: LimitState) -> bytes:
     """One limit."""
-    return _encode(_limit_answer(state))
+    return _encode(limit_answer(state))
 
 
 def limits_json(states: list[LimitState], cursor: str | None) -> bytes:
     """One page of limits."""
-    return _encode(LimitsAnswer(tuple(map(_limit_answer, states)), cursor))
+    return _encode(LimitsAnswer(tuple(map(limit_answer, states)), cursor))
 
 
-def _limit_answer(state: LimitState) -> models.Limit:
+def limit_answer(state: LimitState) -> models.Limit:
+    """A shared limit for a response."""
     settings = state.settings
     return LimitAnswer(
         state.limit,

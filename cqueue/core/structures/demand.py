@@ -1,0 +1,60 @@
+"""`Demand`: running totals of a queue's jobs, from which `cqueue.core.runnable` counts without visiting any job."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from cqueue.core.jobs import GroupKeys, Job
+from cqueue.core.structures.containers import Counts, Sharded
+
+SLOT_MS: Final = 10_000
+"""SCHEDULED jobs are counted by slots of this length, in which they are due."""
+
+
+class Share(Struct, gc=False):
+    """The QUEUED, IN_PROGRESS and SCHEDULED jobs of one queue that name the same shared limit.
+
+    jobs, units: the number of all these jobs, and the sum of their weights.
+    """
+
+    jobs: int = 0
+    units: int = 0
+    leased: int = 0
+    scheduled: int = 0
+
+
+class Demand:
+    """When the SCHEDULED jobs of a queue are due, and which shared limits its jobs name.
+
+    Attributes:
+        shares: {name of a shared limit: the jobs that name it}.
+        due: {slot: number of jobs}, and {(slot, name of a shared limit): how many of these jobs name the limit}.
+    """
+
+    __slots__ = ("due", "shares")
+
+    def __init__(self) -> None:
+        self.shares: Sharded[str, Share] = Sharded()
+        self.due: Counts[int | tuple[int, str]] = Counts()
+
+    def count_scheduled(self, job: Job, sign: int) -> None:
+        """Add a SCHEDULED job (`sign` 1), or subtract it (`sign` -1) before its due time or its keys change."""
+        slot, group_keys = job.due_ms // SLOT_MS, job.group_keys
+        self.due.change(slot, sign)
+        if group_keys is not None and group_keys.shared:
+            self.due.change((slot, group_keys.shared), sign)
+            self.count_shared(group_keys, sign).scheduled += sign
+
+    def count_shared(self, group_keys: GroupKeys, sign: int) -> Share:
+        """Add a job with a shared limit (`sign` 1), or subtract it (`sign` -1)."""
+        share = self.shares.get(group_keys.shared)
+        if share is None:
+            share = Share()
+            self.shares.put(group_keys.shared, share)
+        share.jobs += sign
+        share.units += sign * group_keys.weight
+        if not share.jobs:
+            self.shares.remove(group_keys.shared)
+        return share
