@@ -79,6 +79,7 @@ nav:
       - Deployment: deployment.md
       - Security: security.md
       - Several teams: teams.md
+      - Keep settings in git: settings-in-git.md
       - Operations: operations.md
       - Web page: ui.md
       - Versions and upgrades: versions.md
@@ -92,6 +93,7 @@ nav:
           - api/limits.md
           - api/quotas.md
           - api/schedules.md
+          - api/declarations.md
           - api/events.md
           - api/output.md
           - api/statistics.md

@@ -28,6 +28,7 @@ from cqueue.celery import messages
 from cqueue.celery.broker import Broker
 from cqueue.celery.messages import Message
 from cqueue.client import jobs
+from cqueue.client.job_fields import OWNER_LABEL
 from cqueue.client.streams import EventFilter
 from cqueue.errors import CqueueError, Refused
 from cqueue.worker.courier import REPORT_BYTES_MAX
@@ -180,7 +181,7 @@ class Transient:
                 if self._broker.get_queue(queue).settings.retention_seconds != _RETENTION_S_DEFAULT:
                     continue
             try:
-                self._broker.configure_queue(queue, retention_seconds=KEPT_S)
+                self._broker.configure_queue(queue, retention_seconds=KEPT_S, labels={OWNER_LABEL: "Celery"})
             except Refused:
                 log.warning(
                     "retention_not_set", queue=queue, run=f"cqueue configure {queue} retention_seconds={KEPT_S}"

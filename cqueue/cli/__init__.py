@@ -53,7 +53,12 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
         ("statistics", "consumers failures history"),
         ("top", "top"),
     ),
-    "Manage": (("jobs", "update cancel redrive purge"), ("queues", "pause resume configure limit"), ("quota", "quota")),
+    "Manage": (
+        ("jobs", "update cancel redrive purge"),
+        ("queues", "pause resume configure limit"),
+        ("quota", "quota"),
+        ("apply", "export apply"),
+    ),
     "Other": (("bench", "bench"), ("simulate", "simulate"), ("completion", "completion")),
 }
 """For each heading of `cqueue --help`: pairs of a module of `cqueue.cli` and the names of commands in that module."""

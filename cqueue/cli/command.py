@@ -35,6 +35,7 @@ class Exit(IntEnum):
     USAGE = 2, "wrong usage, or an invalid setting: no request was sent"
     PORT = 3, "an address or port that cannot be used"
     DATA = 4, "a data directory that cannot be used"
+    DIFFERENT = 5, "with --dry-run: the file and the cluster differ"
     NOTHING = 66, "there was no job"
     UNAVAILABLE = (
         69,

@@ -22,6 +22,10 @@ from cqueue.client.request import Seconds, WholeSeconds
 
 Status = Literal["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]
 
+APP_TAG: Final = "app"
+"""The tag of a schedule's job that names the app which has set the schedule."""
+OWNER_LABEL: Final = "declared-by"
+"""The label of a queue that names the program which sets its settings, so that `cqueue apply` leaves them."""
 FINISHED: Final[frozenset[str]] = frozenset(("CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"))
 """The final statuses. A job leaves them only if it is redriven, that is, started again on request."""
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from cqueue import logs
-from cqueue.client.job_fields import JobOptions, Template
+from cqueue.client.job_fields import APP_TAG, JobOptions, Template
 from cqueue.client.queues import Timetable
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, Refused
@@ -17,8 +17,6 @@ log = logs.of(__name__)
 
 NAME_DEFAULT: Final = "default"
 """The name of an app that was given none. The names of its schedules have no prefix."""
-APP_TAG: Final = "app"
-"""The tag of a schedule's job that names the app which has set the schedule."""
 SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"} | {"arguments"}
 
 

@@ -247,7 +247,7 @@ def test_inspect_escapes_unprintable_characters_in_queue_names(tmp_path: Path) -
 
     shown = run("inspect", tmp_path / "b").stdout.decode()
 
-    assert r"queue \x1b[31m\x9bmail\n" in shown
+    assert r"queue \x1b[31m\x9bmail\n " in shown
     assert shown.replace("\n", "").isprintable()
 
 

@@ -34,6 +34,15 @@ def test_the_status_names_a_queue_that_refuses_a_batch_or_is_nearly_full(q: Loca
     assert run("status", node=q.address).stdout.startswith("Requests were just refused: queue_full\n")
 
 
+def test_the_status_says_that_failed_jobs_have_succeeded_since(q):
+    q.enqueue_many([{}] * 20)
+    for job in q.dequeue_many(20, lease_seconds=3600):
+        q.fail(job, error="the database is away", retry_in_seconds=0)
+    for job in q.dequeue_many(20, lease_seconds=3600):
+        q.conclude(job)
+    assert "each job that failed has since succeeded" in run("status", node=q.address).stdout
+
+
 def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:
     """Then come the queues that need attention. The words are those of the web page."""
     assert run("status", node=q.address).stdout == "No queues yet\n"

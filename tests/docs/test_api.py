@@ -34,6 +34,7 @@ from cqueue.web.schemas import (
 )
 from cqueue.web.schemas import fields as attributes
 from cqueue.web.schemas import queues as queue_settings
+from cqueue.web.schemas.declarations import CompareBody
 from cqueue.web.schemas.queues import LimitBody
 from cqueue.web.schemas.quotas import QuotaBody
 from cqueue.web.server import admission, gunicorn, request_reader
@@ -143,6 +144,7 @@ SHAPES: Final[dict[tuple[str, str, str], Any]] = {
     ("api/limits.md", "put-limitsname", "field"): LimitBody,
     ("api/quotas.md", "put-quotasname", "field"): QuotaBody,
     ("api/schedules.md", "put-schedulesname", "field"): schedules.ScheduleBody,
+    ("api/declarations.md", "post-declarationscompare", "field"): CompareBody,
     ("api/events.md", "get-events", "parameter"): parameters.EventsParameters,
     ("api/events.md", "get-stream", "field of a message"): stream.Message,
     ("api/events.md", "get-stream", "field of `subscribe`"): stream.SubscribeBody,
@@ -352,6 +354,8 @@ LIMITS: Final[dict[str, Fact]] = {
     "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
     "RESERVED_HISTORY_BYTES": ("api/quotas.md#at-the-quota", limits.RESERVED_HISTORY_BYTES / 1024),
     "RESERVED_STEPS_BYTES": ("api/quotas.md#at-the-quota", limits.RESERVED_STEPS_BYTES // 1024),
+    "RUNNABLE_MS": ("api/queues.md#runnable-jobs", limits.RUNNABLE_MS // 1000),
+    "RUNNABLE_LIMITS_MAX": ("api/queues.md#runnable-jobs", limits.RUNNABLE_LIMITS_MAX),
     "COST_MAX": ("api/limits.md#put-limitsname", limits.COST_MAX),
     "DEBT_MS_MAX": ("api/limits.md#cost-and-pauses", "one hour"),
     "PAUSE_MS_MAX": ("api/limits.md#cost-and-pauses", "one hour"),

@@ -103,7 +103,7 @@ PRICE = Price(Amount=Decimal("0.10"))
 def signature_for(kind: Any) -> Signature:
     """The signature of a function with one parameter of this type, which it also returns."""
 
-    def echo(value):  # noqa: ANN001, ANN202
+    def echo(value):
         return value
 
     echo.__annotations__ = {} if kind is ... else {"value": kind, "return": kind}

@@ -29,7 +29,7 @@ WITHOUT_BODY: Final = """
     GET /jobs/{id}/graph  GET /queues  GET /queues/{name}  DELETE /queues/{name}  POST /queues/{name}/pause
     POST /queues/{name}/resume  POST /queues/{name}/purge  POST /queues/{name}/redrive  GET /limits  GET /limits/{name}
     GET /quotas  DELETE /quotas/{name}  GET /jobs/{id}/output  GET /jobs/{id}/output-events
-    POST /jobs/{id}/output-ticket
+    POST /jobs/{id}/output-ticket  GET /declarations
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
     GET /cluster  GET /cluster/backup  POST /cluster/bootstrap  POST /cluster/members  DELETE /cluster/members/{id}
@@ -47,6 +47,7 @@ BODIES: Final[dict[str, Any]] = {
     "PUT /quotas/{name}": {"max_bytes": 1},
     "PUT /limits/{name}": {"max_in_progress": 1},
     "PUT /schedules/{name}": {"every_seconds": 60, "job": {"queue": "mail"}},
+    "POST /declarations/compare": {"kind": "queues", "name": QUEUE, "settings": {}},
     "POST /": {"QueueUrl": QUEUE},
     "POST /{account}/{name}": {},
 }

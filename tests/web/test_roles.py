@@ -92,6 +92,8 @@ TABLE: Final = """
     POST /queues/{name}/purge      -      -        -        -      -         yes      -      yes
     POST /queues/{name}/redrive    -      -        -        -      -         yes      -      yes
     GET /quotas                    -      -        -        yes    -         yes      -      yes
+    GET /declarations              -      -        -        yes    -         yes      -      yes
+    POST /declarations/compare     -      -        -        yes    -         yes      -      yes
     PUT /quotas/{name}             -      -        -        -      -         -        -      yes
     DELETE /quotas/{name}          -      -        -        -      -         -        -      yes
     PUT /limits/{name}             -      -        -        -      -         yes      -      yes

@@ -133,15 +133,16 @@ _encode = msgspec.json.Encoder().encode
 
 def schedule_json(schedule: Schedule) -> bytes:
     """One schedule."""
-    return _encode(_answer_of(schedule, NEXT_MAX))
+    return _encode(schedule_answer(schedule, NEXT_MAX))
 
 
 def schedules_json(schedules: list[Schedule], cursor: str | None) -> bytes:
     """One page of schedules."""
-    return _encode(SchedulesAnswer(tuple([_answer_of(schedule, 1) for schedule in schedules]), cursor))
+    return _encode(SchedulesAnswer(tuple([schedule_answer(schedule, 1) for schedule in schedules]), cursor))
 
 
-def _answer_of(schedule: Schedule, next_max: int) -> models.Schedule:
+def schedule_answer(schedule: Schedule, next_max: int) -> models.Schedule:
+    """A schedule for a response, with its next `next_max` slots."""
     settings = schedule.settings
     rule, missed_max = settings.rule, settings.missed_max
     return ScheduleAnswer(

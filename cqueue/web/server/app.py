@@ -14,6 +14,7 @@ from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.routes import (
     callers,
     cluster,
+    declarations,
     events,
     job_queries,
     jobs,
@@ -49,6 +50,7 @@ def create_app(
     schedules.add_routes(app, replica)
     queues.add_limit_routes(app, replica)
     quotas.add_routes(app, replica)
+    declarations.add_routes(app, replica, PushHosts(settings.push_hosts))
     statistics.add_routes(app, replica)
     cluster.add_routes(app, replica, spool_dir=settings.data_dir or None)
     events.add_routes(app, replica, access)

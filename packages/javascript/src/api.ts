@@ -227,6 +227,30 @@ export interface ClustersAnswer {
   clusters: OneAnswer[];
 }
 
+/** The wanted settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults. */
+export interface CompareBody {
+  kind: "quotas" | "limits" | "queues" | "schedules";
+  name: string;
+  /** the body of the request that sets it */
+  settings: Json;
+}
+
+/**
+ * What the wanted settings would change.
+ *
+ * wanted, stored: the two declarations. `stored` is missing if nothing has this name yet.
+ * patch: for a queue, the body of the `PATCH` that makes the change, without the secret.
+ * needs_secret: whether that body needs `push_secret`, because the target or the given secret is new.
+ * refusal: why the caller's token may not make the change.
+ */
+export interface ComparisonAnswer {
+  wanted: Record<string, Json>;
+  stored?: Record<string, Json>;
+  patch?: Record<string, Json>;
+  needs_secret?: boolean;
+  refusal?: string;
+}
+
 /** The job is done. */
 export interface ConcludeBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -313,6 +337,13 @@ export interface CoveredClusterAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   name: string;
   problem?: string;
+}
+
+/** One page of declarations, by name. Pass `next` as `cursor` to get the next page, even if this one is empty. */
+export interface DeclarationsAnswer {
+  declarations: Record<string, Record<string, Json>>;
+  /** where the list continues: `next` of its last page */
+  next?: string;
 }
 
 /**
@@ -1231,6 +1262,7 @@ export interface PushAnswer {
  * bytes: the memory that the queue's jobs take.
  * cost_rate: the `cost` that its jobs have paid per second, over the last minute or two.
  * limited_by: the limits that hold back its oldest QUEUED job, named as in an `Explanation`, and until when.
+ * runnable: how many of its jobs run now, or could start within a minute as far as pauses and limits allow.
  */
 export interface QueueAnswer {
   /** printable, no `/`, no `$` in front, neither `.` nor `..` */
@@ -1253,6 +1285,8 @@ export interface QueueAnswer {
   /** seconds */
   cost_rate?: number;
   limited_by?: Record<string, string | null>;
+  /** how many */
+  runnable?: number;
 }
 
 /** Settings to change; omitted ones keep their value. */
@@ -1985,6 +2019,18 @@ export interface Routes {
     parameters: { consistency?: "linearizable" | "stale"; min_index?: number; type?: string[]; };
     body: undefined;
     answer: ConsumersAnswer;
+  };
+  /** Lists the settings of queues, shared limits, quotas or schedules that differ from the defaults. */
+  "GET /declarations": {
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; kind?: "limits" | "queues" | "quotas" | "schedules"; };
+    body: undefined;
+    answer: DeclarationsAnswer;
+  };
+  /** Checks the settings of one queue, shared limit, quota or schedule, and shows what they would change. */
+  "POST /declarations/compare": {
+    parameters: Record<string, never>;
+    body: CompareBody;
+    answer: ComparisonAnswer;
   };
   /** Lists failed attempts, grouped by type and error. */
   "GET /failures": {

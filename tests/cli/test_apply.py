@@ -1,0 +1,169 @@
+"""`cqueue export` and `cqueue apply` keep the settings of a cluster in a file."""
+
+import re
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from cqueue import testing
+from cqueue.cli.command import Exit
+from cqueue.config import Settings
+from tests.cli.running import run
+
+SECRET, NEW_SECRET = "whsec_" + "B" * 32, "whsec_" + "C" * 32
+HOOKS = '[queues.hooks]\npush_url = "https://shop.example.org/hooks"\npush_secret_env = "SECRET"\n'
+EVERYTHING = """\
+[quotas."shop-*"]
+max_bytes = 1000000
+
+[limits.api]
+max_in_progress = 4
+rate_per_second = 0.5
+
+[queues."mail.eu"]
+lease_seconds = 30
+backoff = { kind = "linear", seconds = 2, cap_seconds = 3600, jitter = 10 }
+priorities = {}
+dead_letter_queue = "failed"
+labels."a b" = "Grüße \\"x\\"\\n\\U0000007F"
+
+[schedules.nightly]
+cron = "0 3 * * *"
+time_zone = "Europe/Berlin"
+job.queue = "mail.eu"
+job.payload = { z = [1, 2.5, true], a = { b = "c" } }
+
+[schedules.poll]
+every_seconds = 30
+missed = "all"
+job.payload_json = "{\\"since\\":null,\\"price\\":1.10}"
+job.tags = { team = "shop" }
+"""
+
+
+@pytest.fixture
+def q(monkeypatch):
+    """A queue that may push to the host of `HOOKS`. No test gives such a queue a job, so nothing is sent."""
+    monkeypatch.setattr(testing, "Settings", partial(Settings, push_hosts=("shop.example.org",)))
+    with testing.queue() as local:
+        yield local
+
+
+def apply(q, text, *options, **variables):
+    return run("apply", "-", *options, node=q.address, stdin=text, **variables)
+
+
+def export(q):
+    return run("export", node=q.address).stdout
+
+
+def test_an_applied_file_is_exported_as_it_was_and_changes_nothing_the_second_time(q):
+    assert apply(q, EVERYTHING).stderr == "5 changes made\n"
+    assert export(q) == EVERYTHING
+    assert apply(q, EVERYTHING, "--prune") == (0, "", "nothing to change\n")
+
+
+def test_the_export_of_an_empty_cluster_can_be_applied(q):
+    assert apply(q, export(q), "--prune").exit_code == 0
+
+
+def test_another_spelling_of_the_same_settings_is_no_change(q):
+    q.configure_queue("mail", backoff={"seconds": 2}, rate_per_second=2)
+    text = "[queues.mail]\nmax_attempts = 5\nrate_per_second = 2.0\nbackoff.seconds = 2.0\n"
+    assert apply(q, text, "--dry-run").exit_code == 0
+
+
+def test_a_dry_run_shows_the_changes_and_makes_none(q):
+    q.configure_queue("mail", max_attempts=3, max_depth=9, labels={"old": "1"})
+    said = apply(q, "[queues.mail]\nmax_attempts = 4\n", "--dry-run")
+    assert said.exit_code == Exit.DIFFERENT
+    assert said.stdout.splitlines() == [
+        *("change queues.mail", "  - max_attempts = 3", "  + max_attempts = 4"),
+        *("  - max_depth = 9", '  - labels.old = "1"'),
+    ]
+    assert q.get_queue("mail").settings.max_attempts == 3
+    apply(q, "[queues.mail]\nmax_attempts = 4\n")
+    assert export(q) == "[queues.mail]\nmax_attempts = 4\n"
+
+
+def test_only_prune_removes_settings_and_it_leaves_jobs_pauses_and_what_programs_declare(q):
+    apply(q, EVERYTHING)
+    q.enqueue(queue="mail.eu")
+    q.pause_queue("mail.eu")
+    q.set_schedule("of-an-app", every_seconds=60, job={"tags": {"app": "shop"}})
+    q.configure_queue("replies", retention_seconds=60, labels={"declared-by": "Celery"})
+    assert apply(q, "[queues]").stdout == ""
+    assert apply(q, "[queues]", "--prune").stderr == "5 changes made\n"
+    assert export(q) == "[queues]\n"
+    queue = q.get_queue("mail.eu")
+    assert (queue.depth, queue.paused, queue.settings.lease_seconds) == (1, True, 300)
+    assert [each.name for each in q.iter_schedules()] == ["of-an-app"]
+    assert q.get_queue("replies").settings.retention_seconds == 60
+    assert "the app shop declares it" in apply(q, "[schedules.of-an-app]\nevery_seconds = 5").stderr
+
+
+def test_a_changed_schedule_stays_paused(q):
+    apply(q, "[schedules.poll]\nevery_seconds = 5")
+    q.pause_schedule("poll")
+    apply(q, "[schedules.poll]\nevery_seconds = 6")
+    assert (q.get_schedule("poll").paused, q.get_schedule("poll").every_seconds) == (True, 6)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "message"),
+    [
+        ("[queues.b]\n\nmax_attempts = 0", ":5: queues.b.max_attempts: "),
+        ("[queues.b]\nmax_atempts = 2", ":4: queues.b.max_atempts: "),
+        ("[queues.b]\npaused = true", ":4: queues.b.paused: "),
+        ("[queue.b]", ":3: queue: expected tables such as"),
+        ("[limits]\nmax_in_progress = 1", ":4: limits.max_in_progress: expected a name"),
+        ('[schedules.s]\ncron = "0 3 * *"', ":4: schedules.s.cron: "),
+        ("[schedules.s]\nevery_seconds = 5\njob.priority = -1", ":5: schedules.s.job.priority: "),
+        (
+            "[schedules.s]\nevery_seconds = 5\njob.payload = { on = 2026-01-01 }",
+            ":5: schedules.s.job.payload.on: dates",
+        ),
+        (
+            "[schedules.s]\nevery_seconds = 5\njob.payload_json = '{'",
+            ":5: schedules.s.job.payload_json: it is not JSON",
+        ),
+        (HOOKS, ":5: queues.hooks.push_secret_env: the environment variable SECRET is not set"),
+        (HOOKS.replace("_env", ""), ":5: queues.hooks.push_secret: a secret does not belong"),
+        ('[queues.b]\ndead_letter_queue = "c"\n[queues.c]\ndead_letter_queue = "b"', "in a circle"),
+    ],
+)
+def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, message):
+    said = apply(q, f"[queues.a]\nmax_depth = 1\n{wrong}")
+    assert said.exit_code == Exit.REFUSED
+    assert message in said.stderr
+    assert export(q) == "[queues]\n"
+
+
+@pytest.mark.parametrize("text", ["", "# nothing\n", "[queues"])
+def test_a_file_that_is_empty_or_not_toml_prunes_nothing(q, text):
+    q.set_limit("api", max_in_progress=1)
+    assert apply(q, text, "--prune").exit_code == Exit.USAGE
+    assert q.get_limit("api").max_in_progress == 1
+
+
+def test_a_secret_comes_from_the_environment_is_never_shown_and_can_be_replaced(q):
+    assert "a new push secret" in apply(q, HOOKS, SECRET=SECRET).stdout
+    assert export(q) == HOOKS.replace('"SECRET"', '"PUSH_SECRET_HOOKS"')
+    assert apply(q, HOOKS, SECRET=SECRET).stdout == ""
+    assert "the secret stays" in apply(q, HOOKS).stderr
+    assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == "change queues.hooks\n  + a new push secret\n"
+    assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == ""
+    assert apply(q, "[queues.hooks]").exit_code == 0
+    assert q.get_queue("hooks").settings.push_url == ""
+
+
+def test_two_queues_can_swap_their_parts_as_dead_letter_queues(q):
+    q.configure_queue("b", dead_letter_queue="a")
+    assert apply(q, '[queues.a]\ndead_letter_queue = "b"\n[queues.b]').exit_code == 0
+
+
+def test_the_files_of_the_guide_can_be_applied(q):
+    guide = (Path(__file__).parents[2] / "docs" / "settings-in-git.md").read_text(encoding="utf-8")
+    text = "\n".join(re.findall(r"```toml\n(.*?)```", guide, re.DOTALL))
+    assert apply(q, text, PUSH_SECRET_SHOP_HOOKS=SECRET).stderr == "5 changes made\n"
