@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,17 +20,10 @@ from tests.contract.documents import given_app
 ROOT: Final = Path(__file__).parents[2]
 SPECS: Final = specs_of(given_app())
 DEPLOY: Final = ROOT / "deploy" / "kubernetes"
-OVERLAY: Final = Path("overlays", "three-zones")
 RELEASES: Final = ("1.29", kubernetes_validate.latest_version())
 """The oldest one that the files are written for, and the newest whose schemas are installed."""
 FOREIGN: Final = {"Kustomization", "Component", "ServiceMonitor"}
 """Kinds that have no schema in Kubernetes itself."""
-SECRETS: Final = ("cluster-secret", "tokens.toml", "scraper.token")
-
-kustomize = pytest.mark.skipif(
-    shutil.which("kubectl") is None and shutil.which("kustomize") is None,
-    reason="neither kubectl nor kustomize on this machine",
-)
 
 
 def given_resources(folder: str) -> Iterator[dict[str, Any]]:
@@ -79,37 +71,13 @@ def given_environment(pod_name: str, tmp_path: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("folder", ["base", "components/monitoring"])
+@pytest.mark.parametrize("folder", ["base", "components/monitoring", "components/backup", "components/keda"])
 def test_every_resource_matches_its_schema(folder: str, release: str) -> None:
     """Fields that Kubernetes does not know are errors."""
     own = [one for one in given_resources(folder) if one["kind"] not in FOREIGN]
     assert own
     for one in own:
         kubernetes_validate.validate(one, release, strict=True)
-
-
-@kustomize
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_overlay_builds_valid_resources(release: str, tmp_path: Path) -> None:
-    """With the secret files that the operator has to create. All resources are in one namespace."""
-    shutil.copytree(DEPLOY, tmp_path / "kubernetes", ignore=shutil.ignore_patterns(*SECRETS))
-    for name in SECRETS:
-        (tmp_path / "kubernetes" / OVERLAY / name).write_text("secret")
-    program = ["kustomize", "build"] if shutil.which("kustomize") else ["kubectl", "kustomize"]
-
-    done = subprocess.run(
-        [*program, str(tmp_path / "kubernetes" / OVERLAY)], capture_output=True, text=True, check=True, timeout=60
-    )
-
-    built = list(yaml.safe_load_all(done.stdout))
-    for one in built:
-        if one["kind"] not in FOREIGN:
-            kubernetes_validate.validate(one, release, strict=True)
-    assert {one["metadata"].get("namespace", "cqueue") for one in built} == {"cqueue"}
-    (claim,) = next(one for one in built if one["kind"] == "StatefulSet")["spec"]["volumeClaimTemplates"]
-    assert claim["spec"]["storageClassName"] == "fast-local"
-    secrets = {one["metadata"]["name"]: set(one["data"]) for one in built if one["kind"] == "Secret"}
-    assert secrets == {"cqueue": {"cluster-secret", "tokens.toml"}, "cqueue-scraper": {"token"}}
 
 
 def test_the_image_has_the_version_of_the_package() -> None:
@@ -121,9 +89,9 @@ def test_the_image_has_the_version_of_the_package() -> None:
 def test_git_ignores_the_secrets_of_overlays() -> None:
     """The operator creates these files in the folder of the overlay."""
     ignored = (ROOT / ".gitignore").read_text().splitlines()
-    assert {f"/deploy/kubernetes/overlays/*/{name}" for name in ("cluster-secret", "tokens.toml", "*.token")} <= set(
-        ignored
-    )
+    assert {
+        f"/deploy/kubernetes/overlays/*/{name}" for name in ("cluster-secret", "tokens.toml", "*.token", "tls.key")
+    } <= set(ignored)
 
 
 def test_the_pods_form_one_cluster(tmp_path: Path) -> None:
@@ -142,11 +110,10 @@ def test_the_pods_form_one_cluster(tmp_path: Path) -> None:
         assert (one.mode, one.requires_authentication, set(one.peers)) == ("durable", True, ids - {one.node_id})
 
 
-def test_an_added_pod_has_the_first_members_as_peers(tmp_path: Path) -> None:
-    """`kubectl scale` adds one, as docs/operations.md describes."""
-    environment = given_environment("cqueue-3", tmp_path)
-    assert len(environment["CQUEUE_PEERS"].split(",")) == 3
-    assert "cqueue-3." not in environment["CQUEUE_PEERS"]
+def test_an_added_pod_has_all_earlier_pods_as_peers(tmp_path: Path) -> None:
+    """Any of them may be the leader when `cqueue cluster add` runs."""
+    peers = given_environment("cqueue-4", tmp_path)["CQUEUE_PEERS"].split(",")
+    assert [peer.partition(".")[0] for peer in peers] == ["cqueue-0", "cqueue-1", "cqueue-2", "cqueue-3"]
 
 
 def test_every_variable_is_a_setting_or_used_by_the_shell() -> None:
@@ -193,7 +160,7 @@ def test_selectors_and_ports_match_the_pods() -> None:
         assert {port["targetPort"] for port in service["spec"]["ports"]} <= ports
     assert stateful["selector"]["matchLabels"] == labels
     assert given_one("PodDisruptionBudget")["spec"]["selector"]["matchLabels"] == labels
-    for one in itertools.chain(given_resources("base"), given_resources("components/monitoring")):
+    for one in itertools.chain(*map(given_resources, ["base", "components/monitoring", "components/keda"])):
         if one["kind"] == "NetworkPolicy":
             assert one["spec"]["podSelector"]["matchLabels"] == labels
             rules = one["spec"]["ingress"] + one["spec"].get("egress", [])

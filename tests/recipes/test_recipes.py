@@ -170,7 +170,9 @@ def test_the_keda_recipe_reads_the_numbers_of_a_queue(q: LocalQueue, start: Star
     assert values() == [0, 0]
     q.enqueue_many([{"queue": "mail"}] * 3)
     held = q.dequeue(queue="mail")
-    assert values() == [2, 1]
+    assert values() == [3, 1]
+    q.pause_queue("mail")
+    assert values() == [1, 1]
     q.conclude(held)
     q.purge_queue("mail")
     assert values() == [0, 0]

@@ -1,4 +1,4 @@
-# Of three nodes two are a majority: whoever drains machines takes one at a time.
+# Machines are drained one node at a time. Three nodes keep their majority, and five still tolerate a failure meanwhile.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,5 +1,5 @@
-# Port 4000 is for nodes among themselves. Port 3000 is for pods of this namespace that carry the label
-# `cqueue.io/client: "true"`, and tokens decide what they may do.
+# Port 4000 is for nodes among themselves. Port 3000 is for pods with the label `cqueue.io/client: "true"`, in this
+# namespace or in one that has the same label. Tokens decide what these pods may do.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -18,6 +18,12 @@ spec:
         - port: raft
     - from:
         - podSelector:
+            matchLabels:
+              cqueue.io/client: "true"
+        - namespaceSelector:
+            matchLabels:
+              cqueue.io/client: "true"
+          podSelector:
             matchLabels:
               cqueue.io/client: "true"
       ports:

@@ -47,13 +47,15 @@ spec:
       containers:
         - name: cqueue
           image: cqueue
-          # All pods have the same list; each leaves its own name out of it.
+          # The peers of a pod are the first members and all pods with lower numbers. A new node accepts only a leader
+          # that is among its peers, and `cqueue-3` may be the leader when `cqueue-4` is added.
           command: ["sh", "-euc"]
           args:
             - |
-              for pod in $FIRST_MEMBERS; do
+              lower=$(seq -f cqueue-%g 0 "${POD_NAME##*-}")
+              for pod in $(printf '%s\n' $FIRST_MEMBERS $lower | sort -u); do
                 peer=$pod.cqueue-raft.$POD_NAMESPACE.svc.$CLUSTER_DOMAIN:4000
-                [ "$peer" = "$CQUEUE_RAFT_ADDR" ] || CQUEUE_PEERS=${CQUEUE_PEERS:+$CQUEUE_PEERS,}$peer
+                [ "$pod" = "$POD_NAME" ] || CQUEUE_PEERS=${CQUEUE_PEERS:+$CQUEUE_PEERS,}$peer
               done
               export CQUEUE_PEERS
               exec cqueue serve
@@ -69,6 +71,7 @@ spec:
             - name: CLUSTER_DOMAIN
               value: cluster.local
             # Who the members are when there is nothing yet. Later the log says it, and this list is not read.
+            # The list stays the same with five replicas: `cqueue cluster add` makes the other two members.
             - name: FIRST_MEMBERS
               value: cqueue-0 cqueue-1 cqueue-2
             # The whole name: the pod's /etc/hosts has it, so a node knows its own address before any DNS server does.

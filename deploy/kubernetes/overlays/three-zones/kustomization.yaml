@@ -1,6 +1,6 @@
-# One node in each of three zones, on a storage class of your own, watched by Prometheus. Before `kubectl apply -k` put
-# three files beside this one, which git does not take (docs/deployment.md#kubernetes): cluster-secret, tokens.toml and
-# scraper.token.
+# Nodes in three zones, on a storage class of your own, watched by Prometheus and backed up every night. Before
+# `kubectl apply -k` put four files beside this one, which git does not take (docs/deployment.md#kubernetes):
+# cluster-secret, tokens.toml, scraper.token and backup.token.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: cqueue
@@ -9,6 +9,12 @@ resources:
   - ../../base
 components:
   - ../../components/monitoring
+  - ../../components/backup
+  - ../../components/keda
+# Change the number here, because the next `apply` undoes a `kubectl scale`: docs/deployment.md#run-five-nodes.
+replicas:
+  - name: cqueue
+    count: 3
 images:
   - name: cqueue
     newName: registry.example.org/cqueue # yours
@@ -26,3 +32,5 @@ secretGenerator:
     files: [cluster-secret, tokens.toml]
   - name: cqueue-scraper
     files: [token=scraper.token]
+  - name: cqueue-backup
+    files: [token=backup.token]

@@ -1,4 +1,4 @@
-# A zone that fails takes one node with it, and not two.
+# A zone that fails takes a minority with it: one node of three, or at most two of five.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,0 +1,5 @@
+# For clusters in which KEDA scales the workers: docs/recipes/keda.md.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+resources:
+  - network.yaml
