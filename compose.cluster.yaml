@@ -31,12 +31,12 @@ x-node: &node
   # The image brings the health check: GET /readyz.
 
 # For TLS between the nodes, mount a certificate for each node's name on the raft network, its key and the CA, and
-# set CQUEUE_RAFT_TLS_CERT, CQUEUE_RAFT_TLS_KEY and CQUEUE_RAFT_TLS_CA (docs/links.md#tls).
+# set CQUEUE_RAFT_TLS_CERT, CQUEUE_RAFT_TLS_KEY and CQUEUE_RAFT_TLS_CA (docs/reference/links.md#tls).
 x-environment: &environment
   CQUEUE_CLUSTER_SECRET_FILE: /etc/cqueue/cluster-secret
   CQUEUE_DATA_DIR: /var/lib/cqueue
   # The ports below are published on this machine's loopback address only, so nobody is asked for a token. Before you
-  # publish them elsewhere, mount a tokens file, set CQUEUE_TOKENS and take this away (docs/security.md).
+  # publish them elsewhere, mount a tokens file, set CQUEUE_TOKENS and take this away (docs/reference/security.md).
   CQUEUE_INSECURE: "1"
   # Where a browser on this machine reaches the nodes: the page at /ui goes on from another one. Whoever publishes
   # other ports sets this as well; empty, the page stays with the node it came from.

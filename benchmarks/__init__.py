@@ -7,7 +7,7 @@
     guard    ends the processes of other programs, which do not die with their parent as those of `servers` do
     load     the load generator
     results  what a run found: the JSON, and the bars it is held to
-    report   the same as tables; `python -m benchmarks.report` writes docs/benchmarks.md
+    report   the same as tables; `python -m benchmarks.report` writes docs/reference/benchmarks.md
 
-Nothing here is part of the installed package. How to read the figures: docs/benchmarks.md.
+Nothing here is part of the installed package. How to read the figures: docs/reference/benchmarks.md.
 """

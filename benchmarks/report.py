@@ -1,6 +1,6 @@
-"""Results as tables: on a terminal, and in docs/benchmarks.md.
+"""Results as tables: on a terminal, and in docs/reference/benchmarks.md.
 
-`python -m benchmarks.report bench-results.json` writes the tables between its markers in docs/benchmarks.md, and keeps
+`python -m benchmarks.report bench-results.json` writes the tables between its markers in docs/reference/benchmarks.md, and keeps
 the JSON file as docs/performance.json. The page shows the most important columns, the JSON file has all figures.
 """
 
@@ -16,7 +16,7 @@ import msgspec
 from benchmarks.results import FORMAT, Bar, Results, Row
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
-PAGE: Final = "benchmarks.md"
+PAGE: Final = "reference/benchmarks.md"
 """The page in `DOCS` with the tables of all benchmarks."""
 BEGIN: Final = "<!-- measured: written by benchmarks.report -->"
 END: Final = "<!-- measured: end -->"
@@ -190,7 +190,7 @@ def between(page: str, begin: str, end: str, text: str) -> str:
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--docs", default=DOCS, type=click.Path(file_okay=False, path_type=Path), hidden=True)
 def main(file: Path, docs: Path) -> None:
-    """Write the tables of docs/benchmarks.md from FILE, which a benchmark wrote, and keep FILE beside it."""
+    """Write the tables of docs/reference/benchmarks.md from FILE, which a benchmark wrote, and keep FILE beside it."""
     results = read(file)
     page = docs / PAGE
     page.write_text(rewritten(page.read_text(encoding="utf-8"), results), encoding="utf-8")

@@ -18,7 +18,7 @@
 
 Each is a command, `python -m benchmarks.million` and so on, and keeps what it found in one file
 beside what the others found. `python -m benchmarks.scale scale-results.json` writes that file's
-table between the markers of docs/benchmarks.md, and keeps the file as docs/scale.json.
+table between the markers of docs/reference/benchmarks.md, and keeps the file as docs/scale.json.
 """
 
 from __future__ import annotations
@@ -226,7 +226,7 @@ def write(runs: Runs, file: Path) -> None:
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--docs", default=report.DOCS, type=click.Path(file_okay=False, path_type=Path), hidden=True)
 def main(file: Path, docs: Path) -> None:
-    """Write the table in docs/benchmarks.md from FILE, which long runs wrote, and keep FILE beside it."""
+    """Write the table in docs/reference/benchmarks.md from FILE, which long runs wrote, and keep FILE beside it."""
     runs = read(file)
     page = docs / report.PAGE
     page.write_text(rewritten(page.read_text(encoding="utf-8"), runs), encoding="utf-8")

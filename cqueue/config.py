@@ -54,14 +54,14 @@ def _setting(
     metavar: str = "",
     see: str = "",
 ) -> Any:
-    """Define a field of `Settings`. `text` is its help, and `see` the page in docs/ that docs/settings.md links to."""
+    """Define a field of `Settings`. `text` is its help, and `see` the page in docs/ that docs/reference/settings.md links to."""
     spec = {"help": text, "low": low, "high": high, "choices": choices, "metavar": metavar, "see": see}
     return field(default=default, metadata=spec)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of one node. Names end with their unit; `make manual` writes docs/settings.md from this class."""
+    """The settings of one node. Names end with their unit; `make manual` writes docs/reference/settings.md from this class."""
 
     addr: str = _setting("127.0.0.1", "Address the HTTP API listens on.", metavar="HOST")
     port: int = _setting(3000, "Port the HTTP API listens on; 0 picks a free one.", low=0, high=PORT_MAX)
@@ -70,7 +70,7 @@ class Settings:
         "auto",
         "Format of log lines: console, json, or auto: console in a terminal, otherwise json.",
         choices=LOG_FORMATS,
-        see="operations.md#the-log",
+        see="reference/operations.md#the-log",
     )
     access_log: bool = _setting(default=False, text="Log each request, which costs a third of the throughput.")
     workers: int = _setting(0, "Web processes; 0 means one up to two cores, then cores - 1.", low=0, high=256)
@@ -78,11 +78,11 @@ class Settings:
         "",
         "TOML file with all clusters that answer as one, and their queues, the same on every node; needs --cluster.",
         metavar="FILE",
-        see="clusters.md",
+        see="reference/clusters.md",
     )
     cluster: str = _setting("", "The cluster in that file that this node is in.", metavar="NAME")
     raft_addr: str = _setting(
-        "", "This node's own host:port for the other nodes.", metavar="HOST:PORT", see="operations.md#members"
+        "", "This node's own host:port for the other nodes.", metavar="HOST:PORT", see="reference/operations.md#members"
     )
     peers: tuple[str, ...] = _setting(
         (), "The other nodes' host:port, comma-separated; none: a single node.", metavar="HOST:PORT,..."
@@ -91,14 +91,14 @@ class Settings:
         "",
         f"Secret all nodes share, at least {SECRET_CHARS_MIN} characters, needed with --peers; prefer the file.",
         metavar="SECRET",
-        see="links.md",
+        see="reference/links.md",
     )
     cluster_secret_file: str = _setting("", "File with the cluster secret.", metavar="FILE")
     raft_tls_cert: str = _setting(
         "",
         "PEM file with this node's certificate, for TLS between nodes; needs key and CA too.",
         metavar="FILE",
-        see="links.md#tls",
+        see="reference/links.md#tls",
     )
     raft_tls_key: str = _setting("", "PEM file with the key of --raft-tls-cert.", metavar="FILE")
     raft_tls_ca: str = _setting("", "PEM file with the CA that signed the certificates of all nodes.", metavar="FILE")
@@ -106,14 +106,14 @@ class Settings:
         "",
         "PEM file with the HTTP port's certificate; it then speaks TLS; needs its key, too.",
         metavar="FILE",
-        see="security.md#tls",
+        see="reference/security.md#tls",
     )
     tls_key: str = _setting("", "PEM file with the key of --tls-cert.", metavar="FILE")
     tls_client_ca: str = _setting(
         "",
         "PEM file with the CA that must have signed the certificates of HTTP clients; none: they need none.",
         metavar="FILE",
-        see="security.md#certificates-of-clients",
+        see="reference/security.md#certificates-of-clients",
     )
     tls_hsts_s: int = _setting(
         0,
@@ -125,10 +125,10 @@ class Settings:
         "",
         "TOML file with the API tokens of callers; this or JWTs are required if others can reach --addr.",
         metavar="FILE",
-        see="security.md#api-tokens",
+        see="reference/security.md#api-tokens",
     )
     jwt_issuer: str = _setting(
-        "", "Issuer of the JWTs of callers; needs audience and JWKS.", metavar="URL", see="security.md#jwts"
+        "", "Issuer of the JWTs of callers; needs audience and JWKS.", metavar="URL", see="reference/security.md#jwts"
     )
     jwt_audience: str = _setting("", "Audience that those JWTs must name.", metavar="TEXT")
     jwt_jwks: str = _setting("", "JWKS file with the public keys they are signed with.", metavar="FILE")
@@ -137,19 +137,19 @@ class Settings:
     insecure: bool = _setting(
         default=False,
         text="Serve without authentication on an address that others can reach: every caller may do everything.",
-        see="security.md#whom-a-node-asks",
+        see="reference/security.md#whom-a-node-asks",
     )
     data_dir: str = _setting(
         "",
         "Directory for journal and snapshots, made if it is missing; without it the queue lives in memory.",
         metavar="DIR",
-        see="consistency.md#modes",
+        see="reference/consistency.md#modes",
     )
     fsync: str = _setting(
         "always",
         "When the journal is synced to disk: always before answering, at an interval of a second, or never.",
         choices=FSYNC_MODES,
-        see="consistency.md#modes",
+        see="reference/consistency.md#modes",
     )
     disk_reserve_bytes: int = _setting(
         0,
@@ -157,7 +157,7 @@ class Settings:
         "503. 0: a twentieth of the disk, between 16 MiB and 1 GiB.",
         low=0,
         high=999_999_999_999,
-        see="operations.md#full-disks",
+        see="reference/operations.md#full-disks",
     )
     body_bytes_max: int = _setting(
         1024 * 1024, "Largest request body in bytes; larger ones get 413.", low=1024, high=32 * 1024 * 1024
@@ -174,7 +174,7 @@ class Settings:
         "into the memory of the smallest node, up to 8 GiB. The leader's setting counts.",
         low=0,
         high=512 * 1024 * 1024 * 1024,
-        see="deployment.md#memory-and-disk",
+        see="reference/deployment.md#memory-and-disk",
     )
     events_max: int = _setting(
         100_000, "Newest changes of jobs this node keeps for GET /events; 0: none.", low=0, high=10_000_000
@@ -189,7 +189,7 @@ class Settings:
         (),
         "Origins whose pages may call this node from a browser, such as https://app.example, comma-separated; *: all.",
         metavar="ORIGIN,...",
-        see="protocol.md#from-a-browser",
+        see="reference/protocol.md#from-a-browser",
     )
     waiting_max: int = _setting(
         10_000,
@@ -202,7 +202,7 @@ class Settings:
         "How far behind this node may be, in ms, before it answers new work 503; 0: for ever.",
         low=0,
         high=60_000,
-        see="operations.md#overload",
+        see="reference/operations.md#overload",
     )
     read_timeout_s: int = _setting(
         10,
@@ -221,28 +221,28 @@ class Settings:
         "Requests a second from one caller, by its token's name or else its address, per web process; 0: any number.",
         low=0,
         high=1_000_000,
-        see="security.md#too-many-requests",
+        see="reference/security.md#too-many-requests",
     )
     trusted_proxies: tuple[str, ...] = _setting(
         (),
         "Addresses or networks of proxies in front, such as 10.0.0.0/8, comma-separated: they say in X-Forwarded-For "
         "which address a client has. None: that header is ignored.",
         metavar="ADDRESS,...",
-        see="security.md#behind-a-proxy",
+        see="reference/security.md#behind-a-proxy",
     )
     node_urls: tuple[str, ...] = _setting(
         (),
         "Where browsers reach all nodes' HTTP ports, such as https://node1.example:3000, comma-separated, the same on "
         "every node: the page at /ui goes on from another node, and pages of these origins may call this one.",
         metavar="URL,...",
-        see="ui.md",
+        see="how-to/use-the-web-page.md",
     )
     push_hosts: tuple[str, ...] = _setting(
         (),
         "Hosts that queues may push jobs to, comma-separated: names, *.example.com, or * for all; and addresses that "
         "are not public, such as 10.0.0.0/8. None: nothing is pushed.",
         metavar="HOST,...",
-        see="security.md#whom-a-node-calls",
+        see="reference/security.md#whom-a-node-calls",
     )
     connections_max: int = _setting(10_000, "Open HTTP connections per web process.", low=1, high=1_000_000)
     stream_silence_s: int = _setting(

@@ -6,7 +6,7 @@
     ├── OutcomeUnknown   retry with the same idempotency key: it may have been done               (504)
     └── Unusable         this node cannot start or continue: a setting, a port, a directory       (exit code)
 
-`code` is the stable, machine-readable name of an error; docs/errors.md has a row for each. The status codes
+`code` is the stable, machine-readable name of an error; docs/reference/errors.md has a row for each. The status codes
 are in `cqueue.web.http.problems`.
 """
 

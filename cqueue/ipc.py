@@ -110,7 +110,7 @@ NodeId = Annotated[
     ),
 ]
 Index = Annotated[int, Meta(ge=0, description="of an entry of the log", examples=[3])]
-Level = Annotated[int, Meta(ge=1, description="what a version reads, see docs/versions.md", examples=[1])]
+Level = Annotated[int, Meta(ge=1, description="what a version reads, see docs/reference/versions.md", examples=[1])]
 Role = Annotated[str, _one_of("leader", "follower", "candidate")]
 Mode = Annotated[str, _one_of("memory", "replicated-memory", "durable")]
 

@@ -3,7 +3,7 @@
 `METRICS` is the table of names and labels; nothing is counted under other names. The number of label values is bounded:
 by the routes, verbs and statuses that exist, and by a setting for queues and for pairs of queue and type, beyond which
 all others share the label `OTHER`. Labels never contain job ids or consumer names, which are unbounded. The Prometheus
-format is in `cqueue.web.routes.metrics`; docs/metrics.md explains the metrics to operators.
+format is in `cqueue.web.routes.metrics`; docs/reference/metrics.md explains the metrics to operators.
 """
 
 from __future__ import annotations

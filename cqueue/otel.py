@@ -1,4 +1,4 @@
-"""OpenTelemetry spans for what the Python client does with jobs. docs/tracing.md is the guide.
+"""OpenTelemetry spans for what the Python client does with jobs. docs/how-to/trace-jobs.md is the guide.
 
 `Client` and `AsyncClient` behave like those of `cqueue`, and create spans when they send, receive and settle jobs.
 `process` creates a span for the work on one job. A job enqueued within a trace carries the trace context in its tags,
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 TAGS_MAX: Final = 16
 TAG_CHARS_MAX: Final = 128
-"""Limits for the tags of a job. Source: docs/api/jobs.md#put-jobsenqueue."""
+"""Limits for the tags of a job. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
 
 OPERATIONS: Final = {
     "enqueue": "send",

@@ -7,7 +7,7 @@
     sqs         the same for boto3, with cqueue's SQS endpoint and another one
     contest     stages of queues that keep jobs equally well, and how each is measured
     results     what a run found: the JSON, and the bars cqueue is held to
-    report      the same as tables; `python -m benchmarks.peers.report` writes docs/benchmarks.md
+    report      the same as tables; `python -m benchmarks.peers.report` writes docs/reference/benchmarks.md
     chart       and as pictures
 
 `make bench-peers` installs what Debian packages of them and runs `python -m benchmarks.peers`. All are loaded by the

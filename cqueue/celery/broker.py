@@ -41,14 +41,14 @@ SEARCHES_MAX: Final = 5
 LEASE: Final = "cqueue"
 """The property of a delivered message with its job's `id` and `lease_token`, and the `nodes` of its broker."""
 CHILDREN_MAX: Final = 10_000
-"""The most children under one step. Source: docs/api/jobs.md#children."""
+"""The most children under one step. Source: docs/reference/api/jobs.md#children."""
 FULL: Final = "queue_full"
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
 _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
 
 
 class Settings(Struct, frozen=True):
-    """The `broker_transport_options`, of which docs/celery.md has a table. Options of other brokers are ignored."""
+    """The `broker_transport_options`, of which docs/how-to/switch-celery.md has a table. Options of other brokers are ignored."""
 
     token: str | None = None
     token_file: str | None = None

@@ -23,7 +23,7 @@ Message = dict[str, Any]
 TASK_ID: Final = "task_id"
 """The tag with Celery's id of the task."""
 NAME_CHARS_MAX: Final = 128
-"""The longest type and tag. Source: docs/api/jobs.md#put-jobsenqueue."""
+"""The longest type and tag. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
 PRIORITY: Final = 500
 """The priority of a job whose task has the priority 0. It is also the default of queues."""
 ATTEMPTS_MAX: Final = 100

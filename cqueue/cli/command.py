@@ -18,7 +18,7 @@ from cqueue.errors import CqueueError, OutcomeUnknown, Unavailable, Unusable
 
 
 class Exit(IntEnum):
-    """The exit codes of all commands, each with a `meaning` that `--help` and docs/cli.md show.
+    """The exit codes of all commands, each with a `meaning` that `--help` and docs/reference/cli.md show.
 
     66, 69 and 75 are from sysexits.h; codes above 128 are 128 + signal number.
     """

@@ -132,7 +132,7 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
 
     With --file, adds the jobs of a file in parts and prints their number. An option such as --queue applies to lines
     that lack that field; a table that has a column for the same field is refused. To resume after an interruption, run
-    the same command again: no job is added twice. See docs/cli.md for details.
+    the same command again: no job is added twice. See docs/reference/cli.md for details.
     """
     given: Any = {name: value for name, value in options.items() if value not in (None, {}, [])}
     if file is not None:

@@ -1,6 +1,6 @@
 """`cqueue enqueue --file`: sends the jobs of a file in parts and adds each line exactly once, across interruptions.
 
-The protocol, described for users in docs/cli.md#interrupted-imports:
+The protocol, described for users in docs/reference/cli.md#interrupted-imports:
 
     before a part is sent     write its lines, from which its idempotency key follows, to the state file and sync it
     resume                    send the same lines with the same key: nodes do not add them a second time
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 KEY_S_MAX: Final = 600.0
-"""How long nodes remember an idempotency key, in seconds; docs/protocol.md#idempotency-key."""
+"""How long nodes remember an idempotency key, in seconds; docs/reference/protocol.md#idempotency-key."""
 _MARGIN_S: Final = 15.0
 """Subtracted from `KEY_S_MAX`, because clocks differ and the last attempt takes time."""
 _OF_A_BODY: Final = frozenset({"body_too_large", "invalid_json"})
@@ -448,7 +448,7 @@ class Lines:
             raise Refused(f"{self.at(number)}: depends_on takes ids here: a file is not sent in one request")
         if not self._before:
             return line
-        # Options come first: if a field occurs twice, nodes use the last one. Source: docs/protocol.md#bodies.
+        # Options come first: if a field occurs twice, nodes use the last one. Source: docs/reference/protocol.md#bodies.
         rest = line[1:].lstrip()
         return self._before + (b"" if rest.startswith(b"}") else b",") + rest
 

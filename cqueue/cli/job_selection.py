@@ -16,9 +16,9 @@ from cqueue.errors import CqueueError
 
 STATUSES: Final = ("SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED")
 AT_ONCE_MAX: Final = 10_000
-"""Maximum number of jobs in one request; docs/api/jobs.md#many-jobs."""
+"""Maximum number of jobs in one request; docs/reference/api/jobs.md#many-jobs."""
 WEIGHT_MAX: Final = 1_000
-"""Maximum weight of a queue in a dequeue; docs/api/jobs.md#post-jobsdequeue."""
+"""Maximum weight of a queue in a dequeue; docs/reference/api/jobs.md#post-jobsdequeue."""
 _STDIN: Final = "-"
 _ID_MAX: Final = 2**63 - 1
 _COMPLETION_S_MAX: Final = 1.0
@@ -198,7 +198,7 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
         "--created-before", metavar="TIME", help="Only jobs created before this time (RFC 3339)."
     ),
 }
-"""The options that filter jobs, keyed by parameter name. The names are the filter fields of docs/protocol.md."""
+"""The options that filter jobs, keyed by parameter name. The names are the filter fields of docs/reference/protocol.md."""
 
 
 def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) -> Function:

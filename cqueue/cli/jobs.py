@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from cqueue.client.sync_client import Client
 
 WAIT_S_MAX: Final = 60
-"""Longest wait that a node accepts, in seconds; docs/protocol.md#waiting."""
+"""Longest wait that a node accepts, in seconds; docs/reference/protocol.md#waiting."""
 _seconds_option: Final = partial(click.option, type=float, metavar="SECONDS")
 
 
@@ -446,7 +446,7 @@ update = _for_selected(
             help="New tag, instead of all present ones; repeatable.",
         ),
         click.option("--no-tags", is_flag=True, help="Remove all tags."),
-        _json_option("--backoff", "New backoff, a JSON object; see docs/api/jobs.md#backoff."),
+        _json_option("--backoff", "New backoff, a JSON object; see docs/reference/api/jobs.md#backoff."),
         click.option(
             "--reset",
             multiple=True,

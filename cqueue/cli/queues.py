@@ -173,7 +173,7 @@ def _warn_if_empty(client: Client, queue: Queue) -> None:
 def configure(nodes: NodeOptions, name: str, settings: tuple[str, ...], *, as_json: bool) -> None:
     """Change settings of a queue. Other settings keep their values.
 
-    Each VALUE is JSON. See docs/api/queues.md#settings for the names and ranges.
+    Each VALUE is JSON. See docs/reference/api/queues.md#settings for the names and ranges.
     """
     given: Any = {}
     for setting in settings:

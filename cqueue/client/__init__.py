@@ -1,4 +1,4 @@
-"""The Python client: `Client` blocks, `AsyncClient` awaits. docs/client.md is the guide.
+"""The Python client: `Client` blocks, `AsyncClient` awaits. docs/reference/client.md is the guide.
 
 `operations` lists all calls. Only `sync_client`, `async_client` and their HTTP modules do I/O. The client imports no
 part of the server, and imports its HTTP libraries only at the first request.

@@ -295,7 +295,7 @@ class _Link:
 class AsyncClient(Base):
     """An asyncio client for a cqueue node or cluster, with retries and failover between the nodes.
 
-    Use it in an `async with` statement, or call `close`. docs/client.md is the guide.
+    Use it in an `async with` statement, or call `close`. docs/reference/client.md is the guide.
     """
 
     _connections = Http

@@ -312,7 +312,7 @@ class _Link:
 class Client(Base):
     """A blocking client for a cqueue node or cluster, with retries and failover between the nodes.
 
-    Use it in a `with` statement, or call `close`. docs/client.md is the guide.
+    Use it in a `with` statement, or call `close`. docs/reference/client.md is the guide.
     """
 
     _connections = Http

@@ -20,7 +20,7 @@ from cqueue.core.settings import LimitSettings, PushNote, QueueSettings
 
 
 class Refusal(Struct, array_like=True, frozen=True, tag=1):
-    """An operation or query was refused. `code`: see docs/errors.md."""
+    """An operation or query was refused. `code`: see docs/reference/errors.md."""
 
     code: str
     detail: str
@@ -135,7 +135,7 @@ class Tally(Struct, array_like=True, frozen=True):
 class Explanation(Struct, array_like=True, frozen=True, tag=9):
     """Explains why a job is not running.
 
-    reasons: codes listed in docs/api/jobs.md.
+    reasons: codes listed in docs/reference/api/jobs.md.
     until_ms: when the last of the reasons ends by itself; 0 if none ends by itself.
     ahead: the number of earlier jobs in the same queue with the same type and keys.
     waits_for: ids of the jobs that block this job.

@@ -57,7 +57,7 @@ C = TypeVar("C", Client, AsyncClient)
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of its own
-    """Stores tasks as jobs, which `manage.py cqueue_worker` runs. docs/django.md has its `OPTIONS`."""
+    """Stores tasks as jobs, which `manage.py cqueue_worker` runs. docs/reference/django.md has its `OPTIONS`."""
 
     task_class = Task
     supports_defer = True
@@ -319,7 +319,7 @@ def _missing(result_id: str) -> Iterator[None]:
 # -- checks ----------------------------------------------------------------------------------------
 
 QUEUE_CHARS_MAX: Final = 128
-"""The longest name of a queue. Source: docs/protocol.md#bodies."""
+"""The longest name of a queue. Source: docs/reference/protocol.md#bodies."""
 
 _hints: Final = get_type_hints(RunOptions, include_extras=True)
 _hints.pop("attributes")  # msgspec cannot check a union of dictionaries and structs

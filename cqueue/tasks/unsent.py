@@ -23,7 +23,7 @@ from cqueue.errors import CqueueError, Refused
 
 JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
-"""The most jobs and bytes that are combined into one request. Source: docs/api/jobs.md#put-jobsenqueue."""
+"""The most jobs and bytes that are combined into one request. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
 _FULL: Final = "queue_full"
 
 

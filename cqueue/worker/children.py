@@ -6,7 +6,7 @@ Children are stored under the name of their step. These steps belong to it, too:
     NAME#timeout     stored by the queue at the timeout, when the queue also cancels the unfinished children
     NAME#gathered    the handler has got the outcomes; if children had failed, it is an error that says which and why
 
-docs/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
+docs/reference/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from cqueue.worker.waits import wait_seconds
 
 CHILDREN_MAX: Final = 10_000
 REPORT_JOBS_MAX: Final = 1_000
-"""The maximum number of new jobs in one report on a job. Source: docs/api/jobs.md#new-jobs-with-a-report."""
+"""The maximum number of new jobs in one report on a job. Source: docs/reference/api/jobs.md#new-jobs-with-a-report."""
 NAMED_MAX: Final = 5
 """How many failed children the message of `ChildrenFailed` names."""
 REASONS_BYTES_MAX: Final = 65_536

@@ -34,14 +34,14 @@ from cqueue.worker.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
 
 NOTE_CHARS_MAX: Final = 1_024
-"""The longest note in a progress report. Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest note in a progress report. Source: docs/reference/api/jobs.md#report-on-a-job."""
 COST_MAX: Final = 1_000_000_000
 PERCENT_MAX: Final = 100
 LOG_REPORT_LINES_MAX: Final = 100
-"""The maximum number of log lines in one report. Source: docs/api/jobs.md#report-on-a-job."""
+"""The maximum number of log lines in one report. Source: docs/reference/api/jobs.md#report-on-a-job."""
 LOG_LINE_CHARS_MAX: Final = 1_000
 LOG_LINES_MAX: Final = 200
-"""How many log lines a job keeps, each cut to `LOG_LINE_CHARS_MAX`. Source: docs/api/jobs.md#get-jobsidlog."""
+"""How many log lines a job keeps, each cut to `LOG_LINE_CHARS_MAX`. Source: docs/reference/api/jobs.md#get-jobsidlog."""
 LOG_WITHIN_S: Final = 0.5
 """How long a job's log line may wait, so that later lines go in the same request."""
 BATCHED_JOBS_MAX: Final = 20_000
@@ -466,7 +466,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The settings and handlers with which the engine of a worker process runs; see docs/worker.md#settings.
+    """The settings and handlers with which the engine of a worker process runs; see docs/reference/worker.md#settings.
 
     options: which jobs to dequeue.
     prefetch: how many jobs to lease ahead. With None, that follows the rate at which jobs finish.

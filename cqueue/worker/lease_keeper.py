@@ -45,7 +45,7 @@ SHORT_LEASE_S: Final = 10
 LISTED_JOBS_MAX: Final = 10_000
 """How many jobs to list when searching for those of a dead worker."""
 JOBS_MAX: Final = 1_000
-"""The maximum number of jobs in one request. Source: docs/api/jobs.md#many-jobs."""
+"""The maximum number of jobs in one request. Source: docs/reference/api/jobs.md#many-jobs."""
 APART_S: Final = 2.0
 """The gap between the retries of jobs that were running when their process died: any of them may have crashed it."""
 APART_S_MAX: Final = 60.0
@@ -53,7 +53,7 @@ APART_S_MAX: Final = 60.0
 SETTLE_S_MAX: Final = 10.0
 """How long to keep trying to reach a node after the worker's death."""
 IDS_EACH: Final = 10**14
-"""How many ids a cluster has: each job's id begins with the number of its cluster (docs/clusters.md)."""
+"""How many ids a cluster has: each job's id begins with the number of its cluster (docs/reference/clusters.md)."""
 
 _NONE: Final[Mapping[Any, Any]] = MappingProxyType({})
 

@@ -27,13 +27,13 @@ from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.values import encode
 
 ERROR_CHARS_MAX: Final = 65_536
-"""The longest error text that a node accepts. Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest error text that a node accepts. Source: docs/reference/api/jobs.md#report-on-a-job."""
 ERROR_CHARS_MAX_BEFORE: Final = 4_096
 """The longest error text that nodes before version 0.3 accept."""
 UPGRADE_S: Final = 300.0
 """How long a job is delayed when the nodes are too old to accept its wait or its delayed release."""
 RETRY_S_MAX: Final = 31_622_400
-"""The longest delay of a retry, and the longest wait: 366 days. Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest delay of a retry, and the longest wait: 366 days. Source: docs/reference/api/jobs.md#report-on-a-job."""
 PAUSE_S_DEFAULT: Final = 5.0
 PAUSE_S_MIN: Final = 0.1
 """The pause after a throttled job is at least this long, so that `Retry-After: 0` makes no worker spin."""
@@ -127,7 +127,7 @@ def _pause_s(given: Seconds | str | None) -> float:
 
 
 class Wait(TypedDict):
-    """One sleep or wait for an answer, as a worker reports it when it releases the job. See docs/api/jobs.md#steps."""
+    """One sleep or wait for an answer, as a worker reports it when it releases the job. See docs/reference/api/jobs.md#steps."""
 
     names: list[str]
     seconds: float
@@ -182,7 +182,7 @@ def concluded(result: Any) -> AttemptOutcome:
 
 
 def failed(error: str, **fields: Any) -> AttemptOutcome:
-    """The outcome of a failed attempt. `fields` are further fields of the report: docs/api/jobs.md#report-on-a-job."""
+    """The outcome of a failed attempt. `fields` are further fields of the report: docs/reference/api/jobs.md#report-on-a-job."""
     encode(fields)  # a field that cannot be encoded must fail here, not in a batch with other attempts
     text = tail(text_of(error), ERROR_CHARS_MAX)
     return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()))

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypedDict
 from cqueue.client.request import Seconds, WholeSeconds, seconds_of
 
 QUEUES_MAX: Final = 64
-"""The maximum number of queues that one worker takes jobs from. Source: docs/api/jobs.md#post-jobsdequeue."""
+"""The maximum number of queues that one worker takes jobs from. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
 RANGES: Final[Mapping[str, tuple[int, float]]] = {
     "concurrency": (1, 1_000),
     "processes": (1, 256),

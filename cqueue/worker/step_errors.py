@@ -43,7 +43,7 @@ class StoredError(Exception):
 
 
 class ErrorRecord(Struct, omit_defaults=True):
-    """The error of a step as it is stored in the job. docs/api/jobs.md#errors-of-steps describes the JSON.
+    """The error of a step as it is stored in the job. docs/reference/api/jobs.md#errors-of-steps describes the JSON.
 
     missing: the names of the attributes that could not be stored.
     calls: how many calls of the step had raised an error in the handler, including this call.

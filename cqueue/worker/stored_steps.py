@@ -15,7 +15,7 @@ from cqueue.worker.step_errors import ErrorRecord, read_record
 
 STEPS_MAX: Final = 1_000
 NAME_CHARS_MAX: Final = 128
-"""The longest name of a step. Source: docs/api/jobs.md#report-on-a-job."""
+"""The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 ASKED_S: Final = 1.0
 """How long a new step waits for parallel branches to replay all steps that a worker of version 0.5 has stored."""
 NAMED_MAX: Final = 10

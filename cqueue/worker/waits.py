@@ -186,5 +186,5 @@ def wait_seconds(duration: Seconds | None) -> float:
 
 
 def _numbered(name: str, number: int) -> str:
-    """The name under which the n-th wait for `name` stores its outcome. Source: docs/api/jobs.md#steps."""
+    """The name under which the n-th wait for `name` stores its outcome. Source: docs/reference/api/jobs.md#steps."""
     return name if number == 1 else f"{name}#{number}"

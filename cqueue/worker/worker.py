@@ -1,4 +1,4 @@
-"""`Worker`: runs handler functions for jobs of a queue. docs/worker.md is the guide."""
+"""`Worker`: runs handler functions for jobs of a queue. docs/reference/worker.md is the guide."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
 }
 """What None means for a setting. For the other settings, None is a value of its own."""
 TYPES_MAX: Final = 10_000
-"""The maximum number of job types that have their own handlers. Source: docs/api/jobs.md#post-jobsdequeue."""
+"""The maximum number of job types that have their own handlers. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
 SIGNALS_MAX: Final = 4_096
 """How many signal numbers one read from the signal socket returns at most."""
 

@@ -15,7 +15,7 @@ tests:
           - exp_labels: {severity: critical, job: queue}
             exp_annotations:
               summary: No node of queue knows a leader, or none can be scraped; the queue takes no jobs.
-              runbook: docs/operations.md#cqueuenoleader
+              runbook: docs/reference/operations.md#cqueuenoleader
 
   - name: one node of three is cut off
     interval: 30s
@@ -34,14 +34,14 @@ tests:
           - exp_labels: {severity: warning, job: queue, instance: b}
             exp_annotations:
               summary: b of queue knows no leader.
-              runbook: docs/operations.md#cqueuenodewithoutleader
+              runbook: docs/reference/operations.md#cqueuenodewithoutleader
       - alertname: CqueueNodeLags
         eval_time: 5m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, instance: b}
             exp_annotations:
               summary: b of queue is 5000 log entries behind.
-              runbook: docs/operations.md#cqueuenodelags
+              runbook: docs/reference/operations.md#cqueuenodelags
 
   - name: jobs die in one queue, and wait in another
     interval: 1m
@@ -58,14 +58,14 @@ tests:
           - exp_labels: {severity: warning, job: queue, queue: mail}
             exp_annotations:
               summary: Jobs of the queue mail of queue die.
-              runbook: docs/operations.md#cqueuedeadjobsgrow
+              runbook: docs/reference/operations.md#cqueuedeadjobsgrow
       - alertname: CqueueJobsWaitTooLong
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, queue: images}
             exp_annotations:
               summary: The oldest job of the queue images of queue waits for 20m 0s.
-              runbook: docs/operations.md#cqueuejobswaittoolong
+              runbook: docs/reference/operations.md#cqueuejobswaittoolong
 
   - name: there is no room for the job of a schedule, and before that a node is cut off
     interval: 1m
@@ -80,7 +80,7 @@ tests:
           - exp_labels: {severity: warning, job: queue}
             exp_annotations:
               summary: A schedule of queue should have enqueued its job 5m 0s ago.
-              runbook: docs/operations.md#cqueueslotslate
+              runbook: docs/reference/operations.md#cqueueslotslate
 
   - name: requests fail, and a disk fills
     interval: 1m
@@ -97,14 +97,14 @@ tests:
           - exp_labels: {severity: warning, job: queue}
             exp_annotations:
               summary: queue answers 10% of its requests with 5xx.
-              runbook: docs/operations.md#cqueuerequestsfail
+              runbook: docs/reference/operations.md#cqueuerequestsfail
       - alertname: CqueueDiskFills
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: critical, job: queue, instance: a}
             exp_annotations:
               summary: 5% of the disk of a of queue is free.
-              runbook: docs/operations.md#cqueuediskfills
+              runbook: docs/reference/operations.md#cqueuediskfills
 
   - name: the memory for jobs and one queue fill up
     interval: 1m
@@ -124,7 +124,7 @@ tests:
           - exp_labels: {severity: warning, job: queue, quota: shop-*}
             exp_annotations:
               summary: The quota shop-* of queue is used to 85%.
-              runbook: docs/operations.md#cqueuequotanear
+              runbook: docs/reference/operations.md#cqueuequotanear
       - {alertname: CqueueLimitNear, eval_time: 5m}
       - {alertname: CqueueDepthNear, eval_time: 5m}
       - alertname: CqueueLimitNear
@@ -133,14 +133,14 @@ tests:
           - exp_labels: {severity: warning, job: queue, limit: bytes}
             exp_annotations:
               summary: queue uses 90% of its limit for bytes.
-              runbook: docs/operations.md#cqueuelimitnear
+              runbook: docs/reference/operations.md#cqueuelimitnear
       - alertname: CqueueDepthNear
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, queue: mail}
             exp_annotations:
               summary: The queue mail of queue is at 80% of its max_depth.
-              runbook: docs/operations.md#cqueuedepthnear
+              runbook: docs/reference/operations.md#cqueuedepthnear
 
   - name: two of three disks are nearly full, and a clock is an hour ahead
     interval: 1m
@@ -161,21 +161,21 @@ tests:
           - exp_labels: {severity: critical, job: queue, instance: a}
             exp_annotations:
               summary: 30% of the disk of a of queue is free.
-              runbook: docs/operations.md#cqueuediskfills
+              runbook: docs/reference/operations.md#cqueuediskfills
       - alertname: CqueueJobsRefused
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: critical, job: queue}
             exp_annotations:
               summary: "queue refuses new jobs: too few of its nodes have free disk space."
-              runbook: docs/operations.md#cqueuejobsrefused
+              runbook: docs/reference/operations.md#cqueuejobsrefused
       - alertname: CqueueClockOff
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, instance: b}
             exp_annotations:
               summary: The clock of b of queue is off by 1h 0m 0s.
-              runbook: docs/operations.md#cqueueclockoff
+              runbook: docs/reference/operations.md#cqueueclockoff
 
   - name: a certificate and a token expire in a day, and a reload has failed
     interval: 1m
@@ -192,18 +192,18 @@ tests:
           - exp_labels: {severity: warning, job: queue, instance: a, port: http}
             exp_annotations:
               summary: The http certificate of a of queue expires within a week.
-              runbook: docs/operations.md#cqueuecertificateexpires
+              runbook: docs/reference/operations.md#cqueuecertificateexpires
       - alertname: CqueueTokenExpires
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue}
             exp_annotations:
               summary: An API token of queue expires within a week.
-              runbook: docs/operations.md#cqueuetokenexpires
+              runbook: docs/reference/operations.md#cqueuetokenexpires
       - alertname: CqueueReloadFailed
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, instance: a}
             exp_annotations:
               summary: a of queue cannot reload its certificate, tokens or keys.
-              runbook: docs/operations.md#cqueuereloadfailed
+              runbook: docs/reference/operations.md#cqueuereloadfailed

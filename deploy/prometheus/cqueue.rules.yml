@@ -1,4 +1,4 @@
-# Alerts for a cqueue cluster. What to do about each is in docs/operations.md#alerts, under its name.
+# Alerts for a cqueue cluster. What to do about each is in docs/reference/operations.md#alerts, under its name.
 # The label job is that of the scrape: one for each cluster. Prometheus shall not know two clusters under one.
 groups:
   - name: cqueue
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of {{ $labels.job }} knows a leader, or none can be scraped; the queue takes no jobs.
-          runbook: docs/operations.md#cqueuenoleader
+          runbook: docs/reference/operations.md#cqueuenoleader
 
       - alert: CqueueNodeWithoutLeader
         expr: cqueue_raft_has_leader == 0
@@ -17,7 +17,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} knows no leader."
-          runbook: docs/operations.md#cqueuenodewithoutleader
+          runbook: docs/reference/operations.md#cqueuenodewithoutleader
 
       - alert: CqueueNodeLags
         # How far each node is behind what any of them knows to be committed.
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is {{ $value }} log entries behind."
-          runbook: docs/operations.md#cqueuenodelags
+          runbook: docs/reference/operations.md#cqueuenodelags
 
       - alert: CqueueDeadJobsGrow
         expr: max by (job, queue) (increase(cqueue_jobs_dead_total[15m])) > 0
@@ -34,7 +34,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Jobs of the queue {{ $labels.queue }} of {{ $labels.job }} die.
-          runbook: docs/operations.md#cqueuedeadjobsgrow
+          runbook: docs/reference/operations.md#cqueuedeadjobsgrow
 
       - alert: CqueueJobsWaitTooLong
         # Ten minutes are a guess: say what your jobs can bear.
@@ -45,7 +45,7 @@ groups:
           summary: >-
             The oldest job of the queue {{ $labels.queue }} of {{ $labels.job }}
             waits for {{ $value | humanizeDuration }}.
-          runbook: docs/operations.md#cqueuejobswaittoolong
+          runbook: docs/reference/operations.md#cqueuejobswaittoolong
 
       - alert: CqueueSlotsLate
         # The least of all nodes: one that is cut off takes every slot for late.
@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A schedule of {{ $labels.job }} should have enqueued its job {{ $value | humanizeDuration }} ago.
-          runbook: docs/operations.md#cqueueslotslate
+          runbook: docs/reference/operations.md#cqueueslotslate
 
       - alert: CqueueRequestsFail
         expr: >-
@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} answers {{ $value | humanizePercentage }} of its requests with 5xx."
-          runbook: docs/operations.md#cqueuerequestsfail
+          runbook: docs/reference/operations.md#cqueuerequestsfail
 
       - alert: CqueueDiskFills
         expr: >-
@@ -74,7 +74,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} of {{ $labels.job }} is free."
-          runbook: docs/operations.md#cqueuediskfills
+          runbook: docs/reference/operations.md#cqueuediskfills
 
       - alert: CqueueJobsRefused
         expr: min by (job) (cqueue_accepts_jobs) == 0
@@ -82,7 +82,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} refuses new jobs: too few of its nodes have free disk space."
-          runbook: docs/operations.md#cqueuejobsrefused
+          runbook: docs/reference/operations.md#cqueuejobsrefused
 
       - alert: CqueueLimitNear
         # The disks have alerts of their own.
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit for {{ $labels.limit }}."
-          runbook: docs/operations.md#cqueuelimitnear
+          runbook: docs/reference/operations.md#cqueuelimitnear
 
       - alert: CqueueQuotaNear
         expr: max by (job, quota) (cqueue_quota_used_bytes / cqueue_quota_allowed_bytes) >= 0.8
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The quota {{ $labels.quota }} of {{ $labels.job }} is used to {{ $value | humanizePercentage }}."
-          runbook: docs/operations.md#cqueuequotanear
+          runbook: docs/reference/operations.md#cqueuequotanear
 
       - alert: CqueueDepthNear
         expr: >-
@@ -110,7 +110,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The queue {{ $labels.queue }} of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its max_depth."
-          runbook: docs/operations.md#cqueuedepthnear
+          runbook: docs/reference/operations.md#cqueuedepthnear
 
       - alert: CqueueClockOff
         expr: abs(cqueue_clock_offset_seconds) > 5
@@ -118,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} of {{ $labels.job }} is off by {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#cqueueclockoff
+          runbook: docs/reference/operations.md#cqueueclockoff
 
       - alert: CqueueCertificateExpires
         expr: cqueue_certificate_expiry_timestamp_seconds - time() < 7 * 86400
@@ -126,7 +126,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} of {{ $labels.job }} expires within a week."
-          runbook: docs/operations.md#cqueuecertificateexpires
+          runbook: docs/reference/operations.md#cqueuecertificateexpires
 
       - alert: CqueueTokenExpires
         expr: min by (job) (cqueue_token_expiry_timestamp_seconds) - time() < 7 * 86400
@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An API token of {{ $labels.job }} expires within a week."
-          runbook: docs/operations.md#cqueuetokenexpires
+          runbook: docs/reference/operations.md#cqueuetokenexpires
 
       - alert: CqueueReloadFailed
         expr: cqueue_reload_failed == 1
@@ -142,4 +142,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} cannot reload its certificate, tokens or keys."
-          runbook: docs/operations.md#cqueuereloadfailed
+          runbook: docs/reference/operations.md#cqueuereloadfailed

@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_node
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_node
 from tests.worker.conftest import still_clock
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_node", "still_clock"]

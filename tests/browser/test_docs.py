@@ -8,8 +8,8 @@ import pytest
 
 from tests.browser.conftest import PATIENCE_MS, OpenPage
 from tests.browser.test_fetch import url_of
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page

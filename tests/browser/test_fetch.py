@@ -6,8 +6,8 @@ import pytest
 from playwright.sync_api import Error, Page
 
 from tests.browser.conftest import OpenPage, Site
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 
 pytestmark = [pytest.mark.browser, pytest.mark.cluster]
 

@@ -1,4 +1,4 @@
-"""The page in docs/output.md, and the page of a job, show the output of a job while it is written."""
+"""The page in docs/how-to/show-live-output.md, and the page of a job, show the output of a job while it is written."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from playwright.sync_api import expect
 from cqueue import Client
 from tests.browser.conftest import OpenPage, Site
 from tests.browser.test_ui import HOSTILE, PLACE, open_ui
-from tests.cluster.fixtures import Ports, StartCluster, StartCommand, StartNode, start_command
-from tests.cluster.harness import CQUEUE
 from tests.deploy.test_proxies import ROOT, nginx
+from tests.harness.fixtures import Ports, StartCluster, StartCommand, StartNode, start_command
+from tests.harness.processes import CQUEUE
 from tests.support import eventually
 from tests.web.callers import Callers
 
@@ -46,7 +46,12 @@ def test_the_page_of_the_guide_ends_with_the_text_of_the_successful_attempt(
     with Client(*servers, token=token) as client:
         job = client.enqueue({"end_file": str(tmp_path / "end")}, type="answer", max_attempts=100)
         page = open_page(site.near)
-        html = (ROOT / "docs" / "output.md").read_text(encoding="utf-8").partition("```html\n")[2].partition("```")[0]
+        html = (
+            (ROOT / "docs" / "how-to/show-live-output.md")
+            .read_text(encoding="utf-8")
+            .partition("```html\n")[2]
+            .partition("```")[0]
+        )
         page.goto(f"{site.near}/page.html?url={quote(proxy + client.output_ticket(job).path, safe='')}")
         page.set_content(html)
         text = page.locator("#text")

@@ -14,8 +14,8 @@ from playwright.sync_api import Browser, Page, expect
 from cqueue import testing
 from cqueue.web.ui import FILES
 from tests.browser.conftest import PATIENCE_MS, OpenPage
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import Node
 from tests.web.callers import Callers
 
 pytestmark = [pytest.mark.browser, pytest.mark.cluster]

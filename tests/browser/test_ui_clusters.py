@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.browser.conftest import OpenPage
-from tests.cluster.harness import Ports
+from tests.harness.processes import Ports
 from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
 

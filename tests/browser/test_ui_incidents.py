@@ -15,8 +15,8 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from cqueue import testing
 from tests.browser.conftest import PATIENCE_MS
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import Node
 
 pytestmark = [pytest.mark.browser, pytest.mark.cluster]
 

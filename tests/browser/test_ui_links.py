@@ -12,7 +12,7 @@ from playwright.sync_api import Page, expect
 
 from cqueue import testing
 from tests.browser.conftest import PATIENCE_MS, OpenPage
-from tests.cluster.harness import Node, Ports
+from tests.harness.processes import Node, Ports
 from tests.node.two_clusters import Two
 from tests.support import eventually
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.browser.conftest import OpenPage, Site
 from tests.browser.test_fetch import url_of
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 
 pytestmark = [pytest.mark.browser, pytest.mark.cluster]
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 import pytest
 
 from cqueue import Client, Job
-from tests.cluster.fixtures import StartCommand, cleanup, ports, start_command, start_node
-from tests.cluster.harness import START_S, Command, Node, environment
 from tests.frameworks.environments import ROOT, SDKS
+from tests.harness.fixtures import StartCommand, cleanup, ports, start_command, start_node
+from tests.harness.processes import START_S, Command, Node, environment
 from tests.support import do_without, eventually
 
 __all__ = ["cleanup", "ports", "start_command", "start_node"]

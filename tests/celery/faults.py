@@ -22,7 +22,7 @@ from typing import Final
 from benchmarks.guard import guard
 from cqueue import Client
 from tests.celery.conftest import VERSIONS, Shop, holder_of
-from tests.cluster.harness import Cluster, Command, Ports
+from tests.harness.processes import Cluster, Command, Ports
 from tests.support import eventually
 
 LEASE_S: Final = 10

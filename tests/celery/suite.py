@@ -16,8 +16,8 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from benchmarks.guard import guard
-from tests.cluster.harness import CQUEUE
 from tests.frameworks.environments import ROOT, SDKS
+from tests.harness.processes import CQUEUE
 
 VERSION: Final = "5.7.0"
 FOLDER: Final = SDKS / "celery-suite"
@@ -35,7 +35,7 @@ DIFFERENT: Final = {
         for kind in ("errback_old_style", "errback_new_style")
     ),
 }
-"""The tests that pass only with Redis. docs/celery-reference.md has the reasons."""
+"""The tests that pass only with Redis. docs/reference/celery.md has the reasons."""
 IN_OWN_NETWORK: Final = """
 ip link set lo up
 redis-server --bind 127.0.0.1 --save '' >/dev/null & redis=$!

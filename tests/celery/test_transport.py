@@ -13,8 +13,8 @@ import pytest
 
 from cqueue import Client
 from tests.celery.conftest import VERSIONS, OpenShop, holder_of, job_of, url_of
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, START_S, Node, Ports
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import CQUEUE, START_S, Node, Ports
 from tests.node.https import DevCa
 from tests.node.two_clusters import Two
 from tests.support import eventually

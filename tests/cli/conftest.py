@@ -8,7 +8,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.worker.conftest import still_clock
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node", "still_clock"]

@@ -1,4 +1,4 @@
-"""Generates docs/cli.md from the commands, below its hand-written part: `python -m tests.cli.manual`.
+"""Generates docs/reference/cli.md from the commands, below its hand-written part: `python -m tests.cli.manual`.
 
 It names the commands. `--help` says what they do, and has their options and examples.
 """
@@ -15,7 +15,7 @@ from cqueue.cli import main
 from cqueue.cli.client import nodes_option
 from cqueue.cli.command import COMMON, Command, Exit
 
-MANUAL: Final = Path(__file__).parents[2] / "docs" / "cli.md"
+MANUAL: Final = Path(__file__).parents[2] / "docs" / "reference/cli.md"
 MARK: Final = "<!-- What follows is made from the commands: make manual -->\n"
 
 

@@ -23,8 +23,8 @@ from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import FileStore
 from cqueue.testing import LocalQueue
-from tests.cluster import preloaded
-from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
+from tests.harness import preloaded
+from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.raft import images
 
 INDEX, TERM = 7, 2

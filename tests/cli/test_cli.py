@@ -13,8 +13,8 @@ import pytest
 
 from cqueue import __version__
 from cqueue.config import Settings, flag_of, variable_of
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import CQUEUE, HOST, START_S, Command, Ports, environment
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import CQUEUE, HOST, START_S, Command, Ports, environment
 from tests.support import eventually
 
 SCRIPT = str(Path(sys.executable).with_name("cqueue"))

@@ -14,7 +14,7 @@ from cqueue.cli.command import Exit
 from cqueue.client.job_fields import Attribute
 from cqueue.testing import LocalQueue
 from tests.cli.running import at, good, run
-from tests.cluster.harness import Ports
+from tests.harness.processes import Ports
 
 
 def answered(q: LocalQueue, path: str) -> str:

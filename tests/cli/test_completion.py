@@ -12,7 +12,7 @@ import pytest
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
-from tests.cluster.harness import environment
+from tests.harness.processes import environment
 
 NAMES = ["a $(touch run)", "b`touch run`", "c'; touch run #", 'd"; touch run #', "e\\ !! * {x,y}", "f,g,", "plain"]
 

@@ -14,9 +14,9 @@ from cqueue.cli import dev as commands
 from cqueue.cli.command import Exit
 from cqueue.cli.dev_cluster import RAFT_PORTS_ABOVE
 from tests.cli.running import run
-from tests.cluster.client import Client, NotSent, Unreachable
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import CQUEUE, HOST, START_S, Command, Ports
+from tests.harness.client import Client, NotSent, Unreachable
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import CQUEUE, HOST, START_S, Command, Ports
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

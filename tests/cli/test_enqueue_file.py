@@ -18,8 +18,8 @@ from cqueue.cli.command import Exit
 from cqueue.core import limits
 from cqueue.testing import LocalQueue
 from tests.cli.running import Said, run
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, START_S, environment
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import CQUEUE, START_S, environment
 from tests.support import eventually
 
 

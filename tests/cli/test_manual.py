@@ -1,4 +1,4 @@
-"""Help of all commands, docs/cli.md, and the modules that commands import."""
+"""Help of all commands, docs/reference/cli.md, and the modules that commands import."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from cqueue.cli.command import Command, Exit
 from tests.cli.manual import MANUAL, given_commands, made
-from tests.cluster.harness import START_S, environment
+from tests.harness.processes import START_S, environment
 
 COMMANDS = given_commands()
 LEAVES = {words: command for words, command in COMMANDS.items() if not isinstance(command, click.Group)}

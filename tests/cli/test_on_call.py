@@ -8,7 +8,7 @@ import urllib3
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
-from tests.cluster.fixtures import StartCluster, StartNode
+from tests.harness.fixtures import StartCluster, StartNode
 
 
 def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) -> None:

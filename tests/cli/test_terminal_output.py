@@ -21,7 +21,7 @@ from cqueue.cli.command import Exit
 from cqueue.client.models import Member
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
-from tests.cluster.harness import CQUEUE, START_S, environment
+from tests.harness.processes import CQUEUE, START_S, environment
 from tests.support import eventually
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")

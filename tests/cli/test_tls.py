@@ -14,8 +14,8 @@ from threading import Thread
 import pytest
 
 from tests.cli.test_backup import is_refused, run
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.node.https import ANSWER_S, DevCa
 from tests.raft.authority import Authority
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]

@@ -16,7 +16,7 @@ from cqueue.client.connections import Connector
 from cqueue.client.credentials import Tls
 from cqueue.errors import OutcomeUnknown
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.raft.authority import Authority
 
 NAME = "queue.test"

@@ -12,8 +12,8 @@ import pytest
 
 from cqueue import AsyncClient, Client
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 
 
 def public(kind: type) -> dict[str, Any]:

@@ -17,7 +17,7 @@ import pytest
 
 from cqueue import AsyncClient, Client
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.raft.authority import Authority
 from tests.web.callers import Callers
 

@@ -1,4 +1,4 @@
-"""docs/client.md and docs/tracing.md: examples run, and tables are complete and correct."""
+"""docs/reference/client.md and docs/how-to/trace-jobs.md: examples run, and tables are complete and correct."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from cqueue.addresses import NODE_VARIABLE
 from cqueue.client import batching, blocking_http, connections, retry, wire
 from cqueue.core import limits
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
-from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated
+from tests.harness.fixtures import StartNode
 
 DOCS = Path(__file__).parents[2] / "docs"
-TEXT = (DOCS / "client.md").read_text(encoding="utf-8")
-TRACING = (DOCS / "tracing.md").read_text(encoding="utf-8")
+TEXT = (DOCS / "reference/client.md").read_text(encoding="utf-8")
+TRACING = (DOCS / "how-to/trace-jobs.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.cluster
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on one node."""
-    run_examples(start_node(), "client.md", "tracing.md")
+    run_examples(start_node(), "reference/client.md", "how-to/trace-jobs.md")
 
 
 def test_every_operation_with_a_span_is_in_the_table_of_spans() -> None:
@@ -34,7 +34,7 @@ def test_every_operation_with_a_span_is_in_the_table_of_spans() -> None:
     told = {verb: tuple(row[2:4]) for row in rows for verb in re.findall(r"`(\w+)`", row[0])}
     for verb, kind in OPERATIONS.items():
         assert told[verb] == ("producer" if verb == "enqueue" else "client", f"`{kind}`"), verb
-    place = "tracing.md#what-a-job-carries"
+    place = "how-to/trace-jobs.md#what-a-job-carries"
     assert not unstated([(place, "tags", TAGS_MAX), (place, "`tracestate`", TAG_CHARS_MAX)])
     assert (TAGS_MAX, TAG_CHARS_MAX) == (limits.TAGS_MAX, limits.TAG_CHARS_MAX)
 
@@ -50,14 +50,14 @@ def test_every_method_and_argument_is_documented() -> None:
 
 def test_documented_defaults_and_limits_are_correct() -> None:
     """They are compared with the constants."""
-    settings, combined = "client.md#settings", "client.md#enqueue-from-many-threads-or-tasks"
+    settings, combined = "reference/client.md#settings", "reference/client.md#enqueue-from-many-threads-or-tasks"
     assert not unstated(
         [
             (settings, f"| `timeout_s` | {retry.TIMEOUT_S_DEFAULT:g} |", retry.TIMEOUT_S_MAX),
             (settings, f"| `answer_s` | {retry.ANSWER_S_DEFAULT:g} |"),
             (settings, f"`{NODE_VARIABLE}`", f"`{retry.NODE_DEFAULT}`"),
-            ("client.md#connections", blocking_http.CONNECTIONS_MAX, wire.IDLE_S_MAX),
-            ("client.md#connections", f"{connections.NEXT_ADDRESS_S * 1000:g} ms"),
+            ("reference/client.md#connections", blocking_http.CONNECTIONS_MAX, wire.IDLE_S_MAX),
+            ("reference/client.md#connections", f"{connections.NEXT_ADDRESS_S * 1000:g} ms"),
             (combined, "`enqueue`", batching.CALLS_MAX),
             (combined, "bytes", batching.JOB_BYTES_MAX),
         ]

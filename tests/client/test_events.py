@@ -12,7 +12,7 @@ from cqueue.client.models import Event
 from cqueue.client.retry import Lost, NotSent, Response, RetryPolicy, SendOutcome
 from cqueue.client.streams import EventReader
 from cqueue.errors import Refused, Unavailable
-from tests.cluster.fixtures import StartCluster, StartNode
+from tests.harness.fixtures import StartCluster, StartNode
 
 
 def event_frame(place: str, job_id: int) -> bytes:

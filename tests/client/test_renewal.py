@@ -15,7 +15,7 @@ from cqueue.client.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sync_client import drive
 from cqueue.errors import OutcomeUnknown, Refused
 from tests.client.test_connections import listening
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.raft.authority import Authority
 from tests.support import eventually
 from tests.web.callers import Callers

@@ -19,8 +19,8 @@ from cqueue.client.async_client import AsyncStream
 from cqueue.client.streams import StreamProtocol
 from cqueue.client.sync_client import Stream
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import Node
 
 pytestmark = pytest.mark.cluster
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.worker.conftest import q, still_clock
 
 __all__ = ["cleanup", "ports", "q", "start_cluster", "start_command", "start_node", "still_clock"]

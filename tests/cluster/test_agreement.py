@@ -9,9 +9,9 @@ from typing import Final
 import pytest
 
 from cqueue.core.jobs import STATUSES
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.harness import Node
-from tests.cluster.load import told_by_all
+from tests.harness.fixtures import StartCluster
+from tests.harness.load import told_by_all
+from tests.harness.processes import Node
 
 pytestmark = pytest.mark.cluster
 

@@ -14,8 +14,8 @@ from collections import Counter
 import pytest
 
 from cqueue import Client
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import CQUEUE
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import CQUEUE
 
 WIDTHS = [int(width) for width in os.environ.get("CHILDREN_WIDTHS", "10,10,10").split(",")]
 KILL_EVERY_S = 2.5

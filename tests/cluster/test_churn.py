@@ -25,10 +25,10 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from tests.cluster.client import NoAnswer, NotSent
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import Cluster, Command, Node
 from tests.cluster.orderly import QUEUE
+from tests.harness.client import NoAnswer, NotSent
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import Cluster, Command, Node
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -17,8 +17,8 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.job_fields import FINISHED
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import CQUEUE
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import CQUEUE
 
 ORDERS = int(os.environ.get("ORDERS", "50"))
 ORDERS_PER_S = 10

@@ -11,7 +11,7 @@ import pytest
 
 from cqueue import Client, CqueueError, Worker
 from cqueue.core.id_ranges import number_of
-from tests.cluster.harness import Cluster, Ports
+from tests.harness.processes import Cluster, Ports
 from tests.support import eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.client import Answer
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.load import Load, told_by_all
+from tests.harness.client import Answer
+from tests.harness.fixtures import StartCluster
+from tests.harness.load import Load, told_by_all
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -24,10 +24,10 @@ from cqueue import Client, OutcomeUnknown, Unavailable
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from tests.cluster.fencing import LEASE_S, Ledger
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import Cluster, Command
-from tests.cluster.network import Network, NoNetwork
-from tests.cluster.trouble import faults_of, some_nodes, trouble
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.network import Network, NoNetwork
+from tests.harness.processes import Cluster, Command
+from tests.harness.trouble import faults_of, some_nodes, trouble
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -9,10 +9,10 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.client import Unreachable
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import Node
-from tests.cluster.volumes import NoVolume, Volume
+from tests.harness.client import Unreachable
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import Node
+from tests.harness.volumes import NoVolume, Volume
 from tests.support import do_without, eventually
 
 pytestmark = pytest.mark.cluster

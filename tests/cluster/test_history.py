@@ -19,11 +19,11 @@ from cqueue import ipc
 from cqueue.core.operations import Enqueue
 from cqueue.simulation import checkers
 from cqueue.simulation.workload import Request as Asked
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.history import Clients, told
-from tests.cluster.journals import log_of
-from tests.cluster.network import Network, NoNetwork
-from tests.cluster.trouble import faults_of, some_nodes, trouble
+from tests.harness.fixtures import StartCluster
+from tests.harness.history import Clients, told
+from tests.harness.journals import log_of
+from tests.harness.network import Network, NoNetwork
+from tests.harness.trouble import faults_of, some_nodes, trouble
 
 pytestmark = pytest.mark.cluster
 

@@ -16,10 +16,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from cqueue.cli import main
-from tests.cluster.client import Answer, Unreachable
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import HOST, Cluster, Node, Ports
-from tests.cluster.load import told_by_all
+from tests.harness.client import Answer, Unreachable
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.load import told_by_all
+from tests.harness.processes import HOST, Cluster, Node, Ports
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -20,8 +20,8 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.job_fields import NewJob
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import CQUEUE
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import CQUEUE
 from tests.support import eventually
 
 SECONDS: Final = float(os.environ.get("PROVIDER_SECONDS", "4"))
@@ -29,7 +29,7 @@ MINUTE_S: Final = 60
 ALL, EACH = (1_500, 1_200_000), (150, 100_000)
 """The requests and tokens that the provider allows in a minute: overall, and for each customer."""
 SHARE: Final = 0.95
-"""How much of them the queue's settings allow, as docs/limits-and-fairness.md advises."""
+"""How much of them the queue's settings allow, as docs/reference/limits-and-fairness.md advises."""
 CALLS_PER_MINUTE: Final = [120] * 11 + [12] * 9
 """The demand of each customer. Together they want half as much again as the provider allows."""
 PAUSE_S: Final = 8

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster
+from tests.harness.fixtures import StartCluster
 from tests.node.receiver import Delivery, Receiver, Says
 from tests.support import eventually
 

@@ -17,10 +17,10 @@ from typing import Final
 import pytest
 
 from cqueue import Client
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import Command
 from tests.cluster.steps import SLEPT, STEPS
-from tests.cluster.trouble import killed, trouble
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import Command
+from tests.harness.trouble import killed, trouble
 
 pytestmark = pytest.mark.cluster
 

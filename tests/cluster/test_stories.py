@@ -7,9 +7,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster.harness import Cluster, Ports
-from tests.cluster.network import Network, NoNetwork
-from tests.cluster.trouble import faults_of
+from tests.harness.network import Network, NoNetwork
+from tests.harness.processes import Cluster, Ports
+from tests.harness.trouble import faults_of
 from tests.stories.play import each_story, play
 from tests.stories.served import Lent, ServedCluster
 

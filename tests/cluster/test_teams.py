@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartCluster
+from tests.harness.processes import Node
 from tests.web.callers import Callers
 
 pytestmark = pytest.mark.cluster

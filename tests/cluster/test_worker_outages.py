@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 from cqueue import Client, Context, Job, Worker
-from tests.cluster.fixtures import StartCluster
+from tests.harness.fixtures import StartCluster
 from tests.worker.running import eventually, running
 
 pytestmark = pytest.mark.cluster

@@ -1,4 +1,4 @@
-"""Generates the OpenAPI document, and the rows of docs/api/jobs.md about texts that the queue only carries."""
+"""Generates the OpenAPI document, and the rows of docs/reference/api/jobs.md about texts that the queue only carries."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ COPY: Final = DOCS / "openapi.json"
 """What the code makes."""
 RELEASED: Final = DOCS / "openapi-released.json"
 """What it made when it was last released."""
-JOBS: Final = DOCS / "api" / "jobs.md"
+JOBS: Final = DOCS / "reference" / "api" / "jobs.md"
 _OPTIONS: Final = re.compile(
     r"(\n\| `attributes` \| object.*\n)(?:\| `\w+` \| 1 to [\d,]+ printable characters \| \| .*\n)*"
 )

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 
 HERE = Path(__file__).parent
 PROBE_S = 900

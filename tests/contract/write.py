@@ -1,4 +1,4 @@
-"""Regenerates docs/openapi.json, parts of docs/api/jobs.md, and the client's queue settings.
+"""Regenerates docs/openapi.json, parts of docs/reference/api/jobs.md, and the client's queue settings.
 
 `python -m tests.contract.write` does it.
 """

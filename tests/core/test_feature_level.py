@@ -46,7 +46,7 @@ from cqueue.core.operations import (
 
 
 UNIQUE = Unique("k")
-VERSIONS = Path(__file__).parents[2] / "docs" / "versions.md"
+VERSIONS = Path(__file__).parents[2] / "docs" / "reference/versions.md"
 
 
 def test_the_documentation_describes_every_level() -> None:

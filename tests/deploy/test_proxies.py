@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import urllib3
 
-from tests.cluster.fixtures import Ports, StartCommand, StartNode, cleanup, ports, start_command, start_node
-from tests.cluster.harness import Node
+from tests.harness.fixtures import Ports, StartCommand, StartNode, cleanup, ports, start_command, start_node
+from tests.harness.processes import Node
 from tests.support import eventually
 
 __all__ = ["cleanup", "ports", "start_command", "start_node"]
@@ -53,7 +53,12 @@ def cutter(node: Node) -> ThreadingHTTPServer:
 
 def nginx(directory: Path, port: int, servers: list[str]) -> list[str]:
     """The command for nginx with the configuration in the guide."""
-    text = (ROOT / "docs" / "deployment.md").read_text(encoding="utf-8").partition("```nginx\n")[2].partition("```")[0]
+    text = (
+        (ROOT / "docs" / "reference/deployment.md")
+        .read_text(encoding="utf-8")
+        .partition("```nginx\n")[2]
+        .partition("```")[0]
+    )
     text = re.sub(r" +server node\d:3000;\n", "", text).replace("listen 3000", f"listen 127.0.0.1:{port}")
     text = text.replace("upstream cqueue {", f"upstream cqueue {{ server {'; server '.join(servers)};")
     path = directory / "nginx.conf"

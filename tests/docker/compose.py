@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from docker.errors import APIError
 
-from tests.cluster.client import Client, Unreachable
-from tests.cluster.harness import HOST, Ports
-from tests.cluster.served import Mortal
+from tests.harness.client import Client, Unreachable
+from tests.harness.processes import HOST, Ports
+from tests.harness.served import Mortal
 from tests.support import eventually, extract
 
 ROOT: Final = Path(__file__).parents[2]

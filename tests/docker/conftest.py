@@ -20,8 +20,8 @@ from typing import Any, Final
 import docker
 import pytest
 
-from tests.cluster.harness import Ports
 from tests.docker.compose import ROOT, Node, Project, compose_command
+from tests.harness.processes import Ports
 from tests.support import do_without
 
 ENGINE_S: Final = 600

@@ -12,10 +12,10 @@ import pytest
 
 from cqueue import Client, Job
 from cqueue.core.feature_level import LEVEL
-from tests.cluster.load import Load
-from tests.cluster.served import leader_of
 from tests.docker.compose import Project
 from tests.docker.conftest import BringUp, Build
+from tests.harness.load import Load
+from tests.harness.served import leader_of
 from tests.support import eventually
 from tests.versions.previous import NoHistory, export, previous
 

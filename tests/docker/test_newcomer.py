@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.harness import Ports
 from tests.docker.conftest import Build
+from tests.harness.processes import Ports
 from tests.support import eventually
 from tests.versions.previous import export
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S, Command, Node, environment
+from tests.harness.processes import START_S, Command, Node, environment
 from tests.support import eventually
 
 DOCS: Final = Path(__file__).parents[2] / "docs"

@@ -15,7 +15,7 @@ ROOT: Final = Path(__file__).parents[2]
 DOCS: Final = ROOT / "docs"
 
 Fact = tuple[str | float, ...]
-"""A page with an optional anchor, such as "worker.md#settings", followed by figures, names and units."""
+"""A page with an optional anchor, such as "reference/worker.md#settings", followed by figures, names and units."""
 
 
 def prose_of(text: str) -> str:

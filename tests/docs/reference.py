@@ -99,10 +99,10 @@ def _lines(rows: list[list[Any]]) -> Iterator[str]:
 
 
 PAGES: Final[dict[str, Callable[[str], str]]] = {
-    "settings.md": _settings,
-    "errors.md": _errors,
-    "metrics.md": _metrics,
-    "job-changes.md": _job_changes,
+    "reference/settings.md": _settings,
+    "reference/errors.md": _errors,
+    "reference/metrics.md": _metrics,
+    "reference/job-changes.md": _job_changes,
 }
 
 

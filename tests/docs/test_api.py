@@ -1,6 +1,6 @@
 """Compares the reference of the HTTP API with the code: routes, fields, ranges, errors, statuses and limits.
 
-The reference is docs/protocol.md with the general rules, a page for each noun in docs/api/, and docs/errors.md.
+The reference is docs/reference/protocol.md with the general rules, a page for each noun in docs/api/, and docs/reference/errors.md.
 """
 
 from __future__ import annotations
@@ -44,7 +44,9 @@ from tests.docs.reference import ERROR
 from tests.docs.test_docs import SPECS
 
 NOUNS: Final = sorted(f"api/{path.name}" for path in (DOCS / "api").glob("*.md"))
-PAGES: Final = {page: (DOCS / page).read_text(encoding="utf-8") for page in ("protocol.md", "errors.md", *NOUNS)}
+PAGES: Final = {
+    page: (DOCS / page).read_text(encoding="utf-8") for page in ("reference/protocol.md", "reference/errors.md", *NOUNS)
+}
 ROUTE: Final = re.compile(r"`((?:GET|PUT|POST|DELETE|PATCH) /\S*)`")
 
 # -- routes and their errors ---------------------------------------------------------------------------
@@ -68,7 +70,7 @@ def test_every_route_is_in_the_table_of_one_page() -> None:
 
 def test_the_first_page_links_to_all_others() -> None:
     """In its table."""
-    assert {page for page in NOUNS if f"]({page})" not in PAGES["protocol.md"].split("\n## ")[0]} == set()
+    assert {page for page in NOUNS if f"]({page})" not in PAGES["reference/protocol.md"].split("\n## ")[0]} == set()
 
 
 COMMON: Final = {
@@ -79,19 +81,19 @@ COMMON: Final = {
     *route_spec.KEY,
     *route_spec.JOB,
 }
-"""Errors of many routes, which only docs/errors.md describes."""
+"""Errors of many routes, which only docs/reference/errors.md describes."""
 
 
 @pytest.mark.parametrize(("route", "page", "anchor"), PLACES, ids=[route for route, _, _ in PLACES])
 def test_every_special_error_of_a_route_is_in_its_section(route: str, page: str, anchor: str) -> None:
     """Or above all sections, if it applies to the whole page."""
     text = PAGES[page].split("\n## ")[0] + (section_at(PAGES[page], anchor) if anchor else "")
-    assert {code for code in set(SPECS[route].codes) - COMMON if f"errors.md#{code})" not in text} == set()
+    assert {code for code in set(SPECS[route].codes) - COMMON if f"reference/errors.md#{code})" not in text} == set()
 
 
 def test_every_error_code_has_a_description() -> None:
     """`make manual` generates an item for each code; the description is written by hand."""
-    described = {item["code"]: item["by_hand"] for item in ERROR.finditer(PAGES["errors.md"])}
+    described = {item["code"]: item["by_hand"] for item in ERROR.finditer(PAGES["reference/errors.md"])}
     assert list(described) == list(KINDS)
     assert all(described.values())
 
@@ -103,7 +105,7 @@ def test_the_table_of_transitions_matches_the_code() -> None:
     """Each row is one event, which several statuses may allow."""
     rows = {
         (start, event.strip("`"), to.strip("`"))
-        for starts, event, to, _ in rows_of(sections_of(PAGES["api/jobs.md"])["Statuses"])
+        for starts, event, to, _ in rows_of(sections_of(PAGES["reference/api/jobs.md"])["Statuses"])
         for start in re.findall(r"\w+", starts)
     }
     assert rows == {(start, event, to) for (start, event), to in TRANSITIONS.items()}
@@ -111,7 +113,9 @@ def test_the_table_of_transitions_matches_the_code() -> None:
 
 def test_the_diagram_shows_every_transition_and_no_other() -> None:
     """Arrows for enqueued jobs lead into it, and arrows from finished statuses lead out of it."""
-    arrows = set(re.findall(r"^ +(\w+|\[\*\]) --> (\w+|\[\*\])(?:: (\w+))?$", PAGES["api/jobs.md"], re.MULTILINE))
+    arrows = set(
+        re.findall(r"^ +(\w+|\[\*\]) --> (\w+|\[\*\])(?:: (\w+))?$", PAGES["reference/api/jobs.md"], re.MULTILINE)
+    )
     expected: set[tuple[str, str, str]] = {(start, to, event) for (start, event), to in TRANSITIONS.items()}
     expected |= {("[*]", status, "enqueue") for status in WAITING} | {(status, "[*]", "") for status in FINISHED}
     assert arrows == expected
@@ -119,7 +123,7 @@ def test_the_diagram_shows_every_transition_and_no_other() -> None:
 
 def test_the_page_of_concepts_has_every_status_and_only_real_transitions() -> None:
     """Its diagram leaves out the rare transitions."""
-    text = (DOCS / "concepts.md").read_text(encoding="utf-8")
+    text = (DOCS / "start/concepts.md").read_text(encoding="utf-8")
     assert sorted(row[0].strip("`") for row in rows_of(section_at(text, "statuses"))) == sorted(STATUSES)
     arrows = set(re.findall(r"^ +(\w+) --> (\w+): (\w+)$", text, re.MULTILINE))
     assert arrows <= {(start, to, event) for (start, event), to in TRANSITIONS.items()}
@@ -129,25 +133,25 @@ def test_the_page_of_concepts_has_every_status_and_only_real_transitions() -> No
 # -- fields --------------------------------------------------------------------------------------------
 
 SHAPES: Final[dict[tuple[str, str, str], Any]] = {
-    ("protocol.md", "consistency", "parameter"): parameters.QueryParameters,
-    ("protocol.md", "filters", "field"): filters.FilterBody,
-    ("api/jobs.md", "put-jobsenqueue", "field"): enqueue.EnqueueBody,
-    ("api/jobs.md", "post-jobsdequeue", "field"): dequeue.DequeueBody,
-    ("api/jobs.md", "backoff", "field"): fields.BackoffBody,
-    ("api/jobs.md", "cancel-redrive-purge", "field of `purge`"): settle.PurgeBody,
-    ("api/jobs.md", "attributes", "field of an attribute"): attributes.Attribute,
-    ("api/jobs.md", "many-jobs", "field"): settle.ManyOrFilterBody,
-    ("api/jobs.md", "change-a-waiting-job", "field"): filters.ChangesBody,
-    ("api/jobs.md", "change-a-waiting-job", "field for many jobs"): filters.UpdateManyBody,
-    ("api/queues.md", "settings", "setting"): queue_settings.QueueBody,
-    ("api/queues.md", "delete-pause-purge", "field of `purge`"): filters.PurgeQueueBody,
-    ("api/limits.md", "put-limitsname", "field"): LimitBody,
-    ("api/quotas.md", "put-quotasname", "field"): QuotaBody,
-    ("api/schedules.md", "put-schedulesname", "field"): schedules.ScheduleBody,
-    ("api/declarations.md", "post-declarationscompare", "field"): CompareBody,
-    ("api/events.md", "get-events", "parameter"): parameters.EventsParameters,
-    ("api/events.md", "get-stream", "field of a message"): stream.Message,
-    ("api/events.md", "get-stream", "field of `subscribe`"): stream.SubscribeBody,
+    ("reference/protocol.md", "consistency", "parameter"): parameters.QueryParameters,
+    ("reference/protocol.md", "filters", "field"): filters.FilterBody,
+    ("reference/api/jobs.md", "put-jobsenqueue", "field"): enqueue.EnqueueBody,
+    ("reference/api/jobs.md", "post-jobsdequeue", "field"): dequeue.DequeueBody,
+    ("reference/api/jobs.md", "backoff", "field"): fields.BackoffBody,
+    ("reference/api/jobs.md", "cancel-redrive-purge", "field of `purge`"): settle.PurgeBody,
+    ("reference/api/jobs.md", "attributes", "field of an attribute"): attributes.Attribute,
+    ("reference/api/jobs.md", "many-jobs", "field"): settle.ManyOrFilterBody,
+    ("reference/api/jobs.md", "change-a-waiting-job", "field"): filters.ChangesBody,
+    ("reference/api/jobs.md", "change-a-waiting-job", "field for many jobs"): filters.UpdateManyBody,
+    ("reference/api/queues.md", "settings", "setting"): queue_settings.QueueBody,
+    ("reference/api/queues.md", "delete-pause-purge", "field of `purge`"): filters.PurgeQueueBody,
+    ("reference/api/limits.md", "put-limitsname", "field"): LimitBody,
+    ("reference/api/quotas.md", "put-quotasname", "field"): QuotaBody,
+    ("reference/api/schedules.md", "put-schedulesname", "field"): schedules.ScheduleBody,
+    ("reference/api/declarations.md", "post-declarationscompare", "field"): CompareBody,
+    ("reference/api/events.md", "get-events", "parameter"): parameters.EventsParameters,
+    ("reference/api/events.md", "get-stream", "field of a message"): stream.Message,
+    ("reference/api/events.md", "get-stream", "field of `subscribe`"): stream.SubscribeBody,
 }
 """What each table of fields is about, by its page, the anchor of its section, and the header of its first column.
 
@@ -155,7 +159,7 @@ The fields of other answers are in docs/openapi.json; the pages explain those th
 """
 
 SHAPES_BY_CALL: Final[dict[tuple[str, str], dict[str, Any]]] = {
-    ("api/jobs.md", "report-on-a-job"): {
+    ("reference/api/jobs.md", "report-on-a-job"): {
         verb: action.body_of_one for verb, action in settle.VERBS.items() if isinstance(action, settle.ConsumerVerb)
     },
 }
@@ -203,7 +207,7 @@ MEANT: Final = {
     "ids": {f"{fields.ID_MAX:,}"},
     "status": set(STATUSES),
 }
-"""What words in the column "value" stand for; docs/protocol.md defines them."""
+"""What words in the column "value" stand for; docs/reference/protocol.md defines them."""
 UNSTATED: Final = {"cron", "time_zone", "ticket", "output_number"}
 """Fields with bounds that no valid value reaches."""
 
@@ -250,63 +254,67 @@ def test_the_fields_of_each_call_match_its_schema(page: str, anchor: str) -> Non
 
 def test_every_counter_of_a_queue_is_documented() -> None:
     """The members of `totals` and `rates`."""
-    section = sections_of(PAGES["api/queues.md"])["GET /queues/{name}"]
+    section = sections_of(PAGES["reference/api/queues.md"])["GET /queues/{name}"]
     assert {name for name in queues.EVENTS if f"`{name}`" not in section} == set()
 
 
 # -- limits --------------------------------------------------------------------------------------------
 
-ENQUEUE: Final = "api/jobs.md#put-jobsenqueue"
-DEQUEUE: Final = "api/jobs.md#post-jobsdequeue"
-REPORT: Final = "api/jobs.md#report-on-a-job"
-SETTINGS: Final = "api/queues.md#settings"
-SCHEDULE: Final = "api/schedules.md#put-schedulesname"
-CLUSTER: Final = "protocol.md#limits"
+ENQUEUE: Final = "reference/api/jobs.md#put-jobsenqueue"
+DEQUEUE: Final = "reference/api/jobs.md#post-jobsdequeue"
+REPORT: Final = "reference/api/jobs.md#report-on-a-job"
+SETTINGS: Final = "reference/api/queues.md#settings"
+SCHEDULE: Final = "reference/api/schedules.md#put-schedulesname"
+CLUSTER: Final = "reference/protocol.md#limits"
 
 LIMITS: Final[dict[str, Fact]] = {
-    "TYPE_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.TYPE_CHARS_MAX),
-    "QUEUE_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.QUEUE_CHARS_MAX),
-    "CONSUMER_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.CONSUMER_CHARS_MAX),
-    "FAIRNESS_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.FAIRNESS_KEY_CHARS_MAX),
-    "LIMIT_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.LIMIT_KEY_CHARS_MAX),
-    "ORDER_KEY_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.ORDER_KEY_CHARS_MAX),
-    "STEP_CHARS_MAX": ("protocol.md#bodies", "| name |", limits.STEP_CHARS_MAX),
+    "TYPE_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.TYPE_CHARS_MAX),
+    "QUEUE_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.QUEUE_CHARS_MAX),
+    "CONSUMER_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.CONSUMER_CHARS_MAX),
+    "FAIRNESS_KEY_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.FAIRNESS_KEY_CHARS_MAX),
+    "LIMIT_KEY_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.LIMIT_KEY_CHARS_MAX),
+    "ORDER_KEY_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.ORDER_KEY_CHARS_MAX),
+    "STEP_CHARS_MAX": ("reference/protocol.md#bodies", "| name |", limits.STEP_CHARS_MAX),
     "UNIQUE_KEY_CHARS_MAX": (ENQUEUE, "`unique_key`", limits.UNIQUE_KEY_CHARS_MAX),
     "ERROR_CHARS_MAX": (REPORT, "`error`", limits.ERROR_CHARS_MAX),
     "OLD_ERROR_CHARS_MAX": (REPORT, "`error`", limits.OLD_ERROR_CHARS_MAX),
-    "SHORT_ERROR_CHARS_MAX": ("deployment.md#the-limit-for-jobs", "characters", limits.SHORT_ERROR_CHARS_MAX),
+    "SHORT_ERROR_CHARS_MAX": ("reference/deployment.md#the-limit-for-jobs", "characters", limits.SHORT_ERROR_CHARS_MAX),
     "NOTE_CHARS_MAX": (REPORT, "`note`", limits.NOTE_CHARS_MAX),
     "LOG_REPORT_LINES_MAX": (REPORT, "`log`", limits.LOG_REPORT_LINES_MAX),
-    "LOG_LINE_CHARS_MAX": ("api/jobs.md#get-jobsidlog", limits.LOG_LINE_CHARS_MAX),
-    "LOG_LINES_MAX": ("api/jobs.md#get-jobsidlog", limits.LOG_LINES_MAX),
-    "OUTPUT_BYTES_MAX": ("api/output.md#limits", f"{limits.OUTPUT_BYTES_MAX >> 20} MiB"),
-    "OUTPUT_RUNS_MAX": ("api/output.md#limits", limits.OUTPUT_RUNS_MAX),
-    "OUTPUT_PAGE_BYTES": ("api/output.md#get-jobsidoutput", f"{limits.OUTPUT_PAGE_BYTES >> 10} KiB"),
+    "LOG_LINE_CHARS_MAX": ("reference/api/jobs.md#get-jobsidlog", limits.LOG_LINE_CHARS_MAX),
+    "LOG_LINES_MAX": ("reference/api/jobs.md#get-jobsidlog", limits.LOG_LINES_MAX),
+    "OUTPUT_BYTES_MAX": ("reference/api/output.md#limits", f"{limits.OUTPUT_BYTES_MAX >> 20} MiB"),
+    "OUTPUT_RUNS_MAX": ("reference/api/output.md#limits", limits.OUTPUT_RUNS_MAX),
+    "OUTPUT_PAGE_BYTES": ("reference/api/output.md#get-jobsidoutput", f"{limits.OUTPUT_PAGE_BYTES >> 10} KiB"),
     "OUTPUT_RETENTION_MS_DEFAULT": (SETTINGS, "`output_retention_seconds`", limits.OUTPUT_RETENTION_MS_DEFAULT // 1000),
     "SPAWN_JOBS_MAX": (REPORT, "`enqueue`", limits.SPAWN_JOBS_MAX),
-    "CHILDREN_MAX": ("api/jobs.md#children", limits.CHILDREN_MAX),
-    "FAILED_CHILDREN_SHOWN": ("api/jobs.md#get-jobsidexplain", "`first_failed`", limits.FAILED_CHILDREN_SHOWN),
-    "STEPS_MAX": ("api/jobs.md#steps", "`steps_full`", limits.STEPS_MAX),
-    "STEPS_BYTES_MAX": ("api/jobs.md#steps", "`steps_full`", limits.STEPS_BYTES_MAX),
+    "CHILDREN_MAX": ("reference/api/jobs.md#children", limits.CHILDREN_MAX),
+    "FAILED_CHILDREN_SHOWN": (
+        "reference/api/jobs.md#get-jobsidexplain",
+        "`first_failed`",
+        limits.FAILED_CHILDREN_SHOWN,
+    ),
+    "STEPS_MAX": ("reference/api/jobs.md#steps", "`steps_full`", limits.STEPS_MAX),
+    "STEPS_BYTES_MAX": ("reference/api/jobs.md#steps", "`steps_full`", limits.STEPS_BYTES_MAX),
     "TAGS_MAX": (ENQUEUE, "`tags`", limits.TAGS_MAX),
     "TAG_CHARS_MAX": (ENQUEUE, "`tags`", limits.TAG_CHARS_MAX),
     "ATTRIBUTES_MAX": (ENQUEUE, "`attributes`", limits.ATTRIBUTES_MAX),
     "ENQUEUE_JOBS_MAX": (ENQUEUE, "array", limits.ENQUEUE_JOBS_MAX),
     "DEQUEUE_JOBS_MAX": (DEQUEUE, "`count`", limits.DEQUEUE_JOBS_MAX),
     "DEQUEUE_NAMES_MAX": (DEQUEUE, "`queues`", limits.DEQUEUE_NAMES_MAX),
-    "SETTLE_JOBS_MAX": ("api/jobs.md#many-jobs", "`ids`", limits.SETTLE_JOBS_MAX),
+    "SETTLE_JOBS_MAX": ("reference/api/jobs.md#many-jobs", "`ids`", limits.SETTLE_JOBS_MAX),
     "DEQUEUE_PAYLOAD_BYTES_MAX": (DEQUEUE, "MiB", limits.DEQUEUE_PAYLOAD_BYTES_MAX >> 20),
     "SEARCHES_MAX": (DEQUEUE, "tags", limits.SEARCHES_MAX),
-    "PAUSES_MAX": ("api/queues.md#expiry", limits.PAUSES_MAX),
-    "PAGE_JOBS_MAX": ("protocol.md#lists", "`limit`", limits.PAGE_JOBS_MAX),
+    "PAUSES_MAX": ("reference/api/queues.md#expiry", limits.PAUSES_MAX),
+    "PAGE_JOBS_MAX": ("reference/protocol.md#lists", "`limit`", limits.PAGE_JOBS_MAX),
     "INDEX_JOBS_MAX": (CLUSTER, "`QUEUED`", limits.INDEX_JOBS_MAX),
-    "SEARCH_CHARS_MAX": ("protocol.md#filters", "`text`", limits.SEARCH_CHARS_MAX),
-    "SEARCH_JOB_BYTES_MAX": ("protocol.md#filters", "MiB", limits.SEARCH_JOB_BYTES_MAX >> 20),
+    "SEARCH_CHARS_MAX": ("reference/protocol.md#filters", "`text`", limits.SEARCH_CHARS_MAX),
+    "SEARCH_JOB_BYTES_MAX": ("reference/protocol.md#filters", "MiB", limits.SEARCH_JOB_BYTES_MAX >> 20),
     "WEIGHT_MAX": (DEQUEUE, "`queues`", limits.WEIGHT_MAX),
     "FAIRNESS_WEIGHTS_MAX": (SETTINGS, "`fairness_weights`", limits.FAIRNESS_WEIGHTS_MAX),
     "PARENTS_MAX": (ENQUEUE, "`depends_on`", limits.PARENTS_MAX),
     "ENQUEUE_PARENTS_MAX": (CLUSTER, limits.ENQUEUE_PARENTS_MAX),
-    "GRAPH_IDS_MAX": ("api/jobs.md#get-jobsidgraph", limits.GRAPH_IDS_MAX),
+    "GRAPH_IDS_MAX": ("reference/api/jobs.md#get-jobsidgraph", limits.GRAPH_IDS_MAX),
     "SHARE": (CLUSTER, "%", limits.SHARE),
     "RESERVE": (CLUSTER, "%", 100 / limits.RESERVE),
     "QUEUES_MAX": (CLUSTER, "`too_many_queues`", limits.QUEUES_MAX),
@@ -322,7 +330,7 @@ LIMITS: Final[dict[str, Fact]] = {
     "PUSH_CONCURRENCY_DEFAULT": (SETTINGS, "`push_concurrency`", limits.PUSH_CONCURRENCY_DEFAULT),
     "ATTEMPTS_MAX_DEFAULT": (SETTINGS, "`max_attempts`", limits.ATTEMPTS_MAX_DEFAULT),
     "ATTEMPTS_MAX_MAX": (SETTINGS, "`max_attempts`", limits.ATTEMPTS_MAX_MAX),
-    "CHANGES_KEPT_MAX": ("api/jobs.md#get-jobsidhistory", limits.CHANGES_KEPT_MAX),
+    "CHANGES_KEPT_MAX": ("reference/api/jobs.md#get-jobsidhistory", limits.CHANGES_KEPT_MAX),
     "DELAY_MS_MAX": (ENQUEUE, "`delay_seconds`", limits.DELAY_MS_MAX / 1000),
     "PRIORITY_DEFAULT": (SETTINGS, "`priorities`", limits.PRIORITY_DEFAULT),
     "PRIORITY_MAX": (ENQUEUE, "`priority`", limits.PRIORITY_MAX),
@@ -335,14 +343,14 @@ LIMITS: Final[dict[str, Fact]] = {
     "PARENT_BYTES": (CLUSTER, "`--max-bytes`", limits.PARENT_BYTES),
     "ROOM_JOBS_MAX": (CLUSTER, "`--max-bytes`", limits.ROOM_JOBS_MAX),
     "UNIQUE_KEYS_MAX": (CLUSTER, "unique keys", limits.UNIQUE_KEYS_MAX),
-    "KEY_CHARS_MAX": ("protocol.md#idempotency-key", "ASCII", limits.KEY_CHARS_MAX),
-    "KEY_MS": ("protocol.md#idempotency-key", "minutes", limits.KEY_MS / 60_000),
+    "KEY_CHARS_MAX": ("reference/protocol.md#idempotency-key", "ASCII", limits.KEY_CHARS_MAX),
+    "KEY_MS": ("reference/protocol.md#idempotency-key", "minutes", limits.KEY_MS / 60_000),
     "KEYS_BYTES_MIN": (CLUSTER, limits.KEYS_BYTES_MIN),
     "KEYS_BYTES_MAX": (CLUSTER, limits.KEYS_BYTES_MAX),
     "KEYS_MEMORY_SHARE": (CLUSTER, f"1/{limits.KEYS_MEMORY_SHARE}"),
     "SESSION_KEYS_MAX": (CLUSTER, "`keys_full`", limits.SESSION_KEYS_MAX),
-    "UNSEEN_ANSWERS_MAX": ("protocol.md#dequeue-key", "stream", limits.UNSEEN_ANSWERS_MAX),
-    "DELIVERED_JOBS_MAX": ("protocol.md#dequeue-key", limits.DELIVERED_JOBS_MAX),
+    "UNSEEN_ANSWERS_MAX": ("reference/protocol.md#dequeue-key", "stream", limits.UNSEEN_ANSWERS_MAX),
+    "DELIVERED_JOBS_MAX": ("reference/protocol.md#dequeue-key", limits.DELIVERED_JOBS_MAX),
     "SHARED_LIMITS_MAX": (CLUSTER, "`too_many_limits`", limits.SHARED_LIMITS_MAX),
     "SCHEDULES_MAX": (CLUSTER, "`too_many_schedules`", limits.SCHEDULES_MAX),
     "SCHEDULE_PAYLOAD_BYTES_MAX": (SCHEDULE, "`job`", limits.SCHEDULE_PAYLOAD_BYTES_MAX),
@@ -352,26 +360,26 @@ LIMITS: Final[dict[str, Fact]] = {
     "SLOT_AGAIN_MS": (SCHEDULE, "503", limits.SLOT_AGAIN_MS / 1000),
     "SLOTS_PLANNED_MIN": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MIN),
     "SLOTS_PLANNED_MAX": (SCHEDULE, "slots", limits.SLOTS_PLANNED_MAX),
-    "RESERVED_HISTORY_BYTES": ("api/quotas.md#at-the-quota", limits.RESERVED_HISTORY_BYTES / 1024),
-    "RESERVED_STEPS_BYTES": ("api/quotas.md#at-the-quota", limits.RESERVED_STEPS_BYTES // 1024),
-    "RUNNABLE_MS": ("api/queues.md#runnable-jobs", limits.RUNNABLE_MS // 1000),
-    "RUNNABLE_LIMITS_MAX": ("api/queues.md#runnable-jobs", limits.RUNNABLE_LIMITS_MAX),
-    "COST_MAX": ("api/limits.md#put-limitsname", limits.COST_MAX),
-    "DEBT_MS_MAX": ("api/limits.md#cost-and-pauses", "one hour"),
-    "PAUSE_MS_MAX": ("api/limits.md#cost-and-pauses", "one hour"),
-    "QUOTA_CHANGES_KEPT_MAX": ("api/quotas.md#at-the-quota", limits.QUOTA_CHANGES_KEPT_MAX),
-    "QUOTAS_MAX": ("api/quotas.md#put-quotasname", limits.QUOTAS_MAX),
-    "QUOTA_MARGIN_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_MARGIN_PERCENT),
-    "QUOTA_PARENTS_PERCENT": ("api/quotas.md#at-the-quota", limits.QUOTA_PARENTS_PERCENT),
-    "PARENT_WAIT_MS": ("api/quotas.md#at-the-quota", limits.PARENT_WAIT_MS // 1000),
-    "SMALL_RESULT_BYTES_MAX": ("api/quotas.md#at-the-quota", limits.SMALL_RESULT_BYTES_MAX),
-    "GRACE_USED_MS_MIN": ("consistency.md#leases-after-an-outage", limits.GRACE_USED_MS_MIN // 1000),
-    "GRACE_MS_MAX": ("consistency.md#leases-after-an-outage", limits.GRACE_MS_MAX // 1000),
-    "HISTORY_SERIES_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
-    "HISTORY_SERIES_NEW_MAX": ("api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),
-    "FAILURES_MAX": ("api/statistics.md#get-failures", limits.FAILURES_MAX),
-    "CONSUMERS_MAX": ("api/statistics.md#get-consumers", limits.CONSUMERS_MAX),
-    "CONSUMERS_NEW_MAX": ("api/statistics.md#get-consumers", limits.CONSUMERS_NEW_MAX),
+    "RESERVED_HISTORY_BYTES": ("reference/api/quotas.md#at-the-quota", limits.RESERVED_HISTORY_BYTES / 1024),
+    "RESERVED_STEPS_BYTES": ("reference/api/quotas.md#at-the-quota", limits.RESERVED_STEPS_BYTES // 1024),
+    "RUNNABLE_MS": ("reference/api/queues.md#runnable-jobs", limits.RUNNABLE_MS // 1000),
+    "RUNNABLE_LIMITS_MAX": ("reference/api/queues.md#runnable-jobs", limits.RUNNABLE_LIMITS_MAX),
+    "COST_MAX": ("reference/api/limits.md#put-limitsname", limits.COST_MAX),
+    "DEBT_MS_MAX": ("reference/api/limits.md#cost-and-pauses", "one hour"),
+    "PAUSE_MS_MAX": ("reference/api/limits.md#cost-and-pauses", "one hour"),
+    "QUOTA_CHANGES_KEPT_MAX": ("reference/api/quotas.md#at-the-quota", limits.QUOTA_CHANGES_KEPT_MAX),
+    "QUOTAS_MAX": ("reference/api/quotas.md#put-quotasname", limits.QUOTAS_MAX),
+    "QUOTA_MARGIN_PERCENT": ("reference/api/quotas.md#at-the-quota", limits.QUOTA_MARGIN_PERCENT),
+    "QUOTA_PARENTS_PERCENT": ("reference/api/quotas.md#at-the-quota", limits.QUOTA_PARENTS_PERCENT),
+    "PARENT_WAIT_MS": ("reference/api/quotas.md#at-the-quota", limits.PARENT_WAIT_MS // 1000),
+    "SMALL_RESULT_BYTES_MAX": ("reference/api/quotas.md#at-the-quota", limits.SMALL_RESULT_BYTES_MAX),
+    "GRACE_USED_MS_MIN": ("reference/consistency.md#leases-after-an-outage", limits.GRACE_USED_MS_MIN // 1000),
+    "GRACE_MS_MAX": ("reference/consistency.md#leases-after-an-outage", limits.GRACE_MS_MAX // 1000),
+    "HISTORY_SERIES_MAX": ("reference/api/statistics.md#get-history", limits.HISTORY_SERIES_MAX),
+    "HISTORY_SERIES_NEW_MAX": ("reference/api/statistics.md#get-history", limits.HISTORY_SERIES_NEW_MAX),
+    "FAILURES_MAX": ("reference/api/statistics.md#get-failures", limits.FAILURES_MAX),
+    "CONSUMERS_MAX": ("reference/api/statistics.md#get-consumers", limits.CONSUMERS_MAX),
+    "CONSUMERS_NEW_MAX": ("reference/api/statistics.md#get-consumers", limits.CONSUMERS_NEW_MAX),
 }
 """Where the docs state each limit of `cqueue.core.limits` that clients can reach."""
 STEPS: Final = {
@@ -388,27 +396,27 @@ STEPS: Final = {
 OF_OLD_LEVELS: Final = {"JOB_BYTES", "KEYS_WEIGHT_MAX"}
 """Limits that apply only to log entries of earlier feature levels."""
 
-STREAM: Final = "api/events.md#get-stream"
-HTTP: Final = "protocol.md#limits-of-the-http-api"
+STREAM: Final = "reference/api/events.md#get-stream"
+HTTP: Final = "reference/protocol.md#limits-of-the-http-api"
 LIMITS_OF_HTTP: Final[list[Fact]] = [
-    ("api/jobs.md#backoff", "`kind`", f"| `{BACKOFF_DEFAULT.kind}` |"),
-    ("api/jobs.md#attributes", attributes.CHARS_MAX),
-    ("protocol.md#bodies", "| id |", fields.ID_MAX),
-    ("protocol.md#bodies", "| time |", str(fields.RUN_AT_MAX.year)),
-    ("protocol.md#bodies", "| any |", request_body.NESTING_LEVELS_MAX),
-    ("protocol.md#waiting", "`wait`", fields.WAIT_S_MAX),
-    ("protocol.md#lists", "`limit`", parameters.LIMIT_DEFAULT),
-    ("protocol.md#lists", "a second" if LIST_TIME_S_MAX == 1 else LIST_TIME_S_MAX),
-    ("protocol.md#filters", '`"done":false`', jobs.TIME_S_MAX),
-    ("protocol.md#from-a-browser", admission.PREFLIGHT_S),
+    ("reference/api/jobs.md#backoff", "`kind`", f"| `{BACKOFF_DEFAULT.kind}` |"),
+    ("reference/api/jobs.md#attributes", attributes.CHARS_MAX),
+    ("reference/protocol.md#bodies", "| id |", fields.ID_MAX),
+    ("reference/protocol.md#bodies", "| time |", str(fields.RUN_AT_MAX.year)),
+    ("reference/protocol.md#bodies", "| any |", request_body.NESTING_LEVELS_MAX),
+    ("reference/protocol.md#waiting", "`wait`", fields.WAIT_S_MAX),
+    ("reference/protocol.md#lists", "`limit`", parameters.LIMIT_DEFAULT),
+    ("reference/protocol.md#lists", "a second" if LIST_TIME_S_MAX == 1 else LIST_TIME_S_MAX),
+    ("reference/protocol.md#filters", '`"done":false`', jobs.TIME_S_MAX),
+    ("reference/protocol.md#from-a-browser", admission.PREFLIGHT_S),
     (SETTINGS, "`max_depth`", settings.COUNT_MAX),
     (SETTINGS, "`rate_per_second`", 0.001, settings.RATE_MAX),
     (SETTINGS, "`rate_burst`", settings.RATE_MAX),
     (SETTINGS, "`ageing_seconds`", 0.001, 86_400),
-    ("api/cluster.md#get-clusterbackup", backup.BACKUP_S_MAX, backup.STALLED_S_MAX),
-    ("api/cluster.md#post-clusterverify", "`wait`", backup.VERIFY_S_MAX, backup.VERIFY_S_DEFAULT),
-    ("api/authentication.md#post-tickets", authenticator.TICKET_S),
-    ("api/authentication.md#request-rate", admission.CALLERS_MAX),
+    ("reference/api/cluster.md#get-clusterbackup", backup.BACKUP_S_MAX, backup.STALLED_S_MAX),
+    ("reference/api/cluster.md#post-clusterverify", "`wait`", backup.VERIFY_S_MAX, backup.VERIFY_S_DEFAULT),
+    ("reference/api/authentication.md#post-tickets", authenticator.TICKET_S),
+    ("reference/api/authentication.md#request-rate", admission.CALLERS_MAX),
     (HTTP, "TLS", connection.HANDSHAKE_S_MAX, gunicorn.STALLED_S_MAX),
     (HTTP, "`too_slow`", request_reader.BODY_BYTES_PER_S_MIN),
     (STREAM, "`credit`", stream.CREDIT_MAX),
@@ -434,7 +442,7 @@ def test_every_limit_of_the_http_api_is_documented() -> None:
 
 def test_every_header_that_cors_allows_is_documented() -> None:
     """Those of requests, and those of answers."""
-    section = sections_of(PAGES["protocol.md"])["From a browser"]
+    section = sections_of(PAGES["reference/protocol.md"])["From a browser"]
     assert {
         name for name in (*admission.REQUEST_HEADERS, *admission.ANSWER_HEADERS) if f"`{name}`" not in section
     } == set()

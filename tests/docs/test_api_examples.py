@@ -16,10 +16,10 @@ from typing import Any, Final
 import pytest
 
 from cqueue import testing
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.harness import START_S, Cluster, environment
 from tests.docs.examples import FENCE, pattern_of
 from tests.docs.test_api import NOUNS, PAGES
+from tests.harness.fixtures import StartCluster
+from tests.harness.processes import START_S, Cluster, environment
 from tests.support import eventually
 from tests.web.stream import StreamClient
 
@@ -37,7 +37,7 @@ OF_THE_MOMENT: Final = {
 }
 """Fields whose value differs from run to run."""
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
-PAGES_OF_ONE_NODE: Final = ["protocol.md", *(page for page in NOUNS if page != "api/cluster.md")]
+PAGES_OF_ONE_NODE: Final = ["reference/protocol.md", *(page for page in NOUNS if page != "reference/api/cluster.md")]
 
 
 def blocks_of(text: str) -> list[tuple[str, str]]:
@@ -129,7 +129,7 @@ def test_the_example_of_a_stream_is_answered_as_shown() -> None:
 
 def given_stream() -> str:
     """The section about `GET /stream`, with its examples."""
-    return PAGES["api/events.md"].partition("\n## GET /stream\n")[2]
+    return PAGES["reference/api/events.md"].partition("\n## GET /stream\n")[2]
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ def test_the_examples_for_clusters_print_what_the_page_shows(cluster: Cluster, t
     first, *others = cluster.nodes
     places = {f"127.0.0.1:400{number}": str(node.settings["raft_addr"]) for number, node in enumerate(cluster.nodes, 1)}
     places["localhost:3001"] = f"127.0.0.1:{first.port}"
-    before, heading, after = PAGES["api/cluster.md"].partition("\n## POST /cluster/bootstrap\n")
+    before, heading, after = PAGES["reference/api/cluster.md"].partition("\n## POST /cluster/bootstrap\n")
     run_examples(before, tmp_path, places)
     for node in others:
         node.kill()

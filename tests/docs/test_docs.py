@@ -23,7 +23,7 @@ from tests.contract.documents import given_app
 from tests.docs.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
 from tests.docs.reference import PAGES, made
 
-SECURITY = (ROOT / "docs" / "security.md").read_text(encoding="utf-8")
+SECURITY = (ROOT / "docs" / "reference/security.md").read_text(encoding="utf-8")
 NOT_OURS = {"node_modules", "build", "dist"}
 SPECS = specs_of(given_app())
 
@@ -38,8 +38,8 @@ def given_markdown_files() -> list[Path]:
 
 
 def test_the_limits_of_load_shedding_are_documented() -> None:
-    """With their values, in docs/operations.md."""
-    place = "operations.md#overload"
+    """With their values, in docs/reference/operations.md."""
+    place = "reference/operations.md#overload"
     assert not unstated(
         [
             (place, replica_link.HELD_FACTOR, "`--overload-ms`"),
@@ -51,7 +51,7 @@ def test_the_limits_of_load_shedding_are_documented() -> None:
 
 def test_every_attack_in_the_threat_model_has_an_existing_test() -> None:
     """It is named after the defence, by file and function."""
-    text = (ROOT / "docs" / "threat-model.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/threat-model.md").read_text(encoding="utf-8")
     named = re.findall(r"`(tests/[\w/]+\.py)::(\w+)`", text)
     assert len(named) > 40
     for path, test in named:
@@ -62,13 +62,13 @@ def test_every_attack_in_the_threat_model_has_an_existing_test() -> None:
 
 
 def test_the_limits_of_links_between_nodes_are_documented() -> None:
-    """With their values, in docs/links.md."""
-    refused = "links.md#refused-connections"
+    """With their values, in docs/reference/links.md."""
+    refused = "reference/links.md#refused-connections"
     assert not unstated(
         [
-            ("links.md#frames", secure_channel.HANDSHAKE_BYTES_MAX, "bytes"),
-            ("links.md#frames", event_loop.LINK_BYTES_MAX >> 20, "MiB", "`--body-bytes-max`"),
-            ("links.md#handshake", f"`{secure_channel.MAGIC.decode().strip()}\\n`"),
+            ("reference/links.md#frames", secure_channel.HANDSHAKE_BYTES_MAX, "bytes"),
+            ("reference/links.md#frames", event_loop.LINK_BYTES_MAX >> 20, "MiB", "`--body-bytes-max`"),
+            ("reference/links.md#handshake", f"`{secure_channel.MAGIC.decode().strip()}\\n`"),
             (refused, transport.HANDSHAKE_S_MAX, transport.CONNECT_S_MAX),
             (refused, transport.UNAUTHENTICATED_MAX, transport.ACCEPTED_MAX),
             (refused, "`link_refused`", logs.REFUSALS_S, logs.REFUSED_HOSTS_MAX),
@@ -89,25 +89,29 @@ def test_the_generated_tables_are_up_to_date(page: str) -> None:
 
 
 def test_the_limits_of_authentication_are_documented() -> None:
-    """With their values, in docs/security.md, which also lists the routes that need no token."""
+    """With their values, in docs/reference/security.md, which also lists the routes that need no token."""
     assert not unstated(
         [
-            ("security.md#api-tokens", "`queues`", QUEUES_MAX, QUEUES_BYTES_MAX),
-            ("security.md#api-tokens", "`name`", NAME_CHARS_MAX),
-            ("security.md#jwts", "`exp`", jwt.LEEWAY_S),
-            ("security.md#jwts", jwt.CACHE_TOKENS_MAX),
-            ("security.md#browsers", authenticator.TICKET_S),
-            ("security.md#wrong-tokens", admission.FAILURES_MAX, admission.FORGIVEN_S),
-            ("security.md#wrong-tokens", admission.ADDRESSES_MAX),
-            ("security.md#wrong-tokens", "`callers_told_to_wait`", admission.LOG_INTERVAL_S),
-            *(("security.md#authentication", f"`{route}`") for route, spec in SPECS.items() if spec.roles is None),
+            ("reference/security.md#api-tokens", "`queues`", QUEUES_MAX, QUEUES_BYTES_MAX),
+            ("reference/security.md#api-tokens", "`name`", NAME_CHARS_MAX),
+            ("reference/security.md#jwts", "`exp`", jwt.LEEWAY_S),
+            ("reference/security.md#jwts", jwt.CACHE_TOKENS_MAX),
+            ("reference/security.md#browsers", authenticator.TICKET_S),
+            ("reference/security.md#wrong-tokens", admission.FAILURES_MAX, admission.FORGIVEN_S),
+            ("reference/security.md#wrong-tokens", admission.ADDRESSES_MAX),
+            ("reference/security.md#wrong-tokens", "`callers_told_to_wait`", admission.LOG_INTERVAL_S),
+            *(
+                ("reference/security.md#authentication", f"`{route}`")
+                for route, spec in SPECS.items()
+                if spec.roles is None
+            ),
         ]
     )
 
 
 def test_a_fact_needs_its_whole_figures_in_one_passage() -> None:
     """A part of a longer number does not count, nor does the figure of another row."""
-    place = "api/jobs.md#put-jobsenqueue"
+    place = "reference/api/jobs.md#put-jobsenqueue"
     wrong = [(place, "`priority`", 100), (place, "`priority`", 86_400), (place, "`lease_seconds`", 400)]
     assert unstated([(place, "`lease_seconds`", 86_400), *wrong]) == wrong
 
@@ -120,7 +124,7 @@ def test_the_keys_in_the_tokens_file_are_documented() -> None:
 
 def test_the_variables_of_the_original_queue_are_documented() -> None:
     """For users who migrate from it."""
-    text = (ROOT / "docs" / "settings.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/settings.md").read_text(encoding="utf-8")
     for name in config.SETTINGS_ORIGINAL:
         assert f"`{config.ENV_PREFIX_ORIGINAL}{name.upper()}`" in text
 

@@ -1,4 +1,4 @@
-"""Compares the list of log events in docs/operations.md with the code."""
+"""Compares the list of log events in docs/reference/operations.md with the code."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final
 from cqueue import logs
 from tests.docs.pages import ROOT, sections_of
 
-SECTION: Final = sections_of((ROOT / "docs" / "operations.md").read_text(encoding="utf-8"))["The log"]
+SECTION: Final = sections_of((ROOT / "docs" / "reference/operations.md").read_text(encoding="utf-8"))["The log"]
 ITEM: Final = re.compile(r"^- ((?:`\w+`,?\s+)*`\w+`)(?: \((.+?)\))?[:.]", re.MULTILINE)
 """Names of events, and their level if it is not a warning."""
 LEVELS: Final = {

@@ -15,7 +15,7 @@ from tests.docs.examples import DOCS, said
 @pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq")
 def test_each_command_prints_what_the_tutorial_shows(tmp_path: Path) -> None:
     """They run in their order, with an empty queue."""
-    page = (DOCS / "limits-and-fairness.md").read_text(encoding="utf-8")
+    page = (DOCS / "reference/limits-and-fairness.md").read_text(encoding="utf-8")
     examples = re.findall(r"^```sh\n(.*?)^```\n```text\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     assert len(examples) == page.count("```sh\n")
     with testing.queue() as q:

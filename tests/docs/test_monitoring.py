@@ -21,7 +21,7 @@ PROMETHEUS: Final = ROOT / "deploy" / "prometheus"
 RULES: Final = (PROMETHEUS / "cqueue.rules.yml").read_text(encoding="utf-8")
 RULE_TESTS: Final = (PROMETHEUS / "cqueue.rules.test.yml").read_text(encoding="utf-8")
 DASHBOARD: Final[dict[str, Any]] = json.loads((ROOT / "deploy" / "grafana" / "cqueue.json").read_text(encoding="utf-8"))
-OPERATIONS: Final = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+OPERATIONS: Final = (ROOT / "docs" / "reference/operations.md").read_text(encoding="utf-8")
 PROMTOOL: Final = shutil.which("promtool")
 
 ALERTS: Final = re.findall(r"- alert: (\w+)", RULES)

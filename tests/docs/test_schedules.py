@@ -13,7 +13,7 @@ from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.docs.examples import DOCS, said
 
-PAGE = (DOCS / "schedules.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "reference/schedules.md").read_text(encoding="utf-8")
 DAY_S = 86_400
 
 
@@ -52,5 +52,5 @@ def test_the_commands_do_what_the_tutorial_describes(q: LocalQueue, tmp_path: Pa
 def test_the_python_example_of_the_tutorial_runs(q: LocalQueue) -> None:
     """With the address of a test queue."""
     (example,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    exec(compile(example.replace("localhost:3000", q.address), "schedules.md", "exec"), {})  # noqa: S102 - our own page
+    exec(compile(example.replace("localhost:3000", q.address), "reference/schedules.md", "exec"), {})  # noqa: S102 - our own page
     assert q.get_schedule("weekly").last is not None

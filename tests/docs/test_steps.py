@@ -16,13 +16,13 @@ from cqueue import testing
 from cqueue.testing import LocalQueue
 from cqueue.worker import stored_steps
 from cqueue.worker.outcomes import RETRY_S_MAX
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import Ports
 from tests.docs.examples import DOCS, said, steps_of
 from tests.docs.pages import unstated
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import Ports
 from tests.support import eventually
 
-PAGE = (DOCS / "steps.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "reference/steps.md").read_text(encoding="utf-8")
 DAY_S = 86_400
 
 
@@ -112,7 +112,7 @@ def test_the_limits_are_documented() -> None:
     """With their values."""
     assert not unstated(
         [
-            ("steps.md#rules", stored_steps.STEPS_MAX, stored_steps.NAME_CHARS_MAX),
-            ("steps.md#waits", RETRY_S_MAX / DAY_S, "days"),
+            ("reference/steps.md#rules", stored_steps.STEPS_MAX, stored_steps.NAME_CHARS_MAX),
+            ("reference/steps.md#waits", RETRY_S_MAX / DAY_S, "days"),
         ]
     )

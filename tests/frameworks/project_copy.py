@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import Command, Node
 from tests.frameworks.environments import ROOT, python_of
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import Command, Node
 
 PROJECT: Final = Path(__file__).parent / "project"
 FINISHED_S: Final = 200

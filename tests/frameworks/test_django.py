@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster, StartCommand, StartNode
-from tests.cluster.harness import START_S, Cluster, Ports
 from tests.frameworks.project_copy import FINISHED_S, Project
+from tests.harness.fixtures import StartCluster, StartCommand, StartNode
+from tests.harness.processes import START_S, Cluster, Ports
 from tests.node.two_clusters import Two
 from tests.support import eventually
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import environment
 from tests.frameworks.environments import ROOT, python_of
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import environment
 from tests.raft.authority import Authority
 
 pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]

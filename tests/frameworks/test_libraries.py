@@ -14,9 +14,9 @@ from typing import Any, Final
 import pytest
 
 from cqueue import Client
-from tests.cluster.fixtures import StartCommand, StartNode
-from tests.cluster.harness import environment
 from tests.frameworks.environments import ROOT, python_of
+from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import environment
 from tests.relay.databases import Server
 from tests.support import eventually
 

@@ -11,9 +11,9 @@ from typing import Final
 import pytest
 
 from cqueue import testing
-from tests.cluster.harness import environment
 from tests.frameworks.environments import ROOT, python_of
 from tests.frameworks.test_libraries import END_S, collector
+from tests.harness.processes import environment
 
 pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
 

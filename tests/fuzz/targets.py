@@ -9,9 +9,9 @@ from pathlib import Path
 from random import Random
 from typing import Final, Protocol
 
-from tests.cluster.harness import Cluster, Node
 from tests.fuzz.calls import Calls
 from tests.fuzz.frames import Messages, inbox_frame, link_frames
+from tests.harness.processes import Cluster, Node
 
 PATIENCE_S: Final = 2.0
 """How long an answer is waited for: some requests may wait for a job, and nothing is wrong with that."""

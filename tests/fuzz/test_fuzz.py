@@ -20,10 +20,10 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.harness import Cluster, Node
 from tests.fuzz.frames import insider_frame
 from tests.fuzz.targets import Http, Inbox, Links, Stream, Target
+from tests.harness.fixtures import StartCluster
+from tests.harness.processes import Cluster, Node
 from tests.raft.linked import Caller, LinkClock, given_nodes, is_hung_up, third_of, turn_until
 from tests.support import eventually
 

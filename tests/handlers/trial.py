@@ -14,8 +14,8 @@ from typing import Final
 
 from cqueue import Job, testing
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S, environment
 from tests.handlers.programs import Expected, answer_to, generate
+from tests.harness.processes import START_S, environment
 
 PROGRAMS: Final = int(os.environ.get("STEPS_PROGRAMS", "100"))
 TOGETHER: Final = 500

@@ -9,7 +9,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import cleanup, ports, start_node
+from tests.harness.fixtures import cleanup, ports, start_node
 from tests.javascript.package import installed
 from tests.versions.conftest import without_step_errors, without_steps
 

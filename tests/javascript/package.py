@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 import cqueue
-from tests.cluster.harness import environment
 from tests.docs.examples import DOCS, FENCE
+from tests.harness.processes import environment
 from tests.javascript.types import PACKAGE
 from tests.support import do_without
 
@@ -20,7 +20,7 @@ TOOLS: Final = PACKAGE.parents[1] / ".sdks" / "javascript" / "node_modules"
 """What `make javascript` installs to build and test it."""
 TARBALL: Final = TOOLS.parent / f"cqueue-client-{cqueue.__version__}.tgz"
 """What `npm pack` has built and packed."""
-GUIDE: Final = DOCS / "javascript.md"
+GUIDE: Final = DOCS / "reference/javascript.md"
 ENVIRONMENT: Final = {
     **os.environ,
     "npm_config_audit": "false",

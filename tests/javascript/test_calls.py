@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S
+from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.raft.authority import Authority
 

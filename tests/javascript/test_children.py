@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S
+from tests.harness.processes import START_S
 from tests.javascript.package import start
 
 PROGRAM: Final = """

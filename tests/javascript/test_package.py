@@ -13,7 +13,7 @@ import pytest
 import urllib3
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S, Ports
+from tests.harness.processes import START_S, Ports
 from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with, blocks_of, start
 from tests.javascript.types import PACKAGE
 from tests.support import eventually

@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S, environment
+from tests.harness.processes import START_S, environment
 from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with
 from tests.support import do_without
 

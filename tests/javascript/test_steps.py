@@ -14,9 +14,9 @@ from cqueue import Client
 from cqueue.client.models import Job
 from cqueue.core import limits
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import START_S
 from tests.handlers import trial
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.support import eventually
 from tests.versions.test_mixed import restart

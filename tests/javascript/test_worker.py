@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S
+from tests.harness.processes import START_S
 from tests.javascript.package import start
 
 HEAD: Final = """

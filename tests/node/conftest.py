@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.fixtures import StartNode, cleanup, ports, start_cluster, start_command, start_node
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode, cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.processes import Node
 from tests.node.https import DevCa
 
 __all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]

@@ -8,8 +8,8 @@ import ssl
 from pathlib import Path
 from typing import Any, Final
 
-from tests.cluster import preloaded
-from tests.cluster.harness import HOST, Node, environment
+from tests.harness import preloaded
+from tests.harness.processes import HOST, Node, environment
 
 ANSWER_S: Final = 30.0
 _NAME: Final = "127.0.0.1"

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.harness import Node, Ports
+from tests.harness.processes import Node, Ports
 from tests.node.two_clusters import Two
 from tests.support import eventually
 

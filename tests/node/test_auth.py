@@ -18,9 +18,9 @@ from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, load
 from cqueue.errors import Unusable
 from cqueue.supervisor import bind
 from cqueue.web.auth import api_tokens
-from tests.cluster import preloaded
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import HOST, Node, environment
+from tests.harness import preloaded
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import HOST, Node, environment
 from tests.node.https import DevCa
 from tests.node.test_events import following
 from tests.node.test_refusing_to_start import Situation, refused

@@ -15,11 +15,11 @@ from cqueue.core.operations import Enqueue, NewJob
 from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.state_machine import StateMachine
 from cqueue.ipc import encode
-from tests.cluster import preloaded
-from tests.cluster.client import Unreachable
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import CQUEUE, HOST, START_S, Cluster, Node, Ports, environment
-from tests.cluster.load import Load, told_by_all
+from tests.harness import preloaded
+from tests.harness.client import Unreachable
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.load import Load, told_by_all
+from tests.harness.processes import CQUEUE, HOST, START_S, Cluster, Node, Ports, environment
 from tests.raft import images
 from tests.support import eventually
 

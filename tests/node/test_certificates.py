@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from cqueue.web.http.connection import HANDSHAKE_S_MAX
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import HOST, START_S, Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import HOST, START_S, Node
 from tests.node.https import ANSWER_S, DevCa, answers, connected, is_let_in, request, shown
 from tests.support import eventually
 

@@ -17,9 +17,9 @@ from websockets.typing import Subprotocol
 
 from cqueue.core.id_ranges import first_id
 from cqueue.web.auth import api_tokens
-from tests.cluster import preloaded
-from tests.cluster.client import NotSent
-from tests.cluster.harness import HOST, Node, Ports, environment
+from tests.harness import preloaded
+from tests.harness.client import NotSent
+from tests.harness.processes import HOST, Node, Ports, environment
 from tests.node.https import DevCa
 from tests.node.test_events import following
 from tests.node.two_clusters import Two

@@ -16,7 +16,7 @@ import pytest
 from cqueue import AsyncClient, Client, Context, Job, Worker
 from cqueue.core.id_ranges import number_of
 from tests.client.wire import Wire, in_loop
-from tests.cluster.harness import Ports
+from tests.harness.processes import Ports
 from tests.node.https import request
 from tests.node.receiver import HOST, Receiver
 from tests.node.two_clusters import Two

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import urllib3
 
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.processes import Node
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from cqueue import Client, Refused, Worker
-from tests.cluster import preloaded
-from tests.cluster.harness import HOST, Ports, environment
+from tests.harness import preloaded
+from tests.harness.processes import HOST, Ports, environment
 from tests.node.two_clusters import Two
 from tests.support import eventually
 

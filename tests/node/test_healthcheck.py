@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import HOST, Node, Ports
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import HOST, Node, Ports
 from tests.node.https import DevCa
 from tests.support import eventually
 

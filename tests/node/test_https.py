@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.harness import HOST, Node
+from tests.harness.processes import HOST, Node
 from tests.node.https import ANSWER_S, DevCa, answers, connected, request
 from tests.node.test_events import LIFE, following, given_life
 from tests.node.test_leaving import given_consumer, reset

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cqueue.core.id_ranges import first_id
-from tests.cluster.fixtures import StartCluster, StartNode
+from tests.harness.fixtures import StartCluster, StartNode
 
 pytestmark = pytest.mark.cluster
 

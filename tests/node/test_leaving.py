@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import Node
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import Node
 from tests.support import eventually
 from tests.web.test_metrics import Shown, samples_of
 

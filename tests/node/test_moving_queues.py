@@ -16,7 +16,7 @@ import urllib3
 
 from cqueue import Client, Refused
 from cqueue.core.id_ranges import first_id, number_of
-from tests.cluster.harness import Ports
+from tests.harness.processes import Ports
 from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
 

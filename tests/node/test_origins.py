@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.node.test_events import following
 
 pytestmark = pytest.mark.cluster

@@ -15,8 +15,8 @@ from cqueue import Client, Refused
 from cqueue.config import Settings
 from cqueue.web.auth import output_tickets
 from cqueue.web.auth.authenticator import Access
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, environment
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import CQUEUE, environment
 from tests.support import eventually
 from tests.web.callers import Callers
 from tests.web.test_jwt import AUDIENCE, ISSUER, given_jwks, signed

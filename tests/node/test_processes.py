@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import InFlight, NoAnswer
-from tests.cluster.fixtures import StartNode
+from tests.harness.client import InFlight, NoAnswer
+from tests.harness.fixtures import StartNode
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

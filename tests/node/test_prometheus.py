@@ -13,10 +13,10 @@ from urllib.parse import quote
 import pytest
 import yaml
 
-from tests.cluster.client import Client, Unreachable
-from tests.cluster.fixtures import StartCommand, StartNode
-from tests.cluster.harness import HOST, Node, Ports
 from tests.docs.test_monitoring import EXPRESSIONS, PROMETHEUS
+from tests.harness.client import Client, Unreachable
+from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import HOST, Node, Ports
 from tests.support import eventually
 
 PROGRAM: Final = shutil.which("prometheus")

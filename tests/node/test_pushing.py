@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import HOST, Node, Ports
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import HOST, Node, Ports
 from tests.node.https import DevCa
 from tests.node.receiver import SECRET, Delivery, Receiver, Says
 from tests.support import eventually

@@ -23,10 +23,10 @@ from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal
 from cqueue.tls import TlsFiles
-from tests.cluster import preloaded
-from tests.cluster.client import NotSent
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import CQUEUE, HOST, START_S, Ports, environment
+from tests.harness import preloaded
+from tests.harness.client import NotSent
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.raft import images
 from tests.raft.authority import Authority
 from tests.support import eventually

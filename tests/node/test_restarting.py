@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 
 pytestmark = pytest.mark.cluster
 

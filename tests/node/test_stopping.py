@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.client import NoAnswer, NotSent
-from tests.cluster.fixtures import StartNode
-from tests.cluster.harness import START_S, Node
+from tests.harness.client import NoAnswer, NotSent
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import START_S, Node
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.web.stream import StreamClient
 
 pytestmark = pytest.mark.cluster

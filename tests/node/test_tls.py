@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster
-from tests.cluster.harness import HOST
+from tests.harness.fixtures import StartCluster
+from tests.harness.processes import HOST
 from tests.raft.authority import Authority
 
 pytestmark = pytest.mark.cluster

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster, StartNode
+from tests.harness.fixtures import StartCluster, StartNode
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster

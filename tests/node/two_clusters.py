@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.harness import Node, Ports
+from tests.harness.processes import Node, Ports
 from tests.node.https import DevCa
 from tests.support import eventually
 

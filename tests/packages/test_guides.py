@@ -14,8 +14,8 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import cleanup
 from tests.docs.examples import DOCS, FENCE, follow, terminals
+from tests.harness.fixtures import cleanup
 from tests.packages.environments import ROOT, Environment, interpreters
 from tests.recipes.test_pages import copy_checkout, prefix
 
@@ -35,10 +35,10 @@ def section(page: str, heading: str, blocks: int) -> str:
 
 
 GUIDES: Final = {
-    "django": section("django.md", "## From an empty folder to a task that ran", 4),
-    "celery": START + section("celery.md", "## Run a task", 4),
-    "worker": START + section("worker.md", "# Workers", 4),
-    "fastapi": START + (DOCS / "recipes" / "fastapi.md").read_text(encoding="utf-8"),
+    "django": section("reference/django.md", "## From an empty folder to a task that ran", 4),
+    "celery": START + section("how-to/switch-celery.md", "## Run a task", 4),
+    "worker": START + section("reference/worker.md", "# Workers", 4),
+    "fastapi": START + (DOCS / "how-to/send-tasks-from-fastapi.md").read_text(encoding="utf-8"),
 }
 
 
@@ -71,7 +71,7 @@ def test_a_guide_leads_to_its_result(
 
 
 @pytest.mark.parametrize("environment", [INTERPRETERS[NEWEST]], ids=[NEWEST], indirect=True)
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/start/tutorial.md"])
 def test_a_checkout_leads_to_the_result(
     page: str, environment: Environment, prefix: list[str], cleanup: ExitStack, tmp_path: Path
 ) -> None:

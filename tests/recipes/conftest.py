@@ -1,5 +1,5 @@
 """Imports the fixtures that start real processes."""
 
-from tests.cluster.fixtures import cleanup
+from tests.harness.fixtures import cleanup
 
 __all__ = ["cleanup"]

@@ -14,8 +14,8 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.network import Network, NoNetwork
 from tests.docs.examples import follow, terminals
+from tests.harness.network import Network, NoNetwork
 
 ROOT: Final = Path(__file__).parents[2]
 
@@ -54,7 +54,14 @@ def copy_checkout(target: Path, programs: Path) -> Path:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page",
-    ["README.md", "docs/clusters.md", "docs/dependencies.md", "docs/jobs.md", "docs/push.md", "docs/tutorial.md"],
+    [
+        "README.md",
+        "docs/reference/clusters.md",
+        "docs/how-to/run-jobs-after-others.md",
+        "docs/start/http.md",
+        "docs/how-to/push-jobs.md",
+        "docs/start/tutorial.md",
+    ],
 )
 def test_each_command_prints_what_the_page_shows(
     page: str, prefix: list[str], cleanup: ExitStack, tmp_path: Path

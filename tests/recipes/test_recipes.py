@@ -20,8 +20,8 @@ import yaml
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from tests.cluster.harness import START_S, environment
 from tests.docs.examples import FENCE
+from tests.harness.processes import START_S, environment
 from tests.support import eventually
 
 RECIPES = Path(__file__).parents[2] / "docs" / "recipes"
@@ -130,11 +130,11 @@ def test_the_fan_out_recipe_collects_the_results_of_all_jobs(q: LocalQueue, star
 
 
 def test_the_script_for_imports_continues_after_it_was_killed(q: LocalQueue, start: Start, tmp_path: Path) -> None:
-    """That of docs/cli.md. Each line is imported exactly once."""
+    """That of docs/reference/cli.md. Each line is imported exactly once."""
     count = 60_000
     lines = "".join(json.dumps({"payload": number}) + "\n" for number in range(count))
     (tmp_path / "jobs.ndjson").write_text(lines)
-    section = (RECIPES.parent / "cli.md").read_text(encoding="utf-8").partition("### Interrupted imports")[2]
+    section = (RECIPES.parent / "reference/cli.md").read_text(encoding="utf-8").partition("### Interrupted imports")[2]
     program = next(code for kind, code in FENCE.findall(section) if kind == "sh")
 
     killed = start("sh", "-c", program)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from cqueue import Client
-from tests.cluster.fixtures import StartCommand, StartNode
-from tests.cluster.harness import START_S
 from tests.frameworks.project_copy import Project
+from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import START_S
 from tests.relay.databases import Server
 from tests.support import eventually
 

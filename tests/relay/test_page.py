@@ -1,4 +1,4 @@
-"""Runs the examples of docs/transactions.md with PostgreSQL."""
+"""Runs the examples of docs/how-to/enqueue-in-a-transaction.md with PostgreSQL."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cqueue.relay import Mover, PostgreSQL
 from tests.docs.examples import FENCE
 from tests.relay.databases import Server
 
-PAGE = Path(__file__).parents[2] / "docs" / "transactions.md"
+PAGE = Path(__file__).parents[2] / "docs" / "how-to/enqueue-in-a-transaction.md"
 
 pytestmark = pytest.mark.relay
 

@@ -15,8 +15,8 @@ import pytest
 from cqueue import Client, testing
 from cqueue.relay import QUEUE_DEFAULT, Mover, PostgreSQL, kind_of
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartCluster, StartCommand, StartNode
-from tests.cluster.harness import Command, Ports
+from tests.harness.fixtures import StartCluster, StartCommand, StartNode
+from tests.harness.processes import Command, Ports
 from tests.relay.databases import Outbox, Server
 from tests.support import eventually
 

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster.fixtures import cleanup, ports, start_cluster
-from tests.cluster.harness import Node, Ports
+from tests.harness.fixtures import cleanup, ports, start_cluster
+from tests.harness.processes import Node, Ports
 
 __all__ = ["cleanup", "ports", "start_cluster"]
 

@@ -70,7 +70,7 @@ import pytest
 import urllib3
 import yaml
 
-from tests.cluster.harness import HOST, START_S, Node, Ports, environment
+from tests.harness.processes import HOST, START_S, Node, Ports, environment
 from tests.javascript.package import installed
 from tests.raft.authority import Authority
 from tests.scenarios.lossy import LossyServer, Request

@@ -14,7 +14,7 @@ import pytest
 
 import cqueue
 from cqueue.simulation.runner import run
-from tests.cluster.harness import CQUEUE, Command
+from tests.harness.processes import CQUEUE, Command
 from tests.support import eventually
 
 SECONDS = 10.0

@@ -9,8 +9,8 @@ from itertools import count
 
 import pytest
 
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
-from tests.cluster.harness import Node, Ports
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.processes import Node, Ports
 from tests.sqs.sdk import PROGRAMS, Sdk, variables
 from tests.sqs.service_model import coverage
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.cluster.harness import CQUEUE, START_S
+from tests.harness.processes import CQUEUE, START_S
 from tests.sqs.service_model import SDKS, record
 from tests.support import do_without
 

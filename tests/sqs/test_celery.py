@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.fixtures import StartCommand, StartNode
-from tests.cluster.harness import START_S
+from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import START_S
 from tests.sqs.sdk import FOLDER, PYTHON, Sdk, given_token, variables
 
 pytestmark = [pytest.mark.sqs, pytest.mark.cluster]

@@ -1,4 +1,4 @@
-"""The examples of docs/sqs.md and docs/sqs-testing.md, unchanged but for the address of the node."""
+"""The examples of docs/how-to/use-sqs-clients.md and docs/how-to/test-with-sqs.md, unchanged but for the address of the node."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 from cqueue.cli.dev_cluster import RAFT_PORTS_ABOVE
-from tests.cluster.fixtures import StartCommand, StartNode
-from tests.cluster.harness import CQUEUE, HOST, START_S, Node, Ports
 from tests.docs.examples import DOCS, FENCE
+from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import CQUEUE, HOST, START_S, Node, Ports
 from tests.sqs.sdk import SDKS, Sdk, variables
 from tests.support import eventually
 
@@ -42,8 +42,8 @@ def blocks(page: str, heading: str) -> Iterator[str]:
 
 
 def examples(heading: str, node: Node) -> Iterator[str]:
-    """The blocks of a section of docs/sqs.md, with `node` in place of localhost:3000."""
-    for code in blocks("sqs.md", heading):
+    """The blocks of a section of docs/how-to/use-sqs-clients.md, with `node` in place of localhost:3000."""
+    for code in blocks("how-to/use-sqs-clients.md", heading):
         yield code.replace("localhost:3000", f"{node.host}:{node.port}")
 
 
@@ -81,7 +81,7 @@ def test_celery_runs_the_task_of_the_page(node: Node, start_command: StartComman
     shell = environment(node, tmp_path) | {"HOME": str(tmp_path)}
     worker = start_command(["bash", "-c", start_worker], shell)
     eventually(lambda: " ready." in worker.log, within_s=START_S)
-    [enqueue_with_curl] = blocks("celery-reference.md", "Add a task without Celery")
+    [enqueue_with_curl] = blocks("reference/celery.md", "Add a task without Celery")
     run(enqueue_with_curl.replace("localhost:3000", f"{node.host}:{node.port}"), shell)
     eventually(lambda: len(re.findall(r"Task tasks.add\[.* succeeded in .*: 5", worker.log)) == 2)
 
@@ -111,7 +111,7 @@ def test_the_services_for_compose_have_queues_and_a_clock(
     start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
     """Their commands run without containers, one after the other as the services depend on each other."""
-    [text] = blocks("sqs-testing.md", "With Compose")
+    [text] = blocks("how-to/test-with-sqs.md", "With Compose")
     services = yaml.safe_load(text)["services"]
     port = str(ports.reserve_row(1, RAFT_PORTS_ABOVE))
     command = services["queue"]["command"].replace("3000", port).replace("0.0.0.0", HOST)
@@ -132,7 +132,7 @@ def test_the_services_for_compose_have_queues_and_a_clock(
     sdk = Sdk("boto3", variables("http://127.0.0.1:1") | given)
     sdk.call("SendMessage", QueueUrl="mail", MessageBody="later", DelaySeconds=900)
     assert sdk.call("ReceiveMessage", QueueUrl="mail") == {}
-    [move] = blocks("sqs-testing.md", "Move the time")
+    [move] = blocks("how-to/test-with-sqs.md", "Move the time")
     assert move.startswith(IN_CONTAINER)
     run(move.removeprefix(IN_CONTAINER).replace("3000", port), commands(tmp_path) | {"HOME": str(tmp_path)})
     assert sdk.call("ReceiveMessage", QueueUrl="mail", WaitTimeSeconds=20)["Messages"][0]["Body"] == "later"
@@ -142,7 +142,7 @@ def test_the_services_for_compose_have_queues_and_a_clock(
 
 def test_a_python_test_has_a_node_of_its_own() -> None:
     """In its process, with boto3 beside cqueue."""
-    [program] = blocks("sqs-testing.md", "In Python tests")
+    [program] = blocks("how-to/test-with-sqs.md", "In Python tests")
     [packages] = (SDKS / "sqs").glob("lib/python*/site-packages")
     program = f"import sys\nsys.path.append({str(packages)!r})\n{program}"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=START_S)

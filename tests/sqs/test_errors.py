@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.sqs.model_client import JsonClient, QueryClient, Refusal
 from tests.sqs.sdk import PROGRAMS, Sdk, SdkError, given_token, variables
 

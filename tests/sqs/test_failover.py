@@ -12,8 +12,8 @@ from typing import Final
 
 import pytest
 
-from tests.cluster.fixtures import StartCluster, StartCommand
-from tests.cluster.harness import HOST, Cluster, Command, Ports
+from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.processes import HOST, Cluster, Command, Ports
 from tests.sqs.sdk import FOLDER, PYTHON, variables
 from tests.support import do_without, eventually
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cqueue.web.sqs.messages import message_id_of
-from tests.cluster.harness import CQUEUE, START_S, Node, environment
+from tests.harness.processes import CQUEUE, START_S, Node, environment
 from tests.sqs.sdk import Sdk
 
 pytestmark = [pytest.mark.sqs, pytest.mark.cluster]

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cluster.harness import START_S, Node
+from tests.harness.processes import START_S, Node
 from tests.sqs.sdk import FOLDER, PYTHON, Sdk, SdkError, variables
 from tests.support import eventually
 

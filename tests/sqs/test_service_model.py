@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from cqueue.web.sqs.endpoint import ACTIONS
-from tests.cluster.harness import Node
+from tests.harness.processes import Node
 from tests.sqs.model_client import SHAPES, JsonClient, ModelClient, QueryClient, Refusal
 from tests.sqs.model_requests import ARN, TEXT, VALUES, Queue, changed, parameters_of, queue_for, request, required
 from tests.sqs.service_model import CURRENT, QUERY

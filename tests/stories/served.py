@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from cqueue.simulation import checkers
-from tests.cluster.history import Clients, told
-from tests.cluster.journals import log_of
-from tests.cluster.served import Mortal, leader_of
-from tests.cluster.trouble import Fault, killed, paused, stopped
+from tests.harness.history import Clients, told
+from tests.harness.journals import log_of
+from tests.harness.served import Mortal, leader_of
+from tests.harness.trouble import Fault, killed, paused, stopped
 
 ANSWERS: Final = 3
 THINK_S: Final = 0.1

@@ -383,7 +383,7 @@ def test_the_due_jobs_of_a_worker_can_be_run(q: LocalQueue) -> None:
 
 def test_the_examples_of_the_guide_run(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """One after the other, beside a worker for the first; then the tests among them."""
-    parts = FENCE.split((DOCS / "tasks.md").read_text(encoding="utf-8"))
+    parts = FENCE.split((DOCS / "reference/tasks.md").read_text(encoding="utf-8"))
     first, *others = [code for language, code in zip(parts[1::3], parts[2::3], strict=True) if language == "python"]
     billing = ModuleType("billing")
     monkeypatch.setitem(sys.modules, "billing", billing)

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import Command
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import Command
 from tests.worker.running import END_S, eventually
 
 pytestmark = pytest.mark.cluster

@@ -19,7 +19,7 @@ from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.replica import backups
 from cqueue.simulation import invariants
 from cqueue.web.schemas import job, queues
-from tests.cluster.fixtures import StartNode
+from tests.harness.fixtures import StartNode
 from tests.raft import images
 from tests.versions.write import KEPT
 

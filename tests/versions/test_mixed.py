@@ -15,9 +15,9 @@ from cqueue.client.blocking_http import Connection
 from cqueue.client.models import Job
 from cqueue.core.feature_level import LEVEL
 from cqueue.core.id_ranges import TIMED_TOKENS
-from tests.cluster.fixtures import StartCluster, StartNode
-from tests.cluster.harness import HOST, Cluster, Node, Ports
-from tests.cluster.load import Load
+from tests.harness.fixtures import StartCluster, StartNode
+from tests.harness.load import Load
+from tests.harness.processes import HOST, Cluster, Node, Ports
 from tests.node.test_id_ranges import clusters
 from tests.support import eventually
 from tests.worker.running import running

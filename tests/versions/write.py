@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from tests.cluster.harness import Node, Ports
+from tests.harness.processes import Node, Ports
 from tests.versions.previous import export, level_at, previous, variables_of
 
 KEPT: Final = Path(__file__).with_name("kept")

@@ -17,8 +17,8 @@ from typing import Any
 
 import urllib3
 
-from tests.cluster.preloaded import Preloaded
 from tests.contract import answers
+from tests.harness.preloaded import Preloaded
 from tests.support import eventually
 from tests.web import serve
 from tests.web.replica import StandInReplica

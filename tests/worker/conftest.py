@@ -11,7 +11,7 @@ import pytest
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from cqueue.worker.time_limits import TimeLimits
-from tests.cluster.fixtures import cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 
 __all__ = ["cleanup", "ports", "q", "start_cluster", "start_command", "start_node"]
 

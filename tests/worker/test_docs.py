@@ -1,4 +1,4 @@
-"""docs/worker.md: examples run, and tables are complete and correct."""
+"""docs/reference/worker.md: examples run, and tables are complete and correct."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.worker import context, courier, intake, lease_keeper, outcomes, subprocess_handler, time_limits, worker
 from cqueue.worker.settings import RANGES
-from tests.cluster.fixtures import StartNode
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated
+from tests.harness.fixtures import StartNode
 
-TEXT = (Path(__file__).parents[2] / "docs" / "worker.md").read_text(encoding="utf-8")
+TEXT = (Path(__file__).parents[2] / "docs" / "reference/worker.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.cluster
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on a node for each page."""
-    run_examples(start_node(), "worker.md")
-    run_examples(start_node(), "moving.md")
-    run_examples(start_node(), "applications.md")
+    run_examples(start_node(), "reference/worker.md")
+    run_examples(start_node(), "reference/moving.md")
+    run_examples(start_node(), "how-to/send-tasks-from-django.md")
 
 
 def test_every_name_is_documented() -> None:
@@ -53,7 +53,7 @@ def test_every_name_is_documented() -> None:
 
 def test_documented_defaults_and_limits_are_correct() -> None:
     """They are compared with the constants."""
-    settings, commands = "worker.md#settings", "worker.md#any-program-is-a-worker"
+    settings, commands = "reference/worker.md#settings", "reference/worker.md#any-program-is-a-worker"
     assert not unstated(
         [
             (settings, f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |", *RANGES["concurrency"]),
@@ -63,10 +63,10 @@ def test_documented_defaults_and_limits_are_correct() -> None:
             (settings, f"| `grace_s` | {worker.GRACE_S_DEFAULT:g} |", *RANGES["grace_s"]),
             (settings, f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:g} |", *RANGES["cleanup_s"]),
             (settings, lease_keeper.JOBS_MAX, courier.REPORT_BYTES_MAX),
-            ("worker.md", "types", worker.TYPES_MAX),
-            ("worker.md", "`context.progress(", context.NOTE_CHARS_MAX),
-            ("worker.md#time-limits", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),
-            ("worker.md#results-retries-and-dead-jobs", "`errors`", outcomes.ERROR_CHARS_MAX),
+            ("reference/worker.md", "types", worker.TYPES_MAX),
+            ("reference/worker.md", "`context.progress(", context.NOTE_CHARS_MAX),
+            ("reference/worker.md#time-limits", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),
+            ("reference/worker.md#results-retries-and-dead-jobs", "`errors`", outcomes.ERROR_CHARS_MAX),
             (commands, f"| {subprocess_handler.EXIT_RETRY} |"),
             (commands, f"| {subprocess_handler.EXIT_DEAD} |", "`DEAD`"),
             (commands, "`CONCLUDED`", subprocess_handler.RESULT_BYTES_MAX),

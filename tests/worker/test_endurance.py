@@ -20,7 +20,7 @@ from typing import Final
 import pytest
 
 from cqueue import Client
-from tests.cluster.fixtures import StartCommand, StartNode
+from tests.harness.fixtures import StartCommand, StartNode
 from tests.support import eventually
 from tests.worker import endurance
 

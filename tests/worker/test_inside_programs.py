@@ -20,8 +20,8 @@ from cqueue import Context, Worker
 from cqueue.client.models import Job
 from cqueue.system.processes import status_of
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import environment
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import environment
 from tests.worker.running import eventually, running
 
 END_S = 100

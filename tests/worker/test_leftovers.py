@@ -15,8 +15,8 @@ from cqueue.cli.command import Exit
 from cqueue.system import sessions
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import CQUEUE, Ports, environment
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import CQUEUE, Ports, environment
 from tests.worker.running import eventually
 
 END_S = 100

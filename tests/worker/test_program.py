@@ -16,8 +16,8 @@ from cqueue.client.request import Request
 from cqueue.testing import LocalQueue
 from cqueue.worker import subprocess_handler
 from cqueue.worker.outcomes import ERROR_CHARS_MAX
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import CQUEUE, Command, environment
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import CQUEUE, Command, environment
 from tests.worker.running import eventually
 
 LEASE_S = "3"

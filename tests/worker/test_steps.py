@@ -25,7 +25,7 @@ from cqueue.core import limits
 from cqueue.testing import LocalQueue
 from cqueue.worker import courier, stored_steps
 from cqueue.worker.watched_client import WatchedClient
-from tests.cluster.fixtures import StartCommand
+from tests.harness.fixtures import StartCommand
 from tests.worker.running import eventually, running
 from tests.worker.test_leases import PATIENCE_S
 

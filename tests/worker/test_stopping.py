@@ -11,8 +11,8 @@ import pytest
 from cqueue import Context, Refused, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from tests.cluster.fixtures import StartCommand
-from tests.cluster.harness import Command
+from tests.harness.fixtures import StartCommand
+from tests.harness.processes import Command
 from tests.worker.running import eventually, running
 
 

@@ -1,6 +1,6 @@
 """Routes about nodes and their cluster: health, members, leadership, backups, and other clusters.
 
-docs/api/cluster.md is their contract, and docs/operations.md explains how to use them.
+docs/reference/api/cluster.md is their contract, and docs/reference/operations.md explains how to use them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Routes behind `cqueue export` and `cqueue apply`. They change nothing; docs/api/declarations.md is their contract."""
+"""Routes behind `cqueue export` and `cqueue apply`. They change nothing; docs/reference/api/declarations.md is their contract."""
 
 from __future__ import annotations
 

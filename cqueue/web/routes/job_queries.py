@@ -1,4 +1,4 @@
-"""Routes that read jobs. docs/api/jobs.md is their contract."""
+"""Routes that read jobs. docs/reference/api/jobs.md is their contract."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ def add_routes(app: Application, replica: ReplicaClient, settings: Settings, acc
 
     @route(app, "GET /metrics", node_spec(response, *REPLICA, roles=VIEWERS))
     def get_metrics(environ: Environ) -> Response:
-        """Metrics of this node and its queues for Prometheus; docs/metrics.md describes each one."""
+        """Metrics of this node and its queues for Prometheus; docs/reference/metrics.md describes each one."""
         replica.counts.report()
         tally, status = metrics.decode(replica.ask(TALLY)[0]), decode_status(replica.ask(STATUS)[0])
         states = [] if status.leader is None else _queues(replica, environ, settings.metrics_labels_max)

@@ -1,4 +1,4 @@
-"""Routes that read the output of a job, and issue tickets for it. docs/api/output.md is their contract.
+"""Routes that read the output of a job, and issue tickets for it. docs/reference/api/output.md is their contract.
 
 Both reading routes give the same events. Programs ask for them again and again as JSON, which passes any proxy, and a
 browser gets them as Server-Sent Events. More output is fetched only after the client has taken the last, so a slow

@@ -1,6 +1,6 @@
 """Routes of queues, and of limits that jobs of several queues share.
 
-docs/api/queues.md and docs/api/limits.md are their contract.
+docs/reference/api/queues.md and docs/reference/api/limits.md are their contract.
 """
 
 from __future__ import annotations

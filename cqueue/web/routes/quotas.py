@@ -1,4 +1,4 @@
-"""Routes of quotas; docs/api/quotas.md is their contract."""
+"""Routes of quotas; docs/reference/api/quotas.md is their contract."""
 
 from __future__ import annotations
 

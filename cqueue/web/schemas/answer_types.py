@@ -118,7 +118,7 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.waiting_for": fields.StepName,
     "LimitAnswer.name": fields.LimitName,
     "LineAnswer.text": _like(str, None, "page 1 of 3"),
-    "NearLimitAnswer.limit": _like(str, "which limit; docs/operations.md lists them", "jobs"),
+    "NearLimitAnswer.limit": _like(str, "which limit; docs/reference/operations.md lists them", "jobs"),
     "NearLimitAnswer.largest": _like(dict[str, int], "bytes by queue", {"mail": 4096}),
     "QuotaAnswer.warnings": _like(str, None, "the quotas with their margins add up to more than the cluster holds"),
     "PushAnswer.state": _like(PushState, None, "taking"),

@@ -7,7 +7,7 @@ spec:
   replicas: 3
   # Pod 0 alone would never be ready, and the others would wait for it.
   podManagementPolicy: Parallel
-  # An upgrade goes on to the next node when the last one is ready: docs/operations.md#a-rolling-restart.
+  # An upgrade goes on to the next node when the last one is ready: docs/reference/operations.md#a-rolling-restart.
   updateStrategy:
     type: RollingUpdate
   # Kept with its disk when the set gets smaller or is deleted; a member is removed with `cqueue cluster remove`.
@@ -123,7 +123,7 @@ spec:
               # As much as the limit: pods that use more than they request are the first to be evicted.
               memory: 2Gi
             limits:
-              # The nodes derive the limit for jobs from this, here 1.3 GiB: see docs/deployment.md#memory-and-disk.
+              # The nodes derive the limit for jobs from this, here 1.3 GiB: see docs/reference/deployment.md#memory-and-disk.
               memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false

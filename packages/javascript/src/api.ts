@@ -198,9 +198,9 @@ export interface ClusterAnswer {
   applied_index: number;
   members: Member[];
   mode: "memory" | "replicated-memory" | "durable";
-  /** what a version reads, see docs/versions.md */
+  /** what a version reads, see docs/reference/versions.md */
   level: number;
-  /** what a version reads, see docs/versions.md */
+  /** what a version reads, see docs/reference/versions.md */
   level_max: number;
   change: Change | null;
   /** how many */
@@ -994,7 +994,7 @@ export interface MemberDigest {
  * largest: for limits on memory, the bytes of the queues that take the most.
  */
 export interface NearLimitAnswer {
-  /** which limit; docs/operations.md lists them */
+  /** which limit; docs/reference/operations.md lists them */
   limit: string;
   /** how many */
   used: number;

@@ -9,7 +9,7 @@ import { ChildFailed, Dead, FailedPositions } from "./errors.js";
 import { decode, type Job } from "./jobs.js";
 import type { Request } from "./reports.js";
 
-/** Source: docs/api/jobs.md#new-jobs-with-a-report. */
+/** Source: docs/reference/api/jobs.md#new-jobs-with-a-report. */
 export const CHILDREN_MAX = 10_000;
 export const REPORT_JOBS_MAX = 1_000;
 /** Half of a node's default limit for a request. */

@@ -14,7 +14,7 @@ type Details = Partial<Pick<Unavailable, "pointer" | "requestId" | "retryAfterSe
 
 const RETRY_RULES = { inSeconds: between(0, SECONDS_MAX), cause: ANYTHING };
 
-/** Base class; docs/errors.md lists the codes. */
+/** Base class; docs/reference/errors.md lists the codes. */
 export class CqueueError extends Error {
   /** JSON pointer (RFC 6901) to the invalid part of the request. */
   declare readonly pointer?: string;

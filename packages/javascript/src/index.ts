@@ -1,4 +1,4 @@
-/** The client and worker of cqueue for Node.js. docs/javascript.md is the guide. */
+/** The client and worker of cqueue for Node.js. docs/reference/javascript.md is the guide. */
 export type * from "./api.js";
 export { Client, type Id, type JobOptions, type Report, type Take, type WhichJob } from "./client.js";
 export type { Context, Duration, Parse, Reason } from "./context.js";

@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import type { JobAnswer, Json } from "./api.js";
 import { isError } from "./identity.js";
 
-/** A job as it was when the node answered. docs/api/jobs.md has its fields. */
+/** A job as it was when the node answered. docs/reference/api/jobs.md has its fields. */
 export interface Job<Payload = Json, Result = Json> extends JobAnswer {
   payload: Payload;
   result?: Result;

@@ -52,7 +52,7 @@ export function callOf(
   };
 }
 
-/** What to do if an answer is lost. docs/protocol.md says which routes take a key. */
+/** What to do if an answer is lost. docs/reference/protocol.md says which routes take a key. */
 function againOf(method: string, path: string, hasFilter: boolean): Call["again"] {
   if (path === "/cluster/transfer") return "never"; // each transfer goes to another node
   if (hasFilter || /^\/(cluster\/|jobs\/left|jobs\/\d+\/output-ticket)/.test(path)) return "always";

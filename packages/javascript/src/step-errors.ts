@@ -7,7 +7,7 @@ import { classNameOf, isError } from "./identity.js";
 /** A class of errors, which `instanceof` can test for. */
 export type ErrorClass = abstract new (...args: never[]) => Error;
 
-/** The JSON of an error; docs/api/jobs.md#steps describes it. */
+/** The JSON of an error; docs/reference/api/jobs.md#steps describes it. */
 export interface ErrorRecord {
   class: string;
   message?: string;

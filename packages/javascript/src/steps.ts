@@ -579,7 +579,7 @@ function backoffSeconds({ maxAttempts = 1, backoff = {}, retryIf }: Retries, err
   return (error instanceof Retry ? error.inSeconds : undefined) ?? usual;
 }
 
-/** The name of an outcome of a wait. Source: docs/api/jobs.md#steps. */
+/** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */
 function numbered(name: string, number: number): string {
   return number === 1 ? name : `${name}#${number}`;
 }

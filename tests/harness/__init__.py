@@ -1,0 +1,1 @@
+"""What tests of many folders share to start real nodes, to make faults, and to record what clients see."""

@@ -1,0 +1,16 @@
+"""The modules that the fork server of `tests.harness.preloaded` imports once, for all of its forks."""
+
+import encodings.idna  # noqa: F401
+import gc
+
+import gevent.monkey  # noqa: F401
+
+import cqueue.cli.serve
+import cqueue.replica.event_loop
+import cqueue.supervisor
+import cqueue.web.server.gunicorn  # noqa: F401
+import tests.harness.preloaded
+import tests.web.serve  # noqa: F401
+
+# Otherwise the first collection in each process of a node visits these objects, and so copies all of their pages.
+gc.freeze()
