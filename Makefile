@@ -37,6 +37,9 @@ UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(keeper_process|process_pool|supervisor
 SEEDS ?= 1-2000
 SECONDS ?= 60
 FUZZ ?= 100000
+# The seeds of a night follow from the date, so each night has new ones, and NIGHT=20270131 repeats those of that day.
+NIGHT ?= $(shell date -u +%Y%m%d)
+NIGHT_SEEDS = $(NIGHT)0000-$(NIGHT)1999
 # Targets that run side by side wait for each other's installations.
 APT := $(shell [ $$(id -u) = 0 ] || echo sudo) apt-get -q -o DPkg::Lock::Timeout=600
 NODES ?= 3
@@ -59,11 +62,19 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak audit lock changelog clean \
+.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
 	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-image
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
+FIRST_TARGETS := run cluster venv test format docs-serve bench clean
+# $(call described,NAME) prints the targets whose names match this pattern, with what stands behind their `##`.
+described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-16s %s\n", $$1, $$2}'
+HASHES := \#\#
+
+help:
+	@echo "To begin with:"
+	@for target in $(FIRST_TARGETS); do $(call described,$$target); done
+	@echo; echo "Other targets:"
+	@$(call described,[a-z-]+) | grep -v $(patsubst %,-e 'make % ',$(FIRST_TARGETS))
 
 venv: $(READY) ## make .venv, with the command `cqueue` in it
 
@@ -116,7 +127,7 @@ unit: $(DEV)
 realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
 	$(PYTEST) -m realtime $(call files_with,realtime)
 
-long: $(DEV) postgresql ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
+long: $(DEV) postgresql javascript-build ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
 	$(PYTEST) -n 4 --dist worksteal -m long $(call files_with,long)
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
@@ -132,6 +143,12 @@ probe: $(DEV) ## ask a served node for a minute whether it keeps its contract
 
 simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=60 NODES=3
 	$(BIN)/cqueue simulate --seed $(SEEDS) --seconds $(SECONDS) --nodes $(NODES)
+
+simulate-workers: $(DEV) ## run simulated workers against the real state machine: SEEDS=1-2000
+	$(BIN)/python -m tests.worker.simulation $(subst -, ,$(SEEDS))
+
+nightly: $(DEV) ## what is too long for each change: new seeds of both simulators, `faults` and `soak`; takes hours
+	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers faults soak SEEDS=$(NIGHT_SEEDS) SECONDS=20
 
 docker: $(DEV) ## tests with a real Docker engine
 	$(BIN)/python -m benchmarks.guard tests/docker/engine.sh $(MAKE) --no-print-directory containers

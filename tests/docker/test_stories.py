@@ -9,7 +9,7 @@ import pytest
 
 from tests.docker.compose import DATA, Project
 from tests.docker.conftest import BringUp
-from tests.stories.play import each_story, others, play
+from tests.stories.play import others, play
 from tests.stories.served import Lent, ServedCluster
 from tests.support import eventually
 
@@ -36,9 +36,12 @@ def lent(bring_up: BringUp, image: str) -> Iterator[Lent]:
     lent.close()
 
 
-@each_story
+@pytest.mark.parametrize(
+    ("victims", "fault"),
+    [("all at once", "killed"), ("a follower", "stopped"), ("the leader", "paused"), ("the leader", "cut off")],
+)
 def test_the_history_stays_consistent_under_faults(lent: Lent, victims: str, fault: str) -> None:
-    """All scenarios run on the same cluster."""
+    """Each kind of fault once, because Docker makes it in its own way. Processes and the simulator play all stories."""
     with lent.cluster() as cluster:
         play(cluster, victims, fault)
 

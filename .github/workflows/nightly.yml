@@ -1,0 +1,27 @@
+# What takes too long for each change: new seeds of both simulators, real nodes under faults, and an hour under load.
+# `make nightly` does the same on any machine. A failed seed is printed, and fails again wherever it is run.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "23 1 * * *"
+  workflow_dispatch:
+
+permissions: {}
+
+concurrency:
+  group: nightly
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: make tools
+      - run: make nightly
+        shell: sudo bash -e {0} # as root, because `make faults` cuts links between network namespaces
