@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from openapi_spec_validator import validate
 
-import cqueue
 from cqueue.web.http.problems import KINDS
 from cqueue.web.server.openapi import document
 from tests.contract import client_settings, documents
@@ -181,19 +180,11 @@ def test_optional_fields_are_not_required() -> None:
 # -- compatibility with the last release --------------------------------------------------------------
 
 
-def epoch_of(version: str) -> tuple[str, ...]:
-    """The part of a version that a breaking change raises: the first number, and before 1.0 also the second."""
-    major, minor, _ = version.split(".", 2)
-    return (major, minor) if major == "0" else (major,)
-
-
 def test_the_document_is_compatible_with_the_last_release() -> None:
-    """Unless the new version allows a breaking change; see CONTRIBUTING.md."""
-    released = json.loads(documents.RELEASED.read_bytes())
-    if epoch_of(released["info"]["version"]) == epoch_of(cqueue.__version__):
-        assert breaks(released, DOCUMENT) == []
-    else:
-        assert released["info"]["version"] != cqueue.__version__
+    """Only two lists in responses may get new words: clients read reasons and roles as plain strings."""
+    open_lists = ("GET /status, 200/attention/-/reasons/-: only [", "GET /whoami, 200/roles/-: only [")
+    found = breaks(json.loads(documents.RELEASED.read_bytes()), DOCUMENT)
+    assert [each for each in found if not each.startswith(open_lists)] == []
 
 
 def _set(*path: str, to: Any) -> Callable[[Document], None]:
