@@ -54,14 +54,20 @@ def _setting(
     metavar: str = "",
     see: str = "",
 ) -> Any:
-    """Define a field of `Settings`. `text` is its help, and `see` the page in docs/ that docs/reference/settings.md links to."""
+    """Define a field of `Settings`.
+
+    `text` is its help, and `see` the page in docs/ that docs/reference/settings.md links to.
+    """
     spec = {"help": text, "low": low, "high": high, "choices": choices, "metavar": metavar, "see": see}
     return field(default=default, metadata=spec)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of one node. Names end with their unit; `make manual` writes docs/reference/settings.md from this class."""
+    """The settings of one node.
+
+    Names end with their unit; `make manual` writes docs/reference/settings.md from this class.
+    """
 
     addr: str = _setting("127.0.0.1", "Address the HTTP API listens on.", metavar="HOST")
     port: int = _setting(3000, "Port the HTTP API listens on; 0 picks a free one.", low=0, high=PORT_MAX)

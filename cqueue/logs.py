@@ -3,9 +3,9 @@
     log = logs.of(__name__)
     log.info("leader_elected", node="a:4000", term=3)
 
-In a terminal this is `leader_elected node=a:4000 term=3`, otherwise one JSON object. docs/reference/operations.md#the-log lists
-every event. `configure` sets up logging for cqueue's own processes only: a program that uses cqueue as a library
-receives normal `logging` records.
+In a terminal this is `leader_elected node=a:4000 term=3`, otherwise one JSON object.
+docs/reference/operations.md#the-log lists every event. `configure` sets up logging for cqueue's own processes only: a
+program that uses cqueue as a library receives normal `logging` records.
 """
 
 from __future__ import annotations

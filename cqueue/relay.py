@@ -11,7 +11,8 @@ So each marker gets at most one successor, whichever relay sends it and however 
 stores the id of the last marker in the transaction that deletes the rows. Markers are deleted in groups, once the next
 group has begun. The oldest go first, because otherwise a late request could follow a marker whose successor is gone.
 
-While a queue is full, its rows wait, and the rows of other queues are still moved. docs/how-to/enqueue-in-a-transaction.md is the guide.
+While a queue is full, its rows wait, and the rows of other queues are still moved.
+docs/how-to/enqueue-in-a-transaction.md is the guide.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ BYTES_MAX: Final = 1_000_000
 """The most bytes of rows in one request. A single larger row is sent alone."""
 QUEUE_DEFAULT: Final = "cqueue-relay"
 LEVEL_MIN: Final = 4
-"""Nodes below this feature level would add the jobs even if the marker conflicts: docs/reference/versions.md#feature-levels."""
+"""Nodes below this feature level would add the jobs even if the marker conflicts."""
 FULL_S: Final = 1.0
 """How long the rows of a full queue wait before they are sent again."""
 WARNED_S: Final = 60.0

@@ -1,4 +1,6 @@
-"""The transport that makes cqueue the broker of Celery: `cqueue.celery:Transport`. docs/how-to/switch-celery.md is the guide.
+"""The transport that makes cqueue the broker of Celery: `cqueue.celery:Transport`.
+
+docs/how-to/switch-celery.md is the guide.
 
 transport    a connection of kombu; `channel` has its exchanges and consumers
 broker       the settings and the client of one process; sends tasks and revokes

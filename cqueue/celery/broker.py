@@ -48,7 +48,10 @@ _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
 
 
 class Settings(Struct, frozen=True):
-    """The `broker_transport_options`, of which docs/how-to/switch-celery.md has a table. Options of other brokers are ignored."""
+    """The `broker_transport_options`, of which docs/reference/celery.md has a table.
+
+    Options of other brokers are ignored.
+    """
 
     token: str | None = None
     token_file: str | None = None

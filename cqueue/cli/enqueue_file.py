@@ -448,7 +448,8 @@ class Lines:
             raise Refused(f"{self.at(number)}: depends_on takes ids here: a file is not sent in one request")
         if not self._before:
             return line
-        # Options come first: if a field occurs twice, nodes use the last one. Source: docs/reference/protocol.md#bodies.
+        # Options come first: if a field occurs twice, nodes use the last one. Source:
+        # docs/reference/protocol.md#bodies.
         rest = line[1:].lstrip()
         return self._before + (b"" if rest.startswith(b"}") else b",") + rest
 

@@ -198,7 +198,10 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
         "--created-before", metavar="TIME", help="Only jobs created before this time (RFC 3339)."
     ),
 }
-"""The options that filter jobs, keyed by parameter name. The names are the filter fields of docs/reference/protocol.md."""
+"""The options that filter jobs, keyed by parameter name.
+
+The names are the filter fields of docs/reference/protocol.md.
+"""
 
 
 def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) -> Function:

@@ -57,7 +57,9 @@ def _shortened(value: bytes) -> msgspec.Raw | str:
 
 
 def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
-    """The fields of a job for `output.record`, in the order of docs/reference/api/jobs.md. Most empty fields are left out.
+    """The fields of a job for `output.record`, in the order of docs/reference/api/jobs.md.
+
+    Most empty fields are left out.
 
     gathers: how far the children under each step are.
     """

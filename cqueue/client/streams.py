@@ -1,8 +1,8 @@
 """Streams of jobs (`GET /stream`) and of events (`GET /events`), across reconnects. Does no I/O.
 
 A message to `GET /stream` is an enqueue or a batch operation, with the same idempotency key as over HTTP. If a
-connection is lost, open requests are retried on the next one by the rules of `cqueue.client.retry`. docs/reference/api/events.md
-has both protocols.
+connection is lost, open requests are retried on the next one by the rules of `cqueue.client.retry`.
+docs/reference/api/events.md has both protocols.
 """
 
 from __future__ import annotations

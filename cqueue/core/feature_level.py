@@ -5,8 +5,8 @@ Each node reports the highest level it can read, and the members agree on a comm
 agreed on. `fingerprint` is the same for an operation in all versions.
 
 After a release, a new operation or field raises `LEVEL`: add what the previous level could read to the tables here, and
-describe the new level in docs/reference/versions.md. A change of rules without new fields needs a new entry format instead; see
-`cqueue.core.log_entry`.
+describe the new level in docs/reference/versions.md. A change of rules without new fields needs a new entry format
+instead; see `cqueue.core.log_entry`.
 """
 
 from __future__ import annotations

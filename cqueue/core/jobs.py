@@ -1,7 +1,7 @@
 """The data of a job, and the table of its status changes.
 
-`TRANSITIONS` is the rule: a missing key means that the event is not allowed. The diagram in docs/reference/api/jobs.md and an
-exhaustive test are generated from it. Only `cqueue.core.transitions` changes the status of a stored job.
+`TRANSITIONS` is the rule: a missing key means that the event is not allowed. The diagram in docs/reference/api/jobs.md
+and an exhaustive test are generated from it. Only `cqueue.core.transitions` changes the status of a stored job.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Owns what differs between Linux, macOS and Windows. No other module tests `sys.platform`.
 
 Linux is the system for production, and has everything. macOS runs everything that a developer uses. Windows runs the
-client, the commands that call a node, and a worker with one process. docs/start/installation.md has the table for users.
+client, the commands that call a node, and a worker with one process. docs/start/installation.md has the table for
+users.
 
     files          syncing, allocating and locking files; files that processes share; the limit of open files
     sockets        options and state of TCP connections; the socket between the processes of a node

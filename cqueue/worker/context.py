@@ -41,7 +41,10 @@ LOG_REPORT_LINES_MAX: Final = 100
 """The maximum number of log lines in one report. Source: docs/reference/api/jobs.md#report-on-a-job."""
 LOG_LINE_CHARS_MAX: Final = 1_000
 LOG_LINES_MAX: Final = 200
-"""How many log lines a job keeps, each cut to `LOG_LINE_CHARS_MAX`. Source: docs/reference/api/jobs.md#get-jobsidlog."""
+"""How many log lines a job keeps, each cut to `LOG_LINE_CHARS_MAX`.
+
+Source: docs/reference/api/jobs.md#get-jobsidlog.
+"""
 LOG_WITHIN_S: Final = 0.5
 """How long a job's log line may wait, so that later lines go in the same request."""
 BATCHED_JOBS_MAX: Final = 20_000

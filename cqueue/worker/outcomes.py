@@ -127,7 +127,10 @@ def _pause_s(given: Seconds | str | None) -> float:
 
 
 class Wait(TypedDict):
-    """One sleep or wait for an answer, as a worker reports it when it releases the job. See docs/reference/api/jobs.md#steps."""
+    """One sleep or wait for an answer, as a worker reports it when it releases the job.
+
+    See docs/reference/api/jobs.md#steps.
+    """
 
     names: list[str]
     seconds: float
@@ -182,7 +185,10 @@ def concluded(result: Any) -> AttemptOutcome:
 
 
 def failed(error: str, **fields: Any) -> AttemptOutcome:
-    """The outcome of a failed attempt. `fields` are further fields of the report: docs/reference/api/jobs.md#report-on-a-job."""
+    """The outcome of a failed attempt.
+
+    `fields` are further fields of the report: docs/reference/api/jobs.md#report-on-a-job.
+    """
     encode(fields)  # a field that cannot be encoded must fail here, not in a batch with other attempts
     text = tail(text_of(error), ERROR_CHARS_MAX)
     return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()))

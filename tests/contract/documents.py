@@ -1,4 +1,4 @@
-"""Generates the OpenAPI document, and the rows of docs/reference/api/jobs.md about texts that the queue only carries."""
+"""Generates the OpenAPI document, and the rows of the reference about texts that the queue only carries."""
 
 from __future__ import annotations
 

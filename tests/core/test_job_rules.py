@@ -1,4 +1,4 @@
-"""The five rules of docs/reference/job-changes.md, each in situations that only their combination with other features makes."""
+"""The five rules of docs/reference/job-changes.md, each in combination with other features."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
+from posixpath import relpath
 from typing import Any, Final
 
 from cqueue import config
@@ -38,7 +39,7 @@ def _settings(text: str) -> str:
     for spec in dataclasses.fields(config.Settings):
         flag = f"`{config.flag_of(spec.name)}`"
         if spec.metadata["see"]:
-            flag = f"[{flag}]({spec.metadata['see']})"
+            flag = f"[{flag}]({relpath(spec.metadata['see'], 'reference')})"
         default = "" if spec.default is False or spec.default in ("", ()) else f": `{spec.default}`"
         items.append(f"- {flag}{default}\n")
     return text.partition(MARK)[0] + MARK + "\n" + "".join(items)

@@ -140,3 +140,18 @@ def test_no_relative_link_is_broken(path: Path) -> None:
         assert file.exists(), f"{target}: no such file"
         if fragment:
             assert fragment in anchors_of(file.read_text(encoding="utf-8")), f"{target}: no such heading"
+
+
+def test_the_pages_that_programs_and_alerts_name_exist():
+    sources = [
+        path for folder in ("cqueue", "deploy", "packages/javascript/src") for path in (ROOT / folder).rglob("*")
+    ]
+    for source in (path for path in sources if path.suffix in {".py", ".ts", ".js", ".yml", ".yaml", ".service"}):
+        for page, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", source.read_text(encoding="utf-8")):
+            assert (ROOT / page).exists(), f"{source}: {page}"
+            assert not anchor or anchor in anchors_of((ROOT / page).read_text(encoding="utf-8")), f"{source}: {anchor}"
+
+
+def test_each_folder_of_tests_has_a_line_in_their_readme():
+    listed = re.findall(r"^\| `(\w+)` \|", (ROOT / "tests" / "README.md").read_text(encoding="utf-8"), re.MULTILINE)
+    assert listed == sorted(path.parent.name for path in (ROOT / "tests").glob("*/__init__.py"))

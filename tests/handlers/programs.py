@@ -47,7 +47,10 @@ _NEEDS_RULE: Final[dict[int, Program]] = {
 
 
 def seeds_for(rule: int) -> range:
-    """Seeds with the smallest program that goes wrong without a rule of docs/reference/steps.md. Their answers differ."""
+    """Seeds with the smallest program that goes wrong without a rule of docs/reference/steps.md.
+
+    Their answers differ.
+    """
     if rule == 4:
         return range(
             -401, -400

@@ -152,7 +152,7 @@ def test_an_oversized_frame_is_refused_by_its_length() -> None:
 
 
 class Handmade:
-    """An independent implementation of the connecting end after docs/reference/links.md, which tests can make misbehave."""
+    """The connecting end, written anew after docs/reference/links.md, which tests can make misbehave."""
 
     def __init__(self, private_key: bytes = b"h" * 32) -> None:
         self.private = X25519PrivateKey.from_private_bytes(private_key)

@@ -1,8 +1,8 @@
 """The table of error codes with their HTTP statuses, and their JSON form (RFC 9457).
 
 No other module knows the HTTP status of an error. `type` is `urn:cqueue:problem:<code>`, a name and not an address;
-docs/reference/errors.md describes each code. Clients decide by status and headers alone: with `Retry-After`, retry after that
-time; 504 means that the outcome is unknown; every other error is final.
+docs/reference/errors.md describes each code. Clients decide by status and headers alone: with `Retry-After`, retry
+after that time; 504 means that the outcome is unknown; every other error is final.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Routes that tell what fails now, and what happened to jobs lately. docs/reference/api/statistics.md is their contract."""
+"""Routes that tell what fails now, and what happened to jobs lately.
+
+docs/reference/api/statistics.md is their contract.
+"""
 
 from __future__ import annotations
 

@@ -32,7 +32,8 @@ OPENAPI_VERSION: Final = "3.1.1"
 _BEARER: Final = "bearer"
 
 _DESCRIPTION: Final = """\
-A job queue over HTTP. docs/reference/protocol.md is the same contract in prose: what fields mean, and what to do with an answer.
+A job queue over HTTP. docs/reference/protocol.md is the same contract in prose: what fields mean, and what to do with
+an answer.
 
 Every `GET` route also takes `HEAD`, and every route takes `OPTIONS`. A path that is none of these is answered 404
 `not_found`."""

@@ -1,7 +1,8 @@
 """Serves the dashboard at `/ui` and the API documentation at `/docs`. Neither loads anything from other hosts.
 
-The dashboard shows and operates the queue. It is an ordinary client: it uses the routes in docs/reference/protocol.md with its
-user's permissions. This module only serves its files (`static/`), and inserts the URLs of the nodes into the page.
+The dashboard shows and operates the queue. It is an ordinary client: it uses the routes in docs/reference/protocol.md
+with its user's permissions. This module only serves its files (`static/`), and inserts the URLs of the nodes into the
+page.
 
 The API's page is Swagger UI. The files come from the package flask-swagger-ui. Its own view is not used: it puts an
 inline script into the page, which this page's Content-Security-Policy forbids.
