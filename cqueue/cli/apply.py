@@ -116,7 +116,7 @@ def _ask(client: Client, request: Request[Any]) -> Any:
     ],
     ends=sorted((*COMMON, Exit.DIFFERENT)),
 )
-@click.argument("file", metavar="FILE", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.argument("file", metavar="FILE", type=click.Path(allow_dash=True))
 @click.option(
     "--dry-run", is_flag=True, help=f"Only show the changes, and exit with {Exit.DIFFERENT} if there are any."
 )
@@ -134,6 +134,8 @@ def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:
     try:
         with click.open_file(file, "rb") as opened:
             declared = SettingsFile(opened.read())
+    except OSError as error:
+        raise Unusable(f"{file} cannot be read: {error.strerror}", exit_code=Exit.USAGE) from error
     except UnreadableText as error:
         raise Unusable(f"{file} {error}", exit_code=Exit.USAGE) from error
     if not declared.sections:  # as after an export that failed: with --prune, it would remove everything

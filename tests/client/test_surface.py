@@ -53,6 +53,8 @@ NOT_CALLED = {
     "GET /whoami": "for people",
     "GET /clusters": "for people",
     "GET /clusters/queues/{name}": "for nodes",
+    "GET /declarations": "for `cqueue export`",
+    "POST /declarations/compare": "for `cqueue apply`",
 }
 """Routes without a method of the client, and why."""
 

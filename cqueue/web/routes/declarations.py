@@ -1,4 +1,7 @@
-"""Routes behind `cqueue export` and `cqueue apply`. They change nothing; docs/api/declarations.md is their contract."""
+"""Routes behind `cqueue export` and `cqueue apply`.
+
+They change nothing; docs/api/declarations.md is their contract.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ from cqueue.core.queries import (
 )
 from cqueue.core.queues import DEFAULTS
 from cqueue.errors import Refused
-from cqueue.web.auth.principal import ADMINS, OPERATORS, SCHEDULERS, VIEWERS, Roles, principal_of
+from cqueue.web.auth.principal import ADMINS, OPERATORS, PRINCIPAL, SCHEDULERS, VIEWERS, Roles, principal_of
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.clusters.router import clusters_of
 from cqueue.web.http import Environ, request_body
@@ -152,12 +155,18 @@ class _Comparer:
         operation = schedules.operation_of(data, self._name, fields.now_ms())
         found = self._stored(schedules.decode_schedule, GetSchedule(self._name))
         stored = found and declarations.of_schedule(self._name, found.schedule.settings)
-        return self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
+        answer = self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
+        if not found and not answer.refusal:
+            # The caller cannot read the schedule of another team, but its `PUT` would find that the name is taken.
+            unlimited = {**self._environ, PRINCIPAL: replace(principal_of(self._environ), queues=None)}
+            if self._stored(schedules.decode_schedule, GetSchedule(self._name), unlimited):
+                return replace(answer, refusal="a schedule for a queue that your token does not allow has this name")
+        return answer
 
-    def _stored(self, decode: Callable[[bytes], Any], query: Query) -> Any:
+    def _stored(self, decode: Callable[[bytes], Any], query: Query, environ: Environ | None = None) -> Any:
         """The result of a query; None if nothing has the name."""
         try:
-            return self._replica.query(self._environ, decode, query, QueryParameters())[0]
+            return self._replica.query(environ or self._environ, decode, query, QueryParameters())[0]
         except Problem as error:
             if error.code.endswith("_not_found"):
                 return None

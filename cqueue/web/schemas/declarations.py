@@ -62,7 +62,7 @@ class CompareBody(Struct, forbid_unknown_fields=True):
     """The wanted settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults."""
 
     kind: Annotated[str, fields.one_of(KINDS)]
-    name: Annotated[str, about(None, "mail")]
+    name: fields.QueueName
     settings: Annotated[Raw, about("the body of the request that sets it", {"max_attempts": 10})]
 
 

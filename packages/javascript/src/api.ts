@@ -230,6 +230,7 @@ export interface ClustersAnswer {
 /** The wanted settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults. */
 export interface CompareBody {
   kind: "quotas" | "limits" | "queues" | "schedules";
+  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
   name: string;
   /** the body of the request that sets it */
   settings: Json;
