@@ -33,7 +33,7 @@ def overlays(tmp_path_factory):
     """A copy of the overlays, with the secrets that the commands of the guide make."""
     copy = tmp_path_factory.mktemp("overlays") / "kubernetes"
     shutil.copytree(DEPLOY, copy, ignore=shutil.ignore_patterns("tokens.toml"))
-    guide = (ROOT / "docs" / "reference/deployment.md").read_text(encoding="utf-8").partition("\n## Kubernetes\n")[2]
+    guide = (ROOT / "docs" / "how-to/deploy-on-kubernetes.md").read_text(encoding="utf-8")
     commands = [
         *re.findall(r"^(?:openssl rand|cqueue token new) .*", guide, re.MULTILINE),
         "cqueue tls dev-ca ca && cd ca",

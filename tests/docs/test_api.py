@@ -121,9 +121,9 @@ def test_the_diagram_shows_every_transition_and_no_other() -> None:
     assert arrows == expected
 
 
-def test_the_page_of_concepts_has_every_status_and_only_real_transitions() -> None:
+def test_the_glossary_has_every_status_and_only_real_transitions() -> None:
     """Its diagram leaves out the rare transitions."""
-    text = (DOCS / "start/concepts.md").read_text(encoding="utf-8")
+    text = (DOCS / "reference/glossary.md").read_text(encoding="utf-8")
     assert sorted(row[0].strip("`") for row in rows_of(section_at(text, "statuses"))) == sorted(STATUSES)
     arrows = set(re.findall(r"^ +(\w+) --> (\w+): (\w+)$", text, re.MULTILINE))
     assert arrows <= {(start, to, event) for (start, event), to in TRANSITIONS.items()}

@@ -67,7 +67,7 @@ def test_every_alert_links_to_its_section_in_the_runbook() -> None:
     """The sections are in the order of the rules, and none is empty."""
     sections = subsections_of(OPERATIONS, "Alerts")
     assert list(sections) == ALERTS
-    linked = re.findall(r"runbook: docs/operations\.md#(\w+)", RULES)
+    linked = re.findall(r"runbook: docs/reference/operations\.md#(\w+)", RULES)
     assert linked == [alert.lower() for alert in ALERTS]
     for alert, section in sections.items():
         assert section.strip(), alert
