@@ -20,7 +20,8 @@ TOOLS: Final = PACKAGE.parents[1] / ".sdks" / "javascript" / "node_modules"
 """What `make javascript` installs to build and test it."""
 TARBALL: Final = TOOLS.parent / f"cqueue-client-{cqueue.__version__}.tgz"
 """What `npm pack` has built and packed."""
-GUIDE: Final = DOCS / "reference/javascript.md"
+GUIDE: Final = DOCS / "how-to/use-node.md"
+PAGES: Final = sorted(DOCS.rglob("*.md"))
 ENVIRONMENT: Final = {
     **os.environ,
     "npm_config_audit": "false",
@@ -35,9 +36,11 @@ def blocks_of(page: Path, language: str) -> list[str]:
     return [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language]
 
 
-def block_with(page: Path, text: str) -> str:
-    """The first program of a page that has this text."""
-    return next(code for code in blocks_of(page, "js") + blocks_of(page, "ts") if text in code)
+def block_with(text: str) -> str:
+    """The only program in the docs that has this text."""
+    found = [code for page in PAGES for code in blocks_of(page, "js") + blocks_of(page, "ts") if text in code]
+    assert len(found) == 1, f"{len(found)} programs have {text!r}"
+    return found[0]
 
 
 def npm(*arguments: str, folder: Path) -> str:

@@ -14,11 +14,11 @@ import urllib3
 
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S, Ports
-from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with, blocks_of, start
+from tests.javascript.package import GUIDE, PAGES, TARBALL, TOOLS, block_with, blocks_of, start
 from tests.javascript.types import PACKAGE
 from tests.support import eventually
 
-PAGES: Final = (PACKAGE / "README.md", GUIDE)
+README: Final = PACKAGE / "README.md"
 SUMS: Final = """
 import { Worker } from "cqueue-client";
 
@@ -45,7 +45,7 @@ def test_the_package_contains_only_what_it_needs() -> None:
     assert {name for name in names if not name.startswith("dist/")} == {"LICENSE", "README.md", "package.json"}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", [README, GUIDE], ids=lambda page: page.name)
 def test_the_main_example_prints_its_result(page: Path, q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
     """It adds a job, runs it, and reads the result."""
     process = start(blocks_of(page, "js")[0], q.address, project, cleanup)
@@ -56,7 +56,7 @@ def test_the_main_example_prints_its_result(page: Path, q: LocalQueue, project: 
 
 def test_the_sample_with_steps_sleeps_and_takes_an_answer(q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
     """In three days, and when it comes."""
-    start(block_with(GUIDE, "cooling-off"), q.address, project, cleanup)
+    start(block_with("cooling-off"), q.address, project, cleanup)
     added = q.enqueue({"card": "5555 4444"}, queue="orders", type="order")
     eventually(lambda: q.get(added).waiting_for == "cooling-off", within_s=START_S)
     q.advance(3 * 86_400)
@@ -69,7 +69,7 @@ def test_the_sample_with_steps_sleeps_and_takes_an_answer(q: LocalQueue, project
 def test_the_sample_for_express_adds_jobs(q: LocalQueue, project: Path, ports: Ports, cleanup: ExitStack) -> None:
     """And shows their results."""
     port = ports.reserve()
-    start(block_with(GUIDE, "express").replace("8080", str(port)), q.address, project, cleanup)
+    start(block_with("/mails/:id").replace("8080", str(port)), q.address, project, cleanup)
     url, sent = f"http://127.0.0.1:{port}/mails", {"to": "ada"}
     http = urllib3.PoolManager(retries=False)
     added = eventually(
@@ -100,12 +100,12 @@ def test_a_worker_reports_the_line_that_failed(q: LocalQueue, project: Path, cle
 def test_programs_of_all_pages_have_correct_types(project: Path) -> None:
     """An editor finds no mistake in them."""
     files = []
-    for page in PAGES:
+    for page in (README, *PAGES):
         for language, ending in (("js", "mjs"), ("ts", "mts")):
             for program in blocks_of(page, language):
                 if "vitest" in program or "@nestjs" in program:
                     continue  # test_projects.py has their tools
-                files.append(project / f"checked-{len(files)}.{ending}")
+                files.append(project / f"checked-{page.stem}-{len(files)}.{ending}")
                 files[-1].write_text(program)
     assert any(file.suffix == ".mts" for file in files)
     options = ["--noEmit", "--allowJs", "--checkJs", "--strict", "--noImplicitAny", "false", "--module", "nodenext"]

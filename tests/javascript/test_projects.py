@@ -17,7 +17,7 @@ import pytest
 
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S, environment
-from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with
+from tests.javascript.package import GUIDE, TARBALL, TOOLS, block_with, blocks_of
 from tests.support import do_without
 
 PROJECTS: Final = Path(__file__).with_name("projects")
@@ -74,20 +74,20 @@ def test_the_package_passes_the_checkers_of_packages(run: Run) -> None:
 
 def test_vitest_runs_the_test_of_the_guide(folder: Path, run: Run) -> None:
     """In a project of ES modules, with fake timers."""
-    (folder / "vitest" / "guide.test.js").write_text(block_with(GUIDE, '"vitest"'))
+    (folder / "vitest" / "guide.test.js").write_text(block_with("a reminder is sent"))
     assert re.search(r"Tests +1 passed", run("vitest", BIN / "vitest", "run", f"--testTimeout={TEST_MS}"))
 
 
 def test_jest_runs_the_test_of_the_guide(folder: Path, run: Run) -> None:
     """In a project of CommonJS, with the changes that the guide names."""
-    test = re.sub(r'import .* from "vitest";', "", block_with(GUIDE, '"vitest"')).replace("vi.", "jest.")
+    test = re.sub(r'import .* from "vitest";', "", block_with("a reminder is sent")).replace("vi.", "jest.")
     (folder / "jest" / "guide.test.js").write_text(re.sub(r"import (.*) from (.*);", r"const \1 = require(\2);", test))
     assert re.search(r"Tests: +2 passed", run("jest", BIN / "jest", "--runInBand", f"--testTimeout={TEST_MS}"))
 
 
 def test_nestjs_runs_the_provider_of_the_guide(folder: Path, run: Run, q: LocalQueue, cleanup: ExitStack) -> None:
     """TypeScript compiles it to CommonJS, and checks the declared types of jobs. SIGTERM ends the application."""
-    (folder / "nest" / "mail-worker.ts").write_text(block_with(GUIDE, "@nestjs").replace("localhost:3000", q.address))
+    (folder / "nest" / "mail-worker.ts").write_text(block_with("@nestjs").replace("localhost:3000", q.address))
     run("nest", TOOLS / ".bin" / "tsc", "--typeRoots", TOOLS / "@types")
     variables = environment(CQUEUE_NODE=q.address)
     app = subprocess.Popen(["node", "dist/main.js"], cwd=folder / "nest", env=variables, stdout=subprocess.PIPE)
@@ -118,5 +118,5 @@ def test_a_program_with_both_formats_runs_jobs(run: Run, runtime: str | Path) ->
 
 def test_bun_runs_the_main_example(folder: Path, run: Run, q: LocalQueue) -> None:
     """As the guide has it."""
-    (folder / "bundle" / "main.js").write_text(block_with(GUIDE, "sentTo").replace("localhost:3000", q.address))
+    (folder / "bundle" / "main.js").write_text(blocks_of(GUIDE, "js")[0].replace("localhost:3000", q.address))
     assert 'sentTo: "ada@example.org"' in run("bundle", BIN / "bun", "main.js")

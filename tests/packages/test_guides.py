@@ -37,7 +37,7 @@ def section(page: str, heading: str, blocks: int) -> str:
 GUIDES: Final = {
     "django": section("reference/django.md", "## From an empty folder to a task that ran", 4),
     "celery": START + section("how-to/switch-celery.md", "## Run a task", 4),
-    "worker": START + section("reference/worker.md", "# Workers", 4),
+    "worker": START + section("reference/worker.md", "## Handlers", 3),
     "fastapi": START + (DOCS / "how-to/send-tasks-from-fastapi.md").read_text(encoding="utf-8"),
 }
 

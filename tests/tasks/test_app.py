@@ -382,8 +382,9 @@ def test_the_due_jobs_of_a_worker_can_be_run(q: LocalQueue) -> None:
 
 
 def test_the_examples_of_the_guide_run(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One after the other, beside a worker for the first; then the tests among them."""
-    parts = FENCE.split((DOCS / "reference/tasks.md").read_text(encoding="utf-8"))
+    """One after the other, beside a worker for the first; then the task with a lifespan from the reference."""
+    pages = ("how-to/run-a-task.md", "reference/tasks.md")
+    parts = FENCE.split("".join((DOCS / page).read_text(encoding="utf-8") for page in pages))
     first, *others = [code for language, code in zip(parts[1::3], parts[2::3], strict=True) if language == "python"]
     billing = ModuleType("billing")
     monkeypatch.setitem(sys.modules, "billing", billing)
@@ -392,8 +393,7 @@ def test_the_examples_of_the_guide_run(q: LocalQueue, monkeypatch: pytest.Monkey
     with running(billing.app.worker()):
         for example, names in zip(others, programs, strict=True):
             exec(example, names)  # noqa: S102
-    for names in programs:
-        q.run_due(names.get("app", billing.app))
+    added = programs[-1]["add"].enqueue(1, 2)
+    q.run_due(programs[-1]["app"])
+    assert added.result() == 3
     assert {job.status for job in q.iter_jobs()} == {"CONCLUDED", "CANCELLED"}
-    programs[-1]["test_a_bill_is_sent_later"](q)
-    programs[-1]["test_a_last_attempt_without_a_queue"]()

@@ -23,7 +23,7 @@ TEXT = (Path(__file__).parents[2] / "docs" / "reference/worker.md").read_text(en
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on a node for each page."""
     run_examples(start_node(), "reference/worker.md")
-    run_examples(start_node(), "reference/moving.md")
+    run_examples(start_node(), "how-to/move-from-another-queue.md")
     run_examples(start_node(), "how-to/send-tasks-from-django.md")
 
 
