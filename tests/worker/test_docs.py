@@ -24,7 +24,7 @@ def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on a node for each page."""
     run_examples(start_node(), "reference/worker.md")
     run_examples(start_node(), "how-to/move-from-another-queue.md")
-    run_examples(start_node(), "how-to/send-tasks-from-django.md")
+    run_examples(start_node(), "reference/applications.md")
 
 
 def test_every_name_is_documented() -> None:
