@@ -26,6 +26,7 @@ pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 INTERPRETERS: Final = interpreters()
 NEWEST: Final = next(iter(INTERPRETERS))
 START: Final = "```sh\ncqueue serve\n```\nIn another terminal:\n"
+MODULE: Final = re.compile(r"`([\w/]+\.py)`:\n\n```py\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 def section(page: str, heading: str, blocks: int) -> str:
@@ -34,9 +35,15 @@ def section(page: str, heading: str, blocks: int) -> str:
     return text[: list(FENCE.finditer(text))[blocks - 1].end() + 1]
 
 
+def saving(text: str) -> str:
+    """The text with commands that save the modules of a project, each under the path that stands above it."""
+    return MODULE.sub(r"\n```sh\ncat >\1 <<'END'\n\2END\n```", text)
+
+
 GUIDES: Final = {
-    "django": section("reference/django.md", "## From an empty folder to a task that ran", 4),
-    "celery": START + section("how-to/switch-celery.md", "## Run a task", 4),
+    "django": START + saving(section("how-to/send-tasks-from-django.md", "# Send tasks from Django", 7)),
+    "django-tasks": section("how-to/use-djangos-tasks.md", "# Use Django's own tasks", 4),
+    "celery": START + section("how-to/switch-celery.md", "# Switch a Celery application to cqueue", 4),
     "worker": START + section("reference/worker.md", "## Handlers", 3),
     "fastapi": START + (DOCS / "how-to/send-tasks-from-fastapi.md").read_text(encoding="utf-8"),
 }

@@ -1,1 +1,1 @@
-"""Runs the recipes in docs/recipes and the shell examples of other pages."""
+"""Runs the how-tos that are whole programs, and the shell examples of pages that need a checkout."""

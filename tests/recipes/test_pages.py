@@ -1,4 +1,4 @@
-"""Runs all shell examples of the README, the tutorial and the pages on clusters, dependencies, jobs and push.
+"""Runs all shell examples of the README, the tutorial and the pages on clusters, HTTP and push.
 
 Each page gets a separate copy of the repository.
 """
@@ -56,8 +56,7 @@ def copy_checkout(target: Path, programs: Path) -> Path:
     "page",
     [
         "README.md",
-        "docs/reference/clusters.md",
-        "docs/how-to/run-jobs-after-others.md",
+        "docs/how-to/add-a-second-cluster.md",
         "docs/start/http.md",
         "docs/how-to/push-jobs.md",
         "docs/start/tutorial.md",

@@ -1,4 +1,4 @@
-"""Runs each recipe in docs/recipes, unchanged, with a node."""
+"""Runs the recipes, unchanged, with a node: the how-tos whose program needs jobs or a server from the test."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ import yaml
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from tests.docs.examples import FENCE
+from tests.docs.examples import DOCS, FENCE
 from tests.harness.processes import START_S, environment
 from tests.support import eventually
 
-RECIPES = Path(__file__).parents[2] / "docs" / "recipes"
 Start = Callable[..., subprocess.Popen[str]]
 
 
@@ -37,7 +36,7 @@ def q() -> Iterator[LocalQueue]:
 
 def program_of(name: str, language: str) -> str:
     """The program in a recipe: its first block in that language; "": the first output."""
-    text = (RECIPES / f"{name}.md").read_text(encoding="utf-8")
+    text = (DOCS / "how-to" / f"{name}.md").read_text(encoding="utf-8")
     parts = FENCE.split(text)
     return next(code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language)
 
@@ -84,14 +83,6 @@ def failed(q: LocalQueue, job_id: int) -> None:
     eventually(lambda: q.get(job_id).errors, within_s=START_S)
 
 
-def test_every_recipe_is_tested_and_listed() -> None:
-    """By a test in this module, or in tests/packages, and in the README of the recipes."""
-    names = {path.stem for path in RECIPES.glob("*.md")} - {"README", "fastapi"}
-    here = Path(__file__).read_text(encoding="utf-8")
-    listed = (RECIPES / "README.md").read_text(encoding="utf-8")
-    assert {name for name in names if f'program_of("{name}"' not in here or f"({name}.md)" not in listed} == set()
-
-
 def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, start: Start) -> None:
     """It retries after a 503; after a 404 the job is `DEAD` at once."""
     seen: list[tuple[str, str]] = []
@@ -109,7 +100,7 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
     with HTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
-        start(sys.executable, "-c", program_of("webhooks", "python"))
+        start(sys.executable, "-c", program_of("send-webhooks", "python"))
         hook = q.enqueue({"url": f"{url}/hook", "body": {"n": 1}}, queue="hooks", max_attempts=20)
         for attempts in (1, 2):
             eventually(lambda attempts=attempts: len(q.get(hook.id).errors) == attempts, within_s=START_S)
@@ -134,7 +125,7 @@ def test_the_script_for_imports_continues_after_it_was_killed(q: LocalQueue, sta
     count = 60_000
     lines = "".join(json.dumps({"payload": number}) + "\n" for number in range(count))
     (tmp_path / "jobs.ndjson").write_text(lines)
-    section = (RECIPES.parent / "reference/cli.md").read_text(encoding="utf-8").partition("### Interrupted imports")[2]
+    section = (DOCS / "reference/cli.md").read_text(encoding="utf-8").partition("### Interrupted imports")[2]
     program = next(code for kind, code in FENCE.findall(section) if kind == "sh")
 
     killed = start("sh", "-c", program)
@@ -147,14 +138,14 @@ def test_the_script_for_imports_continues_after_it_was_killed(q: LocalQueue, sta
 
 def test_the_payloads_recipe_prints_what_the_page_shows(start: Start) -> None:
     """One of its payloads is invalid."""
-    said, _ = start(sys.executable, "-c", program_of("payloads", "python")).communicate(timeout=START_S)
-    assert said == program_of("payloads", "")
+    said, _ = start(sys.executable, "-c", program_of("pass-large-payloads", "python")).communicate(timeout=START_S)
+    assert said == program_of("pass-large-payloads", "")
 
 
 def test_the_keda_recipe_reads_the_numbers_of_a_queue(q: LocalQueue, start: Start) -> None:
     """As KEDA does, with a queue that has no jobs before and after."""
-    manifest = yaml.safe_load(program_of("keda", "yaml"))
-    assert start("sh", "-c", program_of("keda", "sh")).wait(START_S) == 0
+    manifest = yaml.safe_load(program_of("scale-workers", "yaml"))
+    assert start("sh", "-c", program_of("scale-workers", "sh")).wait(START_S) == 0
 
     def values() -> list[int]:
         found = []
@@ -181,7 +172,7 @@ def test_the_keda_recipe_reads_the_numbers_of_a_queue(q: LocalQueue, start: Star
 @pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq")
 def test_the_bash_recipe_consumes_a_job(q: LocalQueue, start: Start) -> None:
     """With curl and jq."""
-    start("bash", "-c", program_of("bash", "bash"))
+    start("bash", "-c", program_of("work-in-bash", "bash"))
     added = q.enqueue({"name": 'Ada "the first"'}, queue="greetings")
     assert concluded(q, added.id) == 'hello Ada "the first"'
     failed(q, q.enqueue("Ada", queue="greetings").id)
@@ -190,7 +181,7 @@ def test_the_bash_recipe_consumes_a_job(q: LocalQueue, start: Start) -> None:
 @pytest.mark.skipif(shutil.which("go") is None, reason="this machine has no Go")
 def test_the_go_recipe_consumes_a_job(q: LocalQueue, start: Start, tmp_path: Path) -> None:
     """`go run` compiles it first."""
-    (tmp_path / "consumer.go").write_text(program_of("go", "go"))
+    (tmp_path / "consumer.go").write_text(program_of("work-in-go", "go"))
     start("go", "run", "consumer.go")
     bad = q.enqueue({"text": "hello"}, queue="shouts")
     added = q.enqueue("hello", queue="shouts")

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.relay
 
 def test_the_examples_store_an_order_with_its_job(postgresql: Server) -> None:
     """Not without it: an order that exists is refused with its job."""
-    parts = FENCE.split(PAGE.read_text(encoding="utf-8"))
+    parts = FENCE.split(PAGE.read_text(encoding="utf-8").partition("\n## Write a job\n")[2])
     examples = [code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == "python"]
     with postgresql.transaction() as connection:
         connection.execute("CREATE TABLE orders (number BIGINT PRIMARY KEY)")

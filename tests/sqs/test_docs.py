@@ -1,4 +1,4 @@
-"""The examples of docs/how-to/use-sqs-clients.md and docs/how-to/test-with-sqs.md, unchanged but for the address of the node."""
+"""The examples of the two how-tos for SQS, unchanged but for the address of the node."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ def node(start_node: StartNode) -> Node:
 
 
 def blocks(page: str, heading: str) -> Iterator[str]:
-    """The blocks of a section."""
+    """The blocks below a heading or the title, up to the next section."""
     text = (DOCS / page).read_text(encoding="utf-8")
-    section = re.search(rf"^## {heading}$(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
+    section = re.search(rf"^##? {heading}$(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
     assert section is not None
     for _, code in FENCE.findall(section[1]):
         yield code
@@ -88,7 +88,7 @@ def test_celery_runs_the_task_of_the_page(node: Node, start_command: StartComman
 
 def test_boto3_needs_only_variables(node: Node, tmp_path: Path) -> None:
     """The program has no address and no key."""
-    export, program, _ = examples("AWS SDKs", node)
+    export, program = examples("Use clients of Amazon SQS", node)
     shell = environment(node, tmp_path) | {"HOME": str(tmp_path)}
     shell["AWS_ENDPOINT_URL"] = "http://127.0.0.1:1"  # the variable for SQS takes precedence
     assert run(f"{export}\npython - <<'END'\n{program}\nEND", shell) == "hello\n"
@@ -142,7 +142,7 @@ def test_the_services_for_compose_have_queues_and_a_clock(
 
 def test_a_python_test_has_a_node_of_its_own() -> None:
     """In its process, with boto3 beside cqueue."""
-    [program] = blocks("how-to/test-with-sqs.md", "In Python tests")
+    [program] = blocks("how-to/test-with-sqs.md", "Test a program that uses SQS")
     [packages] = (SDKS / "sqs").glob("lib/python*/site-packages")
     program = f"import sys\nsys.path.append({str(packages)!r})\n{program}"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=START_S)
