@@ -36,81 +36,127 @@ validation:
 nav:
   - Home: index.md
   - Start:
-      - Concepts: concepts.md
-      - Installation: installation.md
-      - Tutorial: tutorial.md
-      - Moving from other queues: moving.md
-      - Comparison with other queues: comparison.md
-      - Is it ready for production?: production.md
-  - Programs:
-      - Python tasks: tasks.md
-      - Workers: worker.md
-      - Jobs of several steps: steps.md
-      - Undo a failed job: cleanups.md
-      - Live output: output.md
-      - Python client: client.md
-      - Node.js and TypeScript: javascript.md
-      - Web applications: applications.md
-      - "Web applications: reference": applications-reference.md
-      - Django's tasks: django.md
-      - Celery: celery.md
-      - Celery reference: celery-reference.md
-      - SQS clients: sqs.md
-      - SQS in tests: sqs-testing.md
-      - Database transactions: transactions.md
-      - Push delivery: push.md
-      - Tracing: tracing.md
-      - Recipes:
-          - recipes/README.md
-          - recipes/webhooks.md
-          - recipes/fan-out.md
-          - recipes/payloads.md
-          - recipes/fastapi.md
-          - recipes/keda.md
-          - recipes/bash.md
-          - recipes/go.md
-  - Jobs:
-      - The life of a job: jobs.md
-      - Schedules: schedules.md
-      - Dependencies: dependencies.md
-      - Limits and fairness: limits-and-fairness.md
-      - What happens to a job: job-changes.md
-  - Operations:
-      - Deployment: deployment.md
-      - Security: security.md
-      - Several teams: teams.md
-      - Keep settings in git: settings-in-git.md
-      - Operations: operations.md
-      - Web page: ui.md
-      - Versions and upgrades: versions.md
-      - Several clusters: clusters.md
+      - start/concepts.md
+      - start/installation.md
+      - start/http.md
+      - start/tutorial.md
+      - start/comparison.md
+      - start/production.md
+  - How-to:
+      - Tasks:
+          - how-to/run-a-task.md
+          - how-to/use-node.md
+          - how-to/retry-a-task.md
+          - how-to/schedule-a-task.md
+          - how-to/limit-the-time-of-a-task.md
+          - how-to/run-calls-in-batches.md
+          - how-to/test-tasks.md
+          - how-to/trace-jobs.md
+      - Workers:
+          - how-to/run-workers.md
+          - how-to/scale-workers.md
+          - how-to/run-any-program-as-a-worker.md
+          - how-to/work-in-bash.md
+          - how-to/work-in-go.md
+          - how-to/pass-models-as-payloads.md
+          - how-to/push-jobs.md
+          - how-to/send-webhooks.md
+      - Long jobs:
+          - how-to/run-a-job-in-steps.md
+          - how-to/wait-for-a-person.md
+          - how-to/fan-out.md
+          - how-to/undo-a-failed-job.md
+          - how-to/show-live-output.md
+          - how-to/run-jobs-after-others.md
+      - Limits and order:
+          - how-to/limit-concurrency-and-rate.md
+          - how-to/keep-within-a-providers-limits.md
+          - how-to/share-a-queue-fairly.md
+          - how-to/keep-jobs-in-order.md
+          - how-to/debounce-a-task.md
+      - Web applications:
+          - how-to/send-tasks-from-django.md
+          - how-to/use-djangos-tasks.md
+          - how-to/send-tasks-from-flask.md
+          - how-to/send-tasks-from-fastapi.md
+          - how-to/enqueue-in-a-transaction.md
+      - Other queues:
+          - how-to/switch-celery.md
+          - how-to/move-from-another-queue.md
+          - how-to/use-sqs-clients.md
+          - how-to/test-with-sqs.md
+      - Set up a cluster:
+          - how-to/deploy-with-systemd.md
+          - how-to/deploy-with-docker.md
+          - how-to/deploy-on-kubernetes.md
+          - how-to/set-up-tokens.md
+          - how-to/switch-tls-on.md
+          - how-to/add-a-team.md
+          - how-to/keep-settings-in-git.md
+          - how-to/add-a-second-cluster.md
+      - Operate a cluster:
+          - how-to/use-the-web-page.md
+          - how-to/repair-jobs.md
+          - how-to/replace-a-dead-node.md
+          - how-to/add-or-remove-a-node.md
+          - how-to/upgrade-a-cluster.md
+          - how-to/back-up-and-restore.md
+          - how-to/recover-a-cluster.md
   - Reference:
-      - Guarantees: consistency.md
-      - HTTP API:
-          - protocol.md
-          - api/jobs.md
-          - api/queues.md
-          - api/limits.md
-          - api/quotas.md
-          - api/schedules.md
-          - api/declarations.md
-          - api/events.md
-          - api/output.md
-          - api/statistics.md
-          - api/cluster.md
-          - api/authentication.md
-          - api/sqs.md
-      - Errors: errors.md
-      - Commands: cli.md
-      - Settings: settings.md
-      - Metrics: metrics.md
-  - Internals:
-      - Architecture: architecture.md
-      - Design decisions: adr/README.md
-      - Links between nodes: links.md
-      - Threat model: threat-model.md
-      - Performance: performance.md
-      - Benchmarks: benchmarks.md
-      - Releasing: releasing.md
+      - Jobs:
+          - reference/glossary.md
+          - reference/consistency.md
+          - reference/job-changes.md
+          - reference/steps.md
+          - reference/step-examples.md
+          - reference/dependencies.md
+          - reference/limits-and-fairness.md
+          - reference/schedules.md
+          - reference/push.md
+      - Programs:
+          - reference/tasks.md
+          - reference/worker.md
+          - reference/client.md
+          - reference/javascript.md
+          - reference/applications.md
+          - reference/django.md
+          - reference/outbox.md
+          - reference/celery.md
+          - reference/moving.md
+          - reference/tracing.md
+      - HTTP:
+          - reference/protocol.md
+          - reference/api/jobs.md
+          - reference/api/queues.md
+          - reference/api/limits.md
+          - reference/api/quotas.md
+          - reference/api/schedules.md
+          - reference/api/declarations.md
+          - reference/api/events.md
+          - reference/api/output.md
+          - reference/api/statistics.md
+          - reference/api/cluster.md
+          - reference/api/authentication.md
+          - reference/api/sqs.md
+          - reference/errors.md
+      - Nodes:
+          - reference/cli.md
+          - reference/settings.md
+          - reference/metrics.md
+          - reference/operations.md
+          - reference/deployment.md
+          - reference/systems.md
+          - reference/security.md
+          - reference/clusters.md
+          - reference/versions.md
+      - Evidence:
+          - reference/performance.md
+          - reference/benchmarks.md
+          - reference/threat-model.md
+          - reference/links.md
+  - For contributors:
+      - architecture.md
+      - adr/README.md
+      - releasing.md
 not_in_nav: |
   adr/0*

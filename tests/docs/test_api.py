@@ -1,6 +1,6 @@
 """Compares the reference of the HTTP API with the code: routes, fields, ranges, errors, statuses and limits.
 
-The reference is docs/reference/protocol.md with the general rules, a page for each noun in docs/api/, and docs/reference/errors.md.
+In docs/reference, protocol.md has the general rules, api/ a page for each noun, and errors.md the errors.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from tests.docs.pages import DOCS, Fact, rows_of, section_at, sections_of, unsta
 from tests.docs.reference import ERROR
 from tests.docs.test_docs import SPECS
 
-NOUNS: Final = sorted(f"api/{path.name}" for path in (DOCS / "api").glob("*.md"))
+NOUNS: Final = sorted(f"reference/api/{path.name}" for path in (DOCS / "reference" / "api").glob("*.md"))
 PAGES: Final = {
     page: (DOCS / page).read_text(encoding="utf-8") for page in ("reference/protocol.md", "reference/errors.md", *NOUNS)
 }

@@ -16,8 +16,19 @@ from tests.harness.processes import START_S, environment
 from tests.javascript.package import installed
 
 HOW_TOS = {path.stem: path.read_text(encoding="utf-8") for path in sorted((DOCS / "how-to").glob("*.md"))}
-RUN_ELSEWHERE = set()
-"""The examples of these pages need more than a node, such as a framework or a cluster. Other tests check them."""
+RUN_ELSEWHERE = {
+    *("send-tasks-from-django", "send-tasks-from-fastapi", "use-djangos-tasks", "switch-celery"),  # tests/packages
+    *("push-jobs", "work-in-bash", "work-in-go", "send-webhooks", "scale-workers"),  # tests/recipes
+    "add-a-second-cluster",  # tests/recipes
+    *("use-sqs-clients", "test-with-sqs"),  # tests/sqs
+    "use-node",  # tests/javascript
+    "deploy-on-kubernetes",  # tests/deploy
+}
+NOT_RUN = {
+    *("replace-a-dead-node", "add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),
+    *("deploy-with-systemd", "deploy-with-docker", "switch-tls-on"),
+}
+"""These pages are about several machines. The tests of clusters and deployments do the same, with their own words."""
 WORDS_MAX = 1_000
 NODE_JS = "\n## In Node.js\n"
 
@@ -57,7 +68,7 @@ def end(shell):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("page", sorted(HOW_TOS.keys() - RUN_ELSEWHERE))
+@pytest.mark.parametrize("page", sorted(HOW_TOS.keys() - RUN_ELSEWHERE - NOT_RUN))
 def test_the_first_example_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page], q, tmp_path, cleanup)
 

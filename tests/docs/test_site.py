@@ -7,7 +7,6 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any, Final
 
-import pytest
 import yaml
 
 ROOT: Final = Path(__file__).parents[2]
@@ -31,17 +30,14 @@ def test_every_page_is_in_the_navigation_once() -> None:
     )
 
 
-def test_the_index_has_the_topics_and_the_order_of_the_navigation() -> None:
-    """Of a group of pages, such as the recipes, the index links to the first one."""
-    rows = re.findall(r"^\| \*\*(.+?)\*\* \|(.*)$", (DOCS / "index.md").read_text(encoding="utf-8"), re.MULTILINE)
-    _home, *topics = SITE["nav"]
-    assert [(name, re.findall(r"\]\((\S+\.md)\)", links)) for name, links in rows] == [
-        (name, [pages_in(entry)[0] for entry in entries]) for topic in topics for name, entries in topic.items()
-    ]
+def test_the_index_has_the_pages_of_the_navigation_under_their_titles():
+    linked = re.findall(r"\[([^]]+)\]\((\w\S+\.md)\)", (DOCS / "index.md").read_text(encoding="utf-8"))
+    _home, *pages = pages_in(SITE["nav"])
+    titles = [(DOCS / page).read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ") for page in pages]
+    assert linked == list(zip(titles, pages, strict=True))
+    assert len(set(titles)) == len(titles)
 
 
-@pytest.mark.parametrize("folder", ["adr", "recipes"])
-def test_the_readme_of_a_folder_links_to_all_its_pages(folder: str) -> None:
-    """So readers can find each of them there."""
-    linked = re.findall(r"\]\((\S+\.md)\)", (DOCS / folder / "README.md").read_text(encoding="utf-8"))
-    assert set(linked) >= {path.name for path in (DOCS / folder).glob("*.md")} - {"README.md"}
+def test_the_readme_of_the_decisions_links_to_all_of_them():
+    linked = re.findall(r"\]\((\S+\.md)\)", (DOCS / "adr" / "README.md").read_text(encoding="utf-8"))
+    assert set(linked) >= {path.name for path in (DOCS / "adr").glob("*.md")} - {"README.md"}

@@ -138,8 +138,8 @@ def test_the_script_for_imports_continues_after_it_was_killed(q: LocalQueue, sta
 
 def test_the_payloads_recipe_prints_what_the_page_shows(start: Start) -> None:
     """One of its payloads is invalid."""
-    said, _ = start(sys.executable, "-c", program_of("pass-large-payloads", "python")).communicate(timeout=START_S)
-    assert said == program_of("pass-large-payloads", "")
+    said, _ = start(sys.executable, "-c", program_of("pass-models-as-payloads", "python")).communicate(timeout=START_S)
+    assert said == program_of("pass-models-as-payloads", "")
 
 
 def test_the_keda_recipe_reads_the_numbers_of_a_queue(q: LocalQueue, start: Start) -> None:

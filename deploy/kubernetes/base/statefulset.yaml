@@ -7,7 +7,7 @@ spec:
   replicas: 3
   # Pod 0 alone would never be ready, and the others would wait for it.
   podManagementPolicy: Parallel
-  # An upgrade goes on to the next node when the last one is ready: docs/reference/operations.md#a-rolling-restart.
+  # An upgrade goes on to the next node when the last one is ready: docs/how-to/upgrade-a-cluster.md#a-rolling-restart.
   updateStrategy:
     type: RollingUpdate
   # Kept with its disk when the set gets smaller or is deleted; a member is removed with `cqueue cluster remove`.

@@ -1,5 +1,5 @@
 # Nodes in three zones, on a storage class of your own, watched by Prometheus and backed up every night. Before
-# `kubectl apply -k` put four files beside this one, which git does not take (docs/reference/deployment.md#kubernetes):
+# `kubectl apply -k` put four files beside this one, which git does not take (docs/how-to/deploy-on-kubernetes.md):
 # cluster-secret, tokens.toml, scraper.token and backup.token.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
