@@ -88,7 +88,7 @@ COMMON: Final = {
 def test_every_special_error_of_a_route_is_in_its_section(route: str, page: str, anchor: str) -> None:
     """Or above all sections, if it applies to the whole page."""
     text = PAGES[page].split("\n## ")[0] + (section_at(PAGES[page], anchor) if anchor else "")
-    assert {code for code in set(SPECS[route].codes) - COMMON if f"reference/errors.md#{code})" not in text} == set()
+    assert {code for code in set(SPECS[route].codes) - COMMON if f"errors.md#{code})" not in text} == set()
 
 
 def test_every_error_code_has_a_description() -> None:
