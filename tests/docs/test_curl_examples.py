@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import testing
-from tests.docs.examples import DOCS, pattern_of, said, steps_of
+from tests.docs.examples import COLOUR, DOCS, pattern_of, said, steps_of
 
 
 @pytest.mark.parametrize(
@@ -29,5 +29,7 @@ def test_each_command_prints_what_the_page_shows(page: str, heading: str, earlie
             q.enqueue(None)
         for step in steps:
             typed = step.typed.replace("localhost:3000", q.address).replace("curl ", "curl --fail-with-body ")
-            printed = said(q, typed, tmp_path)
+            (tmp_path / "typed.sh").write_text(typed)
+            # `cqueue graph` draws its tree only in a terminal.
+            printed = COLOUR.sub("", said(q, "script -qec 'sh -e typed.sh' /dev/null </dev/null", tmp_path))
             assert re.search(pattern_of(step.shown), printed), printed
