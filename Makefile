@@ -60,7 +60,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak audit lock changelog clean \
-	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-image
+	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-figures check-image
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -173,7 +173,7 @@ screenshots: $(DEV) ## take the pictures of the page at /ui anew, into docs/imag
 	$(BIN)/python -m tests.browser.screenshots
 
 bench: $(DEV) ## measure this machine; prints ratios, writes bench-results.json
-	$(BIN)/python -m benchmarks.bench
+	$(BIN)/python -m benchmarks.rates
 
 bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue beside other queues, which it installs (Debian); writes peers-results.json
 	benchmarks/peers/install.sh
@@ -198,26 +198,25 @@ fencing: $(DEV) ## workers and nodes under kill -9, SIGSTOP and cut links, effec
 endurance: $(DEV) ## workers that are killed, and handlers that hang, exit and block, for five minutes: ENDURANCE_SECONDS=300
 	env ENDURANCE_SECONDS=$(ENDURANCE_SECONDS) $(BIN)/pytest -s tests/worker/test_endurance.py
 
-scale: $(DEV) ## a million jobs, waiting consumers, failover, overload, limits and the price of syncing; writes scale-results.json
-	$(BIN)/python -m benchmarks.depth
-	$(BIN)/python -m benchmarks.deep
-	$(BIN)/python -m benchmarks.schedules
-	$(BIN)/python -m benchmarks.steps
-	$(BIN)/python -m benchmarks.million
-	$(BIN)/python -m benchmarks.failover
-	$(BIN)/python -m benchmarks.fsync
-	$(BIN)/python -m benchmarks.waiting
-	$(BIN)/python -m benchmarks.auth
-	$(BIN)/python -m benchmarks.scrape
-	$(BIN)/python -m benchmarks.push
-	$(BIN)/python -m benchmarks.relay
-	$(BIN)/python -m benchmarks.output
-	$(BIN)/python -m benchmarks.overload
-	$(BIN)/python -m benchmarks.limits
-	$(BIN)/python -m benchmarks.clusters
+scale: $(DEV) ## a million jobs, waiting consumers, failover, limits and the price of syncing; writes scale-results.json
+	$(BIN)/python -m benchmarks.node.deep
+	$(BIN)/python -m benchmarks.node.memory
+	$(BIN)/python -m benchmarks.node.steps
+	$(BIN)/python -m benchmarks.node.waiting
+	$(BIN)/python -m benchmarks.node.auth
+	$(BIN)/python -m benchmarks.node.scrape
+	$(BIN)/python -m benchmarks.cluster.million
+	$(BIN)/python -m benchmarks.cluster.failover
+	$(BIN)/python -m benchmarks.cluster.fsync
+	$(BIN)/python -m benchmarks.cluster.limits
+	$(BIN)/python -m benchmarks.cluster.clusters
+	$(BIN)/python -m benchmarks.features.push
+	$(BIN)/python -m benchmarks.features.relay
+	$(BIN)/python -m benchmarks.features.output
+	$(BIN)/python -m benchmarks.features.batching
 
 soak: $(DEV) ## three nodes under full load, whose leader is killed every ten minutes: SOAK_SECONDS=3600; writes scale-results.json
-	$(BIN)/python -m benchmarks.soak --seconds $(SOAK_SECONDS)
+	$(BIN)/python -m benchmarks.cluster.soak --seconds $(SOAK_SECONDS)
 
 audit: $(DEV) ## ask PyPI for known holes in pinned packages; STRICT=1 fails where it does not answer
 	$(BIN)/python requirements/audit.py $(if $(STRICT),--strict)
@@ -259,6 +258,9 @@ redis:
 
 check-tag:
 	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }
+
+check-figures: ## before a release: fail if a benchmark run in docs/ is from another version
+	@$(PYTHON) -m benchmarks.reports.versions $(VERSION)
 
 package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/
 	rm -rf dist

@@ -1,13 +1,15 @@
-"""What cqueue costs, measured against the web stack it stands on, in one run on one machine.
+"""The benchmarks behind the figures in the docs. Nothing here is part of the installed package.
 
-    bench    the command: `python -m benchmarks.bench`
-    stages   which rows there are, and how one is measured
-    bare     the reference: a Flask route that does nothing, on cqueue's own gunicorn settings
-    servers  processes: started, asked whether they are ready, weighed, ended
-    guard    ends the processes of other programs, which do not die with their parent as those of `servers` do
-    load     the load generator
-    results  what a run found: the JSON, and the bars it is held to
-    report   the same as tables; `python -m benchmarks.report` writes docs/reference/benchmarks.md
+    rates          rates and latencies, beside a bare Flask route (`make bench`)
+    node           long runs on a single node (`make scale`)
+    cluster        long runs on clusters (`make scale`, `make soak`)
+    features       long runs for single features (`make scale`)
+    peers          cqueue beside other queue servers, and beside BullMQ (`make bench-peers`)
+    task_queues    typed tasks beside Celery, Dramatiq and Taskiq (`make bench-peers`)
+    celery_broker  Celery with cqueue and with Redis as its broker (`make bench-celery`)
+    harness        server processes and the load generator
+    reports        results as JSON, tables and pictures, and the check of their version before a release
+    guard          ends every process that a benchmark or a test run has started
 
-Nothing here is part of the installed package. How to read the figures: docs/reference/benchmarks.md.
+How to read the figures: docs/reference/benchmarks.md.
 """

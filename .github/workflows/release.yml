@@ -18,8 +18,19 @@ jobs:
       contents: read
     uses: ./.github/workflows/ci.yml # zizmor: ignore[self-repository] understood by every server and linter
 
+  figures:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: make check-figures
+
   package:
-    needs: ci
+    needs: [ci, figures]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: pypi
@@ -41,7 +52,7 @@ jobs:
       - run: make publish
 
   image:
-    needs: ci
+    needs: [ci, figures]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: ghcr

@@ -17,12 +17,13 @@ from typing import Final
 
 import click
 
-from benchmarks import scale, servers
 from benchmarks.guard import guard
+from benchmarks.harness import servers
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import FSYNC, MEMORY, Stage
 from benchmarks.peers.redis import RedisList
-from benchmarks.scale import Figure
+from benchmarks.reports import scale
+from benchmarks.reports.scale import Figure
 
 ROOT: Final = Path(__file__).parents[2]
 PYTHON: Final = ROOT / ".sdks" / "celery-suite" / "bin" / "python"

@@ -9,15 +9,15 @@ from typing import Final
 
 import click
 
-from benchmarks import scale
 from benchmarks.guard import guard
-from benchmarks.load import WrongAnswer
+from benchmarks.harness.load import WrongAnswer
+from benchmarks.harness.servers import NotServed
 from benchmarks.peers import contest, report
 from benchmarks.peers.contest import Entrant
 from benchmarks.peers.peer import INSTALLED
 from benchmarks.peers.results import Results, Run, judge
-from benchmarks.results import Machine, busy_cores
-from benchmarks.servers import NotServed
+from benchmarks.reports import scale
+from benchmarks.reports.results import Machine, busy_cores
 
 SLICE_S: Final = 0.5
 REPETITIONS: Final = 5

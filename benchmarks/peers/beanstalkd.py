@@ -6,8 +6,9 @@ import re
 from pathlib import Path
 from typing import Final
 
-from benchmarks import servers
-from benchmarks.load import Connection, Speech
+from benchmarks.harness import servers
+from benchmarks.harness.load import Connection, Speech
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import (
     FSYNC,
     JOURNAL,
@@ -22,7 +23,6 @@ from benchmarks.peers.peer import (
     lines,
     output,
 )
-from benchmarks.servers import Server
 
 _RESERVED: Final = re.compile(rb"^RESERVED (\d+) ", re.MULTILINE)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from benchmarks import chart
 from benchmarks.peers.results import CQUEUE, STREAMED, Row
+from benchmarks.reports import chart
 
 _CHARTS: Final = ((1, 64, "one by one, 64 clients"), (1_000, 4, "by 1,000, 4 clients"))
 _BAR_INCHES: Final = 0.2

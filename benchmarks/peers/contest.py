@@ -17,9 +17,10 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
-from benchmarks import load, servers, workload
-from benchmarks.crowd import allow_open_files
-from benchmarks.load import Connection, Script, Scripts, Share, WrongAnswer
+from benchmarks.harness import load, servers, workload
+from benchmarks.harness.crowd import allow_open_files
+from benchmarks.harness.load import Connection, Script, Scripts, Share, WrongAnswer
+from benchmarks.harness.servers import READY_S_MAX, NotServed, Server
 from benchmarks.peers import libraries, sqs
 from benchmarks.peers.beanstalkd import Beanstalkd
 from benchmarks.peers.cqueue import Cqueue
@@ -32,8 +33,7 @@ from benchmarks.peers.postgresql import PostgreSQL
 from benchmarks.peers.rabbitmq import RabbitMQ
 from benchmarks.peers.redis import RedisList, RedisStream
 from benchmarks.peers.results import Rest, Row
-from benchmarks.servers import READY_S_MAX, NotServed, Server
-from benchmarks.stages import percentile_ms
+from benchmarks.rates.stages import percentile_ms
 
 PEERS: Final[tuple[Peer, ...]] = (
     Cqueue(),

@@ -11,10 +11,10 @@ import msgspec
 from msgspec import Struct
 
 import cqueue
-from benchmarks import load, servers, workload
-from benchmarks.load import rendered
+from benchmarks.harness import load, servers, workload
+from benchmarks.harness.load import rendered
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import FSYNC, JOURNAL, MEMORY, WAIT_S, Client, Peer, Stage, Talk
-from benchmarks.servers import Server
 
 _PYTHON: Final = shutil.which(Path(__file__).parents[2] / ".sdks/run/bin/python") or sys.executable
 """Debian's Python, as `make bench-peers` sets it up: the other queues are Debian's, too."""

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from benchmarks.load import Connection, Speech, WrongAnswer
+from benchmarks.harness.load import Connection, Speech, WrongAnswer
 from benchmarks.peers.cqueue import Cqueue, Held
 from benchmarks.peers.peer import Client, Talk
 from benchmarks.peers.results import STREAMED

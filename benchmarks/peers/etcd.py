@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from benchmarks import load, servers
-from benchmarks.load import WrongAnswer, body_of, rendered
+from benchmarks.harness import load, servers
+from benchmarks.harness.load import WrongAnswer, body_of, rendered
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import FSYNC, Client, Peer, Stage, Talk, number, output
-from benchmarks.servers import Server
 
 
 class Etcd(Peer):

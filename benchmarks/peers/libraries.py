@@ -19,13 +19,13 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 import cqueue
-from benchmarks import servers, workload
-from benchmarks.load import Address, Result, WrongAnswer
+from benchmarks.harness import servers, workload
+from benchmarks.harness.load import Address, Result, WrongAnswer
+from benchmarks.harness.servers import Server
 from benchmarks.peers.beanstalkd import Beanstalkd
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import JOURNAL, MEMORY, Peer, Stage
 from benchmarks.peers.redis import RedisList
-from benchmarks.servers import Server
 from cqueue.processes import fork
 
 STAGES: Final = tuple(Stage(1, keeps, in_python=True) for keeps in (MEMORY, JOURNAL))

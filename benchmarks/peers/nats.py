@@ -7,8 +7,9 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import servers
-from benchmarks.load import Connection, Speech
+from benchmarks.harness import servers
+from benchmarks.harness.load import Connection, Speech
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import (
     JOURNAL,
     LEASE_S,
@@ -24,7 +25,6 @@ from benchmarks.peers.peer import (
     number,
     output,
 )
-from benchmarks.servers import Server
 
 _ACK: Final = re.compile(rb"\$JS\.ACK\.\S+")
 _NS: Final = 1_000_000_000

@@ -11,8 +11,8 @@ from collections.abc import Generator
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, TypeVar
 
-from benchmarks.load import Address, Connection, Speech, WrongAnswer
-from benchmarks.servers import Server
+from benchmarks.harness.load import Address, Connection, Speech, WrongAnswer
+from benchmarks.harness.servers import Server
 
 T = TypeVar("T")
 

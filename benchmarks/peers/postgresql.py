@@ -9,10 +9,10 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from benchmarks import servers
-from benchmarks.load import Connection, Speech, WrongAnswer
+from benchmarks.harness import servers
+from benchmarks.harness.load import Connection, Speech, WrongAnswer
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import FSYNC, INSTALLED, JOURNAL, Client, Peer, Stage, Talk, output
-from benchmarks.servers import Server
 
 _READY: Final = b"Z\x00\x00\x00\x05I"
 """What every answer ends with."""

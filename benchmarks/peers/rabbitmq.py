@@ -6,10 +6,10 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from benchmarks import servers
-from benchmarks.load import Connection, Speech, WrongAnswer
+from benchmarks.harness import servers
+from benchmarks.harness.load import Connection, Speech, WrongAnswer
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import FSYNC, INSTALLED, Client, Peer, Stage, Talk, converse
-from benchmarks.servers import Server
 
 _DEBIAN: Final = Path("/usr/lib/rabbitmq/lib")
 _PATIENCE: Final = "handshake_timeout = 60000\n"

@@ -6,8 +6,9 @@ import re
 from pathlib import Path
 from typing import Final
 
-from benchmarks import servers
-from benchmarks.load import Connection, Speech
+from benchmarks.harness import servers
+from benchmarks.harness.load import Connection, Speech
+from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import (
     FSYNC,
     JOURNAL,
@@ -23,7 +24,6 @@ from benchmarks.peers.peer import (
     number,
     output,
 )
-from benchmarks.servers import Server
 
 _ENTRY: Final = re.compile(rb"^(\d+-\d+)\r$", re.MULTILINE)
 _ENTRY_LINES: Final = 8

@@ -1,6 +1,6 @@
 """Results as tables and a picture: on a terminal, and in docs/reference/benchmarks.md.
 
-`python -m benchmarks.peers.report peers-results.json` writes the tables between its markers in docs/reference/benchmarks.md, the
+`python -m benchmarks.peers.report peers-results.json` writes the tables between its markers in that page, the
 picture into docs/images, and keeps the JSON file, which has all figures, as docs/peers.json.
 """
 
@@ -12,17 +12,16 @@ from typing import Final
 import click
 import msgspec
 
-from benchmarks import report
 from benchmarks.peers import chart
 from benchmarks.peers.contest import CELLS
 from benchmarks.peers.results import CQUEUE, FORMAT, STREAMED, Results, Row, Run, judge
-from benchmarks.report import figure
+from benchmarks.reports import report
+from benchmarks.reports.report import figure
+from benchmarks.reports.results import BUSY_CORES_MAX
 
 BEGIN: Final = "<!-- peers: written by benchmarks.peers.report -->"
 END: Final = "<!-- peers: end -->"
 PICTURE: Final = "peers.svg"
-BUSY_CORES_MAX: Final = 0.5
-"""With more than that busy before a stage, other programs ran."""
 
 TITLES: Final = {
     "one/memory": "One node, in memory",
@@ -131,10 +130,12 @@ def markdown(results: Results) -> str:
     versions = ", ".join(f"{name} {version}" for name, version in found.items())
     missing = f" Not installed: {', '.join(results.missing)}." if results.missing else ""
     about = f"{versions}.{missing} On {machine.cores} cores ({machine.cpu}), {machine.system}, {machine.python}."
+    methods = sorted({f"{run.repetitions} slices of {run.slice_s:g} s" for run in results.stages.values()})
+    about += f" Medians of {' or '.join(methods)}."
     busy = [f"`{stage}`" for stage, run in results.stages.items() if run.busy_before > BUSY_CORES_MAX]
     if busy:
         about += f" Other programs ran during {', '.join(busy)}."
-    parts = [about, f"![Whole lifecycles a second, cqueue beside other queues](images/{PICTURE})"]
+    parts = [about, f"![Whole lifecycles a second, cqueue beside other queues](../images/{PICTURE})"]
     lines = [
         (stage, *line)
         for stage in TITLES_IN_PYTHON

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from benchmarks.results import Bar, Machine
+from benchmarks.reports.results import Bar, Machine
 
 FORMAT: Final = 1
 CQUEUE: Final = "cqueue"

@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
-from benchmarks import servers
-from benchmarks.load import HTTP, Address, Connection
+from benchmarks.harness import servers
+from benchmarks.harness.load import HTTP, Address, Connection
+from benchmarks.harness.servers import Server
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.libraries import Library, Lifecycle
 from benchmarks.peers.peer import MEMORY, Client, Stage
-from benchmarks.servers import Server
 
 _TEN: Final = 10
 _MOTO: Final = Path(__file__).parents[2] / ".sdks" / "sqs" / "bin" / "moto_server"

@@ -23,12 +23,12 @@ from typing import Final
 
 import click
 
-from benchmarks import scale
 from benchmarks.guard import guard
 from benchmarks.peers.cqueue import Cqueue
 from benchmarks.peers.peer import FSYNC, INSTALLED, MEMORY, Peer, Stage
 from benchmarks.peers.redis import RedisList
-from benchmarks.scale import Figure
+from benchmarks.reports import scale
+from benchmarks.reports.scale import Figure
 
 WORKERS: Final = {
     "cqueue": "cqueue worker {}:app --log-level error",

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import report
-from benchmarks.load import process_count
-from benchmarks.results import Bar, Machine, Results, Row, judge
-from benchmarks.stages import percentile_ms, plan
+from benchmarks.harness.load import process_count
+from benchmarks.rates.stages import percentile_ms, plan
+from benchmarks.reports import report
+from benchmarks.reports.results import Bar, Machine, Results, Row, judge
 from tests.benchmarks import RUN_S
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-BENCH = (sys.executable, "-m", "benchmarks.bench")
+BENCH = (sys.executable, "-m", "benchmarks.rates")
 
 
 def given_row(stage: str, what: str, clients: int, *, ratio: float = 1.0, p50_ratio: float = 1.0) -> Row:
@@ -166,7 +166,7 @@ def test_the_load_generator_has_no_process_without_a_client() -> None:
 
 
 def test_the_page_matches_the_stored_results() -> None:
-    """`benchmarks.report` generates its part of docs/reference/benchmarks.md from docs/performance.json."""
+    """`benchmarks.reports.report` generates its part of docs/reference/benchmarks.md from docs/performance.json."""
     page = (DOCS / report.PAGE).read_text(encoding="utf-8")
     assert report.rewritten(page, report.read(DOCS / "performance.json")) == page
 

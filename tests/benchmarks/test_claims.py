@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import limits, report, scale
+from benchmarks.cluster import limits
 from benchmarks.peers import report as peers
 from benchmarks.peers.results import CQUEUE, STREAMED
-from benchmarks.results import ONE_BY_ONE
+from benchmarks.reports import report, scale
+from benchmarks.reports.results import ONE_BY_ONE
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -187,5 +188,5 @@ def test_every_claim_is_in_the_docs_and_matches_the_results(claim: str) -> None:
     """The newest results of the benchmarks count."""
     assert any(claim in prose(page) for page in PAGES)
     if claim == "a third of the throughput" and not _logged():
-        pytest.skip("the committed run of benchmarks.auth is from before it measured an access log")
+        pytest.skip("the committed run of benchmarks.node.auth is from before it measured an access log")
     assert CLAIMS[claim]()

@@ -21,7 +21,7 @@ from benchmarks.peers.nats import Nats
 from benchmarks.peers.peer import Peer, Talk
 from benchmarks.peers.redis import RedisList, RedisStream
 from benchmarks.peers.results import Rest, Results, Row, Run, judge
-from benchmarks.results import Machine
+from benchmarks.reports.results import Machine
 from tests.benchmarks import RUN_S
 
 ROOT = Path(__file__).parents[2]

@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import limits, report, scale, servers, workload
-from benchmarks.load import Result, Share
+from benchmarks.cluster import limits
+from benchmarks.harness import servers, workload
+from benchmarks.harness.load import Result, Share
 from benchmarks.peers.postgresql import PostgreSQL
-from benchmarks.results import Machine
-from benchmarks.scale import Figure, Run, Runs
+from benchmarks.reports import report, scale
+from benchmarks.reports.results import Machine
+from benchmarks.reports.scale import Figure, Run, Runs
 from tests.benchmarks import RUN_S
 from tests.support import do_without
 
@@ -28,10 +30,10 @@ MOMENTS = {
     "auth": ["--repetitions", "1", "--slice-s", "0.02"],
     "fsync": ["--repetitions", "1", "--slice-s", "0.02"],
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
-    "schedules": ["--schedules", "20"],
+    "memory": ["--jobs", "1000"],
+    "batching": ["--calls", "1000", "--pairs", "1"],
     "steps": ["--jobs", "10000"],
     "scrape": ["--jobs", "10000", "--queues", "10", "--scrapes", "1"],
-    "overload": ["--connections", "8", "--seconds", "0.2", "--repetitions", "1"],
     "output": ["--jobs", "2", "--seconds", "1"],
     "push": ["--jobs", "20"],
     "relay": ["--rows", "20", "--repetitions", "1", "--singles", "2"],
@@ -45,7 +47,7 @@ MOMENTS = {
     ],
 }
 
-KEEPS_NOTHING = {"clusters", "deep", "relay", "schedules", "scrape", "steps"}
+KEEPS_NOTHING = {"batching", "clusters", "deep", "memory", "relay", "scrape", "steps"}
 """Those whose nodes have no data directories."""
 
 
@@ -65,7 +67,7 @@ def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Pat
     scale.write(Runs({"another": given_runs().runs["failover"]}), file)
     where = [] if name in KEEPS_NOTHING else ["--dir", str(tmp_path)]
     run = subprocess.run(
-        [sys.executable, "-m", f"benchmarks.{name}", *MOMENTS[name], *where, "--json", str(file)],
+        [sys.executable, "-m", scale.RUNS[name], *MOMENTS[name], *where, "--json", str(file)],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -123,10 +125,12 @@ def test_the_report_shows_missed_thresholds_and_whether_the_machine_was_busy() -
     )
     runs.runs["failover"].load_before = 2.5
     assert "Other programs ran during `failover`." in scale.markdown(runs)
+    runs.runs["failover"].busy_before = 0.1  # The load average was that of the benchmark before.
+    assert "Other programs" not in scale.markdown(runs)
 
 
 def test_the_page_and_its_charts_match_the_results_of_the_long_runs() -> None:
-    """`benchmarks.scale` generates them from docs/scale.json."""
+    """`benchmarks.reports.scale` generates them from docs/scale.json."""
     page = (DOCS / report.PAGE).read_text(encoding="utf-8")
     runs = scale.read(DOCS / "scale.json")
     assert scale.rewritten(page, runs) == page

@@ -1,0 +1,1 @@
+"""Long runs on clusters: failover, restarts, syncing, sustained load, and the limit of one leader."""

@@ -1,0 +1,1 @@
+"""What the benchmarks share: server processes, the load generator and its requests. It measures nothing by itself."""

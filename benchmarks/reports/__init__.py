@@ -1,0 +1,1 @@
+"""Results as JSON, tables and pictures, and the commands that publish them in the docs."""
