@@ -78,6 +78,12 @@ def _batch_rates(stage: str) -> str:
     return _span((row.jobs_per_s for row in rows if row.stage == stage and row.what == "batch-1000"), 1_000)
 
 
+def _replica_percent() -> str:
+    """The replica's part of the CPU time of a single node, in batches of 1,000."""
+    row = next(row for row in report.read(DOCS / "performance.json").rows if row.key == "one/batch-1000/4")
+    return _near(100 * row.replica_cpu_us / row.server_cpu_us, 10)
+
+
 def _lifecycle_rates(how: str) -> str:
     """Single jobs a second from enqueue to conclude, with several clients, in memory."""
     rows = [row for row in peers.read(DOCS / "peers.json").rows if row.peer == how and row.stage.endswith("/memory")]
@@ -166,7 +172,7 @@ def _broker_row(name: str) -> str:
 
 CLAIMS: dict[str, Callable[[], str]] = {
     "headline": lambda: (
-        f"{_one('soak', 'batches', 1_000)} jobs a second in batches and {_one('soak', 'singly', 50)} single ones"
+        f"{_one('soak', 'batches', 100)} jobs a second in batches and {_one('soak', 'singly', 50)} single ones"
     ),
     "sustained": lambda: (
         f"{_one('soak', 'batches', 100)} jobs a second in batches of 1,000, "
@@ -176,6 +182,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "lifecycles": lambda: f"{_lifecycle_rates(CQUEUE)} jobs a second",
     "streamed": lambda: f"{_lifecycle_rates(STREAMED)} jobs a second",
     "batches": lambda: f"{_batch_rates('one')} jobs a second on one node, {_batch_rates('three')} on three",
+    "replica": lambda: f"the replica takes about {_replica_percent()} % of the CPU time",
     "latency": lambda: f"{_enqueue_ms('one'):.1f} ms on one node, {_enqueue_ms('three'):.1f} ms on three",
     "fsync": lambda: f"{_percent_less('fsync', '')} % fewer jobs a second",
     "delivery": lambda: f"{_tenths('waiting', '5,000 wait: single job')} ms to one of 5,000 waiting consumers",
