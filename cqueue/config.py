@@ -78,7 +78,7 @@ class Settings:
         choices=LOG_FORMATS,
         see="reference/operations.md#the-log",
     )
-    access_log: bool = _setting(default=False, text="Log each request, which costs a third of the throughput.")
+    access_log: bool = _setting(default=False, text="Log each request, which can halve the throughput.")
     workers: int = _setting(0, "Web processes; 0 means one up to two cores, then cores - 1.", low=0, high=256)
     clusters: str = _setting(
         "",

@@ -70,7 +70,8 @@ def test_every_route_is_in_the_table_of_one_page() -> None:
 
 def test_the_first_page_links_to_all_others() -> None:
     """In its table."""
-    assert {page for page in NOUNS if f"]({page})" not in PAGES["reference/protocol.md"].split("\n## ")[0]} == set()
+    table = PAGES["reference/protocol.md"].split("\n## ")[0]
+    assert {page for page in NOUNS if f"]({page.removeprefix('reference/')})" not in table} == set()
 
 
 COMMON: Final = {

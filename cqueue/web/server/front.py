@@ -300,7 +300,7 @@ class LoadShedder:
 def _log_request(environ: Environ, answer: Answer, taken_ns: int) -> None:
     """Write a line to the optional access log. `taken_ns` is the time since the request arrived.
 
-    The log is off by default (`--access-log`), because it adds a third to the time of a request. Query strings, which
+    The log is off by default (`--access-log`), because it can double the time of a request. Query strings, which
     may contain a ticket, and bodies are never logged.
     """
     log.info(
