@@ -1,4 +1,4 @@
-"""Configures all tests: Hypothesis, the garbage collector, and the guard that ends the processes of a run.
+"""Configures all tests: Hypothesis, the garbage collector, signals, and the guard that ends the processes of a run.
 
 `--hypothesis-profile thorough --timeout 0` runs 30 times as many examples as the default profile.
 """
@@ -51,6 +51,19 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol() -> Generator[None, object, object]:
+    """Remove the handler for SIGTERM that a command such as `cqueue relay` sets when a test calls the command.
+
+    Otherwise the processes that later tests fork would inherit the handler, and SIGTERM would not end them.
+    """
+    handler = signal.getsignal(signal.SIGTERM)
+    try:
+        return (yield)
+    finally:
+        signal.signal(signal.SIGTERM, handler)
 
 
 @pytest.hookimpl(trylast=True)
