@@ -217,9 +217,15 @@ def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
 
 
 def started(q: LocalQueue, file: Path) -> subprocess.Popen[str]:
-    """Start the import in a new process, with parts of a few lines."""
-    small = "from cqueue.cli import enqueue_file, main; enqueue_file.PART_BYTES_MAX = 400; main()"
-    command = [sys.executable, "-c", small, "enqueue", "--file", str(file), "--node", q.address]
+    """Start the import in a new process, with parts of a few lines. At a full queue it waits instead of ending."""
+    program = """
+import time
+from cqueue.cli import enqueue_file, main
+enqueue_file.PART_BYTES_MAX = 80
+enqueue_file._named = lambda *refusal: time.sleep(600)
+main()
+"""
+    command = [sys.executable, "-c", program, "enqueue", "--file", str(file), "--node", q.address]
     pipe = subprocess.PIPE
     return subprocess.Popen(command, env=environment(), stdout=pipe, stderr=pipe, text=True)
 

@@ -43,7 +43,11 @@ def run_examples(node: Node, *pages: str) -> None:
         assert examples, page
         for example in examples:
             code = example.replace("localhost:3000", f"{node.host}:{node.port}")
-            exec(compile(code, page, "exec"), {})  # noqa: S102 - our own document
+            command = [sys.executable, "-c", code]
+            done = subprocess.run(
+                command, env=environment(), capture_output=True, text=True, check=False, timeout=START_S
+            )
+            assert done.returncode == 0, f"{page}\n{example}\n{done.stderr}"
 
 
 def said(q: LocalQueue, program: str, directory: Path) -> str:
