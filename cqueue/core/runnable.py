@@ -9,7 +9,7 @@ their mean weight and the limit to themselves, and each limit key to have its wh
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, partial
 
 from cqueue.core import limits
 from cqueue.core.jobs import IN_PROGRESS, QUEUED, SCHEDULED
@@ -68,9 +68,9 @@ class _Minute:
             limit = self._state.shared_limits.defined.get(name)
             if limit is not None:
                 waiting = share.jobs - share.leased - share.scheduled + (share.scheduled and self.due(name))
-                weight = share.units // share.jobs
-                starts = self.starts(limit.settings.max_in_progress, limit.bucket, limit.budget, share.leased, weight)
-                held += max(waiting - starts, 0)
+                starts = partial(self.starts, limit.settings.max_in_progress, limit.bucket, limit.budget, share.leased)
+                # A heavy mean may hide a light job, which would wait for good if no worker were started for it.
+                held += max(waiting - (starts(share.weight) or min(starts(1), 1)), 0)
         return held
 
     def starts(

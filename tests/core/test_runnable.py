@@ -102,6 +102,18 @@ def test_a_job_that_is_heavier_than_its_shared_limit_counts_alone(queue):
     assert runnable(queue) == 1
 
 
+@pytest.mark.parametrize(("delay_ms", "count"), [(0, 1), (86_400_000, 3)])
+def test_a_heavy_job_does_not_hide_the_light_jobs_of_a_busy_limit(queue, delay_ms, count):
+    queue.perform(ops.SetLimit("api", LimitSettings(rate_milli=1_000, rate_burst=300)))
+    heavy = GroupKeys(shared="api", weight=300)
+    queue.enqueue("uses up the burst", group_keys=heavy)
+    (job,) = queue.dequeue()
+    queue.conclude(job.id)
+    queue.enqueue("heavy", group_keys=heavy, delay_ms=delay_ms)
+    queue.enqueue(*JOBS[:3], group_keys=API)
+    assert runnable(queue) == count
+
+
 def test_too_many_shared_limits_are_ignored(queue, monkeypatch):
     monkeypatch.setattr(limits, "RUNNABLE_LIMITS_MAX", 1)
     queue.perform(ops.SetLimit("api", LimitSettings(max_in_progress=1)))

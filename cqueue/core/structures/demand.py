@@ -17,12 +17,20 @@ class Share(Struct, gc=False):
     """The QUEUED, IN_PROGRESS and SCHEDULED jobs of one queue that name the same shared limit.
 
     jobs, units: the number of all these jobs, and the sum of their weights.
+    scheduled, scheduled_units: the same for the SCHEDULED jobs among them.
     """
 
     jobs: int = 0
     units: int = 0
     leased: int = 0
     scheduled: int = 0
+    scheduled_units: int = 0
+
+    @property
+    def weight(self) -> int:
+        """The mean weight of the jobs that are ready or run, or else of the SCHEDULED jobs."""
+        present = self.jobs - self.scheduled
+        return (self.units - self.scheduled_units) // present if present else self.units // self.jobs
 
 
 class Demand:
@@ -45,7 +53,9 @@ class Demand:
         self.due.change(slot, sign)
         if group_keys is not None and group_keys.shared:
             self.due.change((slot, group_keys.shared), sign)
-            self.count_shared(group_keys, sign).scheduled += sign
+            share = self.count_shared(group_keys, sign)
+            share.scheduled += sign
+            share.scheduled_units += sign * group_keys.weight
 
     def count_shared(self, group_keys: GroupKeys, sign: int) -> Share:
         """Add a job with a shared limit (`sign` 1), or subtract it (`sign` -1)."""

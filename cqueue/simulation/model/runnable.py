@@ -32,13 +32,15 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
 
     names = {shared_limit(job) for job in ready + leased + scheduled} - {""}
     for limit in state.shared_limits if len(names) <= limits.RUNNABLE_LIMITS_MAX else ():
-        every, wanting, running = (
+        present, later, wanting, running = (
             [job["group_keys"].weight for job in jobs if shared_limit(job) == limit["limit"]]
-            for jobs in (ready + leased + scheduled, waiting, leased)
+            for jobs in (ready + leased, scheduled, waiting, leased)
         )
         if wanting:
-            weight = sum(every) // len(every)
-            held += len(wanting) - _starts(state, limit, len(wanting), cost=cost, running=len(running), weight=weight)
+            weight = sum(present or later) // len(present or later)
+            of_mean_weight = _starts(state, limit, len(wanting), cost=cost, running=len(running), weight=weight)
+            one_light_job = _starts(state, limit, 1, cost=cost, running=len(running))
+            held += len(wanting) - max(of_mean_weight, one_light_job)
     return len(leased) + _starts(state, queue, len(waiting) - held, cost=cost, running=len(leased))
 
 
