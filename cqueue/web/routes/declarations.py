@@ -155,13 +155,13 @@ class _Comparer:
         operation = schedules.operation_of(data, self._name, fields.now_ms())
         found = self._stored(schedules.decode_schedule, GetSchedule(self._name))
         stored = found and declarations.of_schedule(self._name, found.schedule.settings)
-        answer = self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
-        if not found and not answer.refusal:
+        if not found:
             # The caller cannot read the schedule of another team, but its `PUT` would find that the name is taken.
             unlimited = {**self._environ, PRINCIPAL: replace(principal_of(self._environ), queues=None)}
             if self._stored(schedules.decode_schedule, GetSchedule(self._name), unlimited):
-                return replace(answer, refusal="a schedule for a queue that your token does not allow has this name")
-        return answer
+                why = "a schedule for a queue that your token does not allow has this name"
+                raise Problem("insufficient_scope", why)
+        return self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
 
     def _stored(self, decode: Callable[[bytes], Any], query: Query, environ: Environ | None = None) -> Any:
         """The result of a query; None if nothing has the name."""
