@@ -71,7 +71,7 @@ def new(
     if file is None:
         output.echo(f"\nFor the tokens file:\n\n{stanza}", err=True)
     else:
-        output.echo(f"{file}: has it; send the node SIGHUP", err=True)
+        output.echo(f"added the token {name} to {file}; a running node loads it when it gets SIGHUP", err=True)
 
 
 @token.command(cls=Command, examples=[("cqueue token check tokens.toml", "list the tokens of a file")], ends=LOCAL)
