@@ -9,7 +9,9 @@ their mean weight and the limit to themselves, and each limit key to have its wh
 
 from __future__ import annotations
 
-from functools import cached_property, partial
+from functools import cached_property
+
+from msgspec.structs import replace
 
 from cqueue.core import limits
 from cqueue.core.jobs import IN_PROGRESS, QUEUED, SCHEDULED
@@ -18,7 +20,7 @@ from cqueue.core.state import State
 from cqueue.core.structures.budgets import Budget, budget_for
 from cqueue.core.structures.demand import SLOT_MS
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.limiters import ROOM_MAX, TokenBucket
+from cqueue.core.structures.limiters import ROOM_MAX, SharedLimit, TokenBucket
 
 
 def count_runnable(state: State, queue: Queue, now_ms: int) -> int:
@@ -68,10 +70,20 @@ class _Minute:
             limit = self._state.shared_limits.defined.get(name)
             if limit is not None:
                 waiting = share.jobs - share.leased - share.scheduled + (share.scheduled and self.due(name))
-                starts = partial(self.starts, limit.settings.max_in_progress, limit.bucket, limit.budget, share.leased)
-                # A heavy mean may hide a light job, which would wait for good if no worker were started for it.
-                held += max(waiting - (starts(share.weight) or min(starts(1), 1)), 0)
+                units_max = limit.settings.max_in_progress
+                starts = self.starts(units_max, limit.bucket, limit.budget, share.leased, share.weight)
+                held += max(waiting - (starts or self._may_start_one(limit, share.leased)), 0)
         return held
+
+    def _may_start_one(self, limit: SharedLimit, leased: int) -> bool:
+        """Whether one job starts at best: if it has the weight 1, and the running jobs give back what they have paid.
+
+        Such a job would wait for good if the estimate were 0, because no worker would be started for it.
+        """
+        budget = limit.budget
+        if budget is not None and limit.in_use and limit.settings.consumers_adjust:
+            budget = replace(budget, spent=0)
+        return self.starts(limit.settings.max_in_progress, limit.bucket, budget, leased) > 0
 
     def starts(
         self, max_in_progress: int, bucket: TokenBucket | None, budget: Budget | None, leased: int = 0, weight: int = 1

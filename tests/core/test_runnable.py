@@ -114,6 +114,17 @@ def test_a_heavy_job_does_not_hide_the_light_jobs_of_a_busy_limit(queue, delay_m
     assert runnable(queue) == count
 
 
+@pytest.mark.parametrize(("consumers_adjust", "count"), [(True, 1), (False, 0)])
+def test_a_debt_that_a_running_job_may_give_back_leaves_one_job_in_the_count(queue, consumers_adjust, count):
+    queue.perform(ops.SetLimit("api", LimitSettings(cost_milli=100_000, consumers_adjust=consumers_adjust)))
+    queue.enqueue("expensive", queue="busy", cost=8_000, group_keys=API)
+    (job,) = queue.dequeue(queues=("busy",))
+    queue.enqueue(*JOBS, group_keys=API)
+    assert runnable(queue) == count
+    queue.conclude(job.id)
+    assert runnable(queue) == 0
+
+
 def test_too_many_shared_limits_are_ignored(queue, monkeypatch):
     monkeypatch.setattr(limits, "RUNNABLE_LIMITS_MAX", 1)
     queue.perform(ops.SetLimit("api", LimitSettings(max_in_progress=1)))

@@ -39,7 +39,9 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
         if wanting:
             weight = sum(present or later) // len(present or later)
             of_mean_weight = _starts(state, limit, len(wanting), cost=cost, running=len(running), weight=weight)
-            one_light_job = _starts(state, limit, 1, cost=cost, running=len(running))
+            may_get_back = limit["consumers_adjust"] and rate_limits.units_in_use(state, limit["limit"])
+            at_best = limit | {"balance": limit["balance"]._replace(spent=Fraction(0))} if may_get_back else limit
+            one_light_job = _starts(state, at_best, 1, cost=cost, running=len(running))
             held += len(wanting) - max(of_mean_weight, one_light_job)
     return len(leased) + _starts(state, queue, len(waiting) - held, cost=cost, running=len(leased))
 
