@@ -11,19 +11,25 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import merge
-from itertools import product
+from itertools import chain, islice, product
 from typing import Any, Final
 
 from cqueue import ipc
-from cqueue.core.operations import Dequeue, Enqueue, Idempotent, Operation
+from cqueue.core.jobs import QUEUED
+from cqueue.core.log_entry import inner_of
+from cqueue.core.operations import Conclude, Dequeue, Enqueue, Fail, Idempotent, Operation, Release
 from cqueue.core.results import Dequeued
-from cqueue.core.state import Ready
+from cqueue.core.state import Ready, State
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.structures.limiters import ROOM_MAX
 from cqueue.ipc import Failure
 from cqueue.replica.requests import ReplyCallback, Request
 
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
+
+Report = Conclude | Fail | Release
+"""The operations with which a consumer ends its leases."""
 
 Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...], bool]
 """(queues, types, tags, knows_step_errors) of a dequeue, which determine the jobs it can get."""
@@ -39,7 +45,7 @@ _KEYS_MAX: Final = 128
 """Maximum number of index keys for a group of waiting dequeues; a group with more is indexed by its queues alone."""
 
 _JOINING_MAX: Final = 64
-"""Maximum groups of waiting dequeues searched at an enqueue. With more, they are woken after the enqueue is applied."""
+"""The most groups of dequeues, and queues of a limit, that `join` searches. The others are woken after the entry."""
 
 _WAITS_MAX: Final = 2_000
 """Maximum number of waiting (consumer, queue) pairs that a node reports to other nodes."""
@@ -217,22 +223,47 @@ class WaitQueue:
         return sorted(woken)
 
     def join(self, request: Request, machine: StateMachine) -> list[Request]:
-        """If `request` is an enqueue, wake the oldest dequeues that can get its jobs, to propose them in one entry.
-
-        Otherwise the dequeues would need a log entry of their own. `wake` handles the jobs that cannot be handed out at
-        once, and the dequeues that ask for tags.
-        """
-        operation = _operation_of(request)
-        if not self._found_by or not isinstance(operation, Enqueue):
+        """Wake the dequeues that may get a job through `request`, to propose them in the same log entry."""
+        if not self._found_by:
             return []
+        operation = _operation_of(request)
+        if isinstance(operation, Enqueue):
+            joined = self._join_enqueue(operation, machine)
+        elif machine.state.shared_limits.defined and isinstance(report := inner_of(operation), Report):
+            joined = self._join_report(report, machine.state)
+        else:
+            return []
+        for dequeue in joined:
+            dequeue.parked, dequeue.woken = False, True
+            dequeue.deadline_s = request.deadline_s
+        return joined
+
+    def _join_report(self, report: Report, state: State) -> list[Request]:
+        """Take the oldest dequeue of each group in the other queues that a reported job's shared limit holds back.
+
+        Otherwise a consumer that asks for its next job as it reports would get the free units each time, and the other
+        queues would wait until its backlog is done.
+        """
+        jobs = filter(None, (state.jobs.get(reported.id) for reported in report.jobs))
+        groups: dict[_Group, None] = {}
+        for own_queue, name in dict.fromkeys((job.queue, job.group_keys.shared) for job in jobs if job.group_keys):
+            limit = state.shared_limits.defined.get(name)
+            for _, queue, _ in limit.between(limit.room, ROOM_MAX)[:_JOINING_MAX] if limit else ():
+                if queue != own_queue and state.queues[queue].counts[QUEUED]:
+                    waiting = chain.from_iterable(self._found_by.get(queue, {}).values())
+                    groups.update(dict.fromkeys(islice(waiting, _JOINING_MAX)))
+        return sorted(request for group in groups for request in self._take([group], 1))
+
+    def _join_enqueue(self, operation: Enqueue, machine: StateMachine) -> list[Request]:
+        """Take the oldest dequeues that can get the new jobs, which saves these dequeues a log entry of their own.
+
+        `wake` handles the jobs that cannot be handed out at once, and the dequeues that ask for tags.
+        """
         jobs = [job for job in operation.jobs if job.options is None or job.options.is_ready_at_once]
         joined: list[Request] = []
         for (queue, kind), count in Counter((job.queue, job.type) for job in jobs).items():
             if machine.hands_out_at_once(queue):
                 joined += self._take(self._groups_for(queue, kind), count)
-        for dequeue in joined:
-            dequeue.parked, dequeue.woken = False, True
-            dequeue.deadline_s = request.deadline_s
         return joined
 
     def _groups_for(self, queue: str, kind: str) -> list[_Group]:
