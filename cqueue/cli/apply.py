@@ -193,7 +193,7 @@ class _Plan:
         for kind in stored if prune and not self.mistakes else ():
             for name in [name for name in stored[kind] if name not in file.sections.get(kind, ())]:
                 self._prune(kind, name, stored[kind][name])
-        self._sort()
+        self._sort(file)
 
     def _compare(self, kind: str, name: str, settings: dict[str, Any], heading: str = "") -> None:
         try:
@@ -241,7 +241,7 @@ class _Plan:
         except Mistake:  # the node would not take these settings again, but can still delete them
             self.changes.append(_Change(kind, name, request, lines, ""))
 
-    def _sort(self) -> None:
+    def _sort(self, file: SettingsFile) -> None:
         """Put deletions last, and a dead-letter queue before its queue, so that no circle forms on the way."""
         try:
             order = TopologicalSorter({name: [to] for name, to in self._dead_letter_queues.items()}).static_order()
@@ -249,7 +249,8 @@ class _Plan:
         except CycleError as error:
             circle = error.args[1][::-1]
             why = f"dead letters would go in a circle: {' to '.join(circle)}"
-            self.mistakes.append(Mistake(("queues", circle[0], "dead_letter_queue"), why))
+            declared = next((name for name in circle if name in file.sections.get("queues", ())), circle[0])
+            self.mistakes.append(Mistake(("queues", declared, "dead_letter_queue"), why))
             return
 
         def place(change: _Change) -> tuple[int, int]:

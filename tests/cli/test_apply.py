@@ -140,6 +140,12 @@ def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, messa
     assert export(q) == "[queues]\n"
 
 
+def test_a_circle_through_a_stored_queue_is_named_at_the_table_that_closes_it(q):
+    apply(q, '[queues.a]\ndead_letter_queue = "b"')
+    said = apply(q, '[queues.other]\n[queues.b]\ndead_letter_queue = "a"')
+    assert ":3: queues.b.dead_letter_queue: dead letters would go in a circle" in said.stderr
+
+
 @pytest.mark.parametrize("text", ["", "# nothing\n", "[queues"])
 def test_a_file_that_is_empty_or_not_toml_prunes_nothing(q, text):
     q.set_limit("api", max_in_progress=1)
