@@ -4,7 +4,8 @@ The count has the jobs that run now, and as many of the ready and soon due jobs 
 saturated rate limit allows a steady number of jobs, whereas the number that may start at once flips between 0 and 1.
 
 The count is an estimate in three ways: all jobs are taken to have the same cost, the jobs of a shared limit to have
-their mean weight and the limit to themselves, and each limit key to have its whole allowance left.
+their mean weight and the limit to themselves, and each limit key to have its whole allowance left. Where a shared
+limit would then let no job start, one job still counts if it could start at best; see `_may_start_one`.
 """
 
 from __future__ import annotations
