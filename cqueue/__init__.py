@@ -59,7 +59,7 @@ __all__ = [
     "context",
 ]
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _NAMES = {
     "cqueue.client.async_client": ("AsyncClient",),

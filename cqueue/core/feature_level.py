@@ -27,13 +27,14 @@ S = TypeVar("S", bound=Struct)
 
 LEVEL_FIRST: Final = 1
 """The level of a new cluster, which every version can read."""
-LEVEL: Final = 7
+LEVEL: Final = 8
 """The highest level that this version can read."""
 V0_3: Final = 3
 V0_4: Final = 4
 V0_5: Final = 5
 V0_6: Final = 6
 V0_7: Final = 7
+V0_8: Final = 8
 """The feature levels of the versions that changed how log entries are applied; see `State.rules`."""
 
 _FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {

@@ -76,6 +76,11 @@ STEPS: Final[tuple[tuple[str, str, Any], ...]] = (
     ("POST", "/jobs/16/release", {"lease_token": TOKEN, "children": "resize", "enqueue": [{"queue": "photos"}] * 2}),
     ("POST", "/jobs/dequeue", {"queue": "photos", "lease_seconds": DAY_S}),
     ("POST", "/jobs/17/conclude", {"lease_token": TOKEN, "result": 640, "enqueue": [{"queue": "photos"}]}),
+    ("PUT", "/quotas/chat*", {"max_bytes": 1_000_000}),
+    ("PUT", "/jobs/enqueue", {"queue": "chat", "cost": 40, "on_failure": "apologise"}),
+    ("POST", "/jobs/dequeue", {"queue": "chat", "lease_seconds": DAY_S}),
+    ("POST", "/jobs/20/progress", {"lease_token": TOKEN, "output": [{"chunks": ["Forty", "-two."]}]}),
+    ("POST", "/jobs/20/fail", {"lease_token": TOKEN, "error": "never", "retryable": False}),
 )
 
 
