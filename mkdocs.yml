@@ -102,6 +102,7 @@ nav:
           - how-to/upgrade-a-cluster.md
           - how-to/back-up-and-restore.md
           - how-to/recover-a-cluster.md
+          - how-to/change-the-cluster-secret.md
   - Reference:
       - Jobs:
           - reference/glossary.md

@@ -100,6 +100,13 @@ class Settings:
         see="reference/links.md",
     )
     cluster_secret_file: str = _setting("", "File with the cluster secret.", metavar="FILE")
+    cluster_secret_fallback: str = _setting(
+        "",
+        "A second secret that this node accepts, while the cluster secret is changed; prefer the file.",
+        metavar="SECRET",
+        see="how-to/change-the-cluster-secret.md",
+    )
+    cluster_secret_fallback_file: str = _setting("", "File with that second secret.", metavar="FILE")
     raft_tls_cert: str = _setting(
         "",
         "PEM file with this node's certificate, for TLS between nodes; needs key and CA too.",
@@ -429,18 +436,25 @@ def _check(settings: Settings) -> Settings:
     _check_together(
         settings, ("jwt_issuer", "jwt_audience", "jwt_jwks"), "JWTs require an issuer, an audience and a JWKS file"
     )
-    secret = _secret(settings)
+    return _with_secrets(settings)
+
+
+def _with_secrets(settings: Settings) -> Settings:
+    secret, fallback = _secret(settings, "cluster_secret"), _secret(settings, "cluster_secret_fallback")
+    if (fallback or settings.cluster_secret_fallback_file) and len(fallback) < SECRET_CHARS_MIN:
+        raise _wrong(f"--cluster-secret-fallback: a secret needs at least {SECRET_CHARS_MIN} characters")
     if settings.is_cluster:
         if not settings.raft_addr:
             raise _wrong("--raft-addr is needed with --peers: the host:port the other nodes reach this one at")
         if len(secret) < SECRET_CHARS_MIN:
             raise Unusable(
                 f"a cluster needs a secret of at least {SECRET_CHARS_MIN} characters, the same on every node: "
-                "make one with `openssl rand -hex 32 > secret` and pass --cluster-secret-file secret",
+                "copy the file from a running member or, for a new cluster, make one with `openssl rand -hex 32`. "
+                "Then name the file in --cluster-secret-file",
                 # The file may still be being written.
                 exit_code=EXIT_NOT_YET if settings.cluster_secret_file else EXIT_CONFIG,
             )
-    return replace(settings, cluster_secret=secret)
+    return replace(settings, cluster_secret=secret, cluster_secret_fallback=fallback)
 
 
 def _check_tls(settings: Settings) -> None:
@@ -461,13 +475,15 @@ def _check_together(settings: Settings, names: tuple[str, ...], why: str) -> Non
         raise _wrong(f"{', '.join(missing)}: missing; {why}")
 
 
-def _secret(settings: Settings) -> str:
-    if settings.cluster_secret or not settings.cluster_secret_file:
-        return settings.cluster_secret
+def _secret(settings: Settings, name: str) -> str:
+    """The secret in the setting `name`, or else in the file that the setting `<name>_file` names."""
+    given, path = getattr(settings, name), getattr(settings, f"{name}_file")
+    if given or not path:
+        return str(given)
     try:
-        return to_text(Path(settings.cluster_secret_file).read_bytes()).strip()
+        return to_text(Path(path).read_bytes()).strip()
     except (OSError, UnreadableText) as error:
-        why = f"--cluster-secret-file: {settings.cluster_secret_file}: cannot be read: {error}"
+        why = f"{flag_of(name)}-file: {path}: cannot be read: {error}"
         raise Unusable(why, exit_code=EXIT_NOT_YET) from error
 
 

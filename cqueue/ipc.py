@@ -175,6 +175,9 @@ class NodeStatus(Struct, frozen=True):
     capacity: the pair (used, allowed) for each limit at which requests are refused.
     refused: the error code, if such a limit has recently refused a request.
     refused_by_queue: those codes by the queues to which the refused requests would have added jobs, the newest last.
+    origin: where this node's data comes from.
+    is_excluded: whether a majority has other data, so that it serves nothing.
+    differing: the reachable members whose data has another origin or state than this node's.
     """
 
     node: NodeId
@@ -199,6 +202,9 @@ class NodeStatus(Struct, frozen=True):
     capacity: dict[str, tuple[int, int]] = {}
     refused: str | None = None
     refused_by_queue: dict[str, str] = {}
+    origin: str = ""
+    is_excluded: bool = False
+    differing: list[NodeId] = []
 
 
 class MemberDigest(Struct, frozen=True):

@@ -143,6 +143,8 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_journal_sync_seconds": Metric("histogram", "Duration of a transaction of the journal.", bounds=SHORT_S),
     "cqueue_disk_free_bytes": Metric("gauge", "Free space of the file system with the data directory.", known=()),
     "cqueue_disk_size_bytes": Metric("gauge", "Size of the file system with the data directory.", known=()),
+    "cqueue_node_excluded": Metric("gauge", "Whether the node serves nothing, as a majority has other data: 1 or 0."),
+    "cqueue_members_differing": Metric("gauge", "Members whose data has another origin or state than this node's."),
     "cqueue_disk_required_bytes": Metric(
         "gauge", "Free space needed for new jobs: the reserve, and the next snapshot.", known=()
     ),

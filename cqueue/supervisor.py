@@ -21,6 +21,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -54,11 +55,17 @@ _RENEW_S_MAX: Final = 60.0
 """The longest pause between attempts to reload unusable TLS or token files. The pause doubles after each attempt."""
 
 
-def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | None = None) -> int:
+def serve(
+    settings: Settings,
+    announce: Callable[[str], None],
+    clock: Clock | None = None,
+    read_again: Callable[[], Settings] | None = None,
+) -> int:
     """Run a node until a signal stops it; returns the exit code.
 
     announce: called once, with the URL, when the node accepts requests.
     clock: the clock for the replica. With None, the replica uses the machine's clock.
+    read_again: reads the settings anew, so that a reload can report the changes that need a restart.
 
     Raises:
         Unusable: the node cannot start; the message says why.
@@ -87,7 +94,7 @@ def serve(settings: Settings, announce: Callable[[str], None], clock: Clock | No
         if _wait_for_start(ready):
             announce(url)
         os.close(ready)
-        return _watch(children, replica, web, lambda: _renew(settings, access, web))
+        return _watch(children, replica, web, lambda: _renew(settings, access, web, read_again or (lambda: settings)))
 
 
 def _node_secret(settings: Settings) -> str:
@@ -146,20 +153,34 @@ def _watch(children: dict[int, str], replica: int, web: int, renew: Callable[[],
             return 0 if is_web_clean and is_replica_clean else EXIT_CHILD_DIED
 
 
-def _renew(settings: Settings, access: Access, web: int) -> bool:
-    """Make the web processes reload their TLS and token files, if all are usable. Returns False if one is not.
+def _renew(settings: Settings, access: Access, web: int, read_again: Callable[[], Settings]) -> bool:
+    """Make the web processes reload their TLS and token files, if all are usable.
 
-    The replica needs no signal: it reads its own files for every new connection.
+    Returns False if a file is not usable. The replica needs no signal: it reads its own files for every new connection.
     """
-    if not (access.is_on or settings.tls_cert):
-        return True
-    access.reload_failed = _run_in_child(lambda: _reload(settings, access)) != 0
-    if access.reload_failed:
-        return False
-    os.kill(web, signal.SIGHUP)
-    if access.is_on:
-        log.info("access_renewed")
-    return True
+    has_files = access.is_on or bool(settings.tls_cert)
+    are_usable = not has_files or _run_in_child(lambda: _reload(settings, access)) == 0
+    access.reload_failed = _needs_restart(settings, read_again) or not are_usable
+    if has_files and are_usable:
+        os.kill(web, signal.SIGHUP)
+        before = access.token_names
+        if access.is_on and access.renew(with_keys=False):
+            names = access.token_names
+            log.info("access_renewed", added=sorted(names - before), removed=sorted(before - names))
+    return are_usable
+
+
+def _needs_restart(settings: Settings, read_again: Callable[[], Settings]) -> bool:
+    """Log and return whether the settings have changed since the start, which a reload cannot apply."""
+    try:
+        changed = [name for name, value in asdict(read_again()).items() if value != getattr(settings, name)]
+    except Unusable as error:
+        why = f"the node could not start with its present settings: {error.detail}"
+    else:
+        why = f"a reload does not apply {', '.join(changed)}: restart the node" if changed else ""
+    if why:
+        log.error("settings_kept", why=why)
+    return bool(why)
 
 
 def _reload(settings: Settings, access: Access) -> int:
@@ -237,6 +258,8 @@ def _reap() -> list[tuple[int, int]]:
 def _run_replica(
     settings: Settings, listener: socket.socket, inbox: socket.socket, started: int, clock: Clock | None
 ) -> int:
+    if not os.isatty(2):  # a reload may be sent to all processes; in a terminal, the signal means that it was closed
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
     from cqueue.replica import event_loop  # noqa: PLC0415 - the web process and the supervisor must not load it
 
     listener.close()
@@ -246,7 +269,7 @@ def _run_replica(
 
 
 def _run_web(settings: Settings, access: Access, listener: socket.socket, inbox_path: str) -> NoReturn:
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until gunicorn handles it
+    signals.block({signal.SIGHUP})  # a reload stays pending until gunicorn handles it
     from cqueue.web.server import gunicorn  # noqa: PLC0415 - the replica and the supervisor must not load it
 
     with _files_may_change():

@@ -118,12 +118,13 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
 )
 @click.argument("file")
 @click.option("--data-dir", required=True, metavar="DIR", help="Data directory to prepare; created if missing.")
-@click.option("--force", is_flag=True, help="Replace existing data in DIR, once the new data is complete.")
+@click.option("--force", is_flag=True, help="Move existing data in DIR into DIR/set-aside-N, and replace it.")
 def restore(file: str, data_dir: str, *, force: bool) -> None:
     """Prepare a data directory from the backup FILE (- for stdin).
 
     Then start a node with `cqueue serve --data-dir DIR`. For a cluster, restore the same file on every node, each into
-    its own directory, and start the nodes with their --raft-addr and --peers.
+    its own directory, and start the nodes with their --raft-addr and --peers. To repair one member of a running
+    cluster, use `cqueue cluster rejoin` instead.
     """
     from cqueue.replica import backups  # noqa: PLC0415 - as above
 

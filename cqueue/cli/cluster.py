@@ -87,7 +87,8 @@ def status(nodes: NodeOptions, *, as_json: bool) -> None:
     if not as_json:
         for member in view.members:
             role = "leader" if member.id == view.leader else "member"
-            output.echo(f"{member.id}  {role}  {_STATES.get(member.state, member.state)}")
+            state = "has other data" if member.id in view.differing else _STATES.get(member.state, member.state)
+            output.echo(f"{member.id}  {role}  {state}")
         output.words(
             f"term {view.term}, committed up to {view.commit_index}, applied up to {view.applied_index}, {view.mode}, "
             f"level {view.level} of {view.level_max}"
@@ -103,6 +104,8 @@ def _warnings(view: Cluster) -> Iterator[str]:
         yield f"{view.node}, which was asked, is not a member"
     if view.leader is None:
         yield f"no leader is known; the log of {view.node} goes up to index {view.last_index}, of term {view.last_term}"
+    if view.differing:
+        yield f"the data of {', '.join(view.differing)} differs from that of {view.node}; read /readyz of each node"
     if not view.accepts_jobs:
         yield "new jobs are refused: too few nodes have free disk space"
     if view.disk_low:
@@ -230,10 +233,38 @@ def bootstrap(
         output.words(f"the members are {', '.join(found.members)}")
 
 
-def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
+@cluster.command(
+    cls=Command,
+    examples=[
+        ("cqueue cluster rejoin --data-dir /var/lib/cqueue", "repair the member on this machine, at its restart")
+    ],
+    ends=(Exit.DONE, Exit.USAGE, Exit.DATA),
+)
+@click.option("--data-dir", required=True, metavar="DIR", help="Data directory of the member, which may be running.")
+def rejoin(data_dir: str) -> None:
+    """Give a member the data of the other members, at its next start.
+
+    This repairs a member whose data is damaged, or differs from that of its cluster. The member moves its present data
+    into DIR/set-aside-N, and deletes nothing. Repair one member at a time, while the others have a leader.
+    """
+    _require_server()
+    from cqueue.raft.rejoin import request  # noqa: PLC0415 - part of the server, not needed for --help
+
+    request(Path(data_dir))
+    output.words(
+        f"now restart the node: it will set its data aside, and get that of the other members. "
+        f"To cancel, delete the file {Path(data_dir) / 'rejoin'}"
+    )
+
+
+def _require_server() -> None:
     system.require_unix("--data-dir")
     if not has_server():
         raise needs_server("--data-dir")
+
+
+def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
+    _require_server()
     from cqueue.raft import forced_bootstrap  # noqa: PLC0415 - part of the server, not needed for --help
 
     found = forced_bootstrap.inspect(directory)

@@ -60,4 +60,4 @@ def serve(**flags: Any) -> None:
         where = f"node {settings.node_id} of {len(settings.peers) + 1}" if settings.is_cluster else "single node"
         output.echo(f"cqueue {__version__} serves {url} ({where}; {about})\npage: {url}/ui  docs: {url}/docs", err=True)
 
-    sys.exit(supervisor.serve(settings, announce))
+    sys.exit(supervisor.serve(settings, announce, read_again=lambda: load(flags)))

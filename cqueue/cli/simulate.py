@@ -67,9 +67,8 @@ def simulate(  # noqa: PLR0917 - click passes them by name
 
     Checks that no job is lost or duplicated. Runs are deterministic: the same seed reproduces the same events.
     """
-    from cqueue.simulation.faults import KINDS  # noqa: PLC0415 - only this command loads the simulator
     from cqueue.simulation.mutations import FIXES, RULES  # noqa: PLC0415
-    from cqueue.simulation.runner import SCENARIOS  # noqa: PLC0415
+    from cqueue.simulation.runner import KINDS, SCENARIOS  # noqa: PLC0415 - only this command loads the simulator
 
     kinds = KINDS if faults == "all" else frozenset(name for name in faults.split(",") if name != "none")
     unknown = sorted(kinds - KINDS)

@@ -647,6 +647,7 @@ class Cluster(Struct, frozen=True):
     clock_offset_seconds: how far this node's clock is ahead of the other nodes' clocks, or None if that is unknown.
     last_index, last_term: identify the last entry in this node's log. Of two logs, the one with the higher last term is
         more up to date; with equal terms, the one with the higher last index.
+    origin, differing: where this node's data comes from, and the members whose data has another origin or state.
     """
 
     node: str
@@ -666,6 +667,8 @@ class Cluster(Struct, frozen=True):
     clock_offset_seconds: float | None = None
     last_index: int = 0
     last_term: int = 0
+    origin: str = ""
+    differing: tuple[str, ...] = ()
 
 
 class Members(Struct, frozen=True):

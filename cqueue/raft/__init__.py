@@ -2,7 +2,7 @@
 
 DESIGN.md explains it; `node.Consensus` is what the replica uses. Only this package and the simulator import PySyncObj.
 
-A member of the cluster is one object. Its class is divided into five classes on top of `Raft`, each of which inherits
+A member of the cluster is one object. Its class is divided into seven classes on top of `Raft`, each of which inherits
 from the class above it:
 
     class            file                  adds
@@ -11,14 +11,17 @@ from the class above it:
     Histories        forced_bootstrap.py   refusing or joining a leader whose log split off in a forced bootstrap
     LogReplication   log_replication.py    AppendEntries, acknowledgements, the commit index, and snapshot transfer
     Membership       membership.py         changes of members, forced bootstrap, feature levels, leadership transfer
+    Outages          outages.py            logging the times in which the cluster could not serve
+    Origins          origins.py            keeping nodes apart whose data has different origins
     Consensus        node.py               the constructor, proposals, applying entries, and the steps of an iteration
 
-The classes inherit from each other because PySyncObj calls their methods on itself: all five except `Histories`
+The classes inherit from each other because PySyncObj calls their methods on itself: all except `Histories`
 override methods of PySyncObj. So all classes share their attributes. A class may use the attributes that the classes
 above it declare, and may also set them: many are initialised in `Consensus.__init__` and `Membership._begin_with`, or
 by PySyncObj. A class changes the behaviour of a class above it by overriding a method, such as `_become_leader`, and
-calling `super()`. Three calls go down the table: `Histories` calls `LogReplication._answer_append_entries` and
-`Membership._forget_acknowledged`, and `LogReplication` calls `Consensus._apply_committed`.
+calling `super()`. Four calls go down the table: `Histories` calls `LogReplication._answer_append_entries` and
+`Membership._forget_acknowledged`, and `LogReplication` calls `Origins._adopt_origin` and
+`Consensus._apply_committed`.
 
 A message from another node reaches `Consensus._receive`, which finds its handler in the table `_checks`. PySyncObj
 processes the message afterwards if the handler returns True, or if there is no handler. Handlers change memory and

@@ -29,6 +29,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from cqueue.core.feature_level import LEVEL_FIRST
 from cqueue.core.log_entry import UnreadableEntry
@@ -38,6 +39,36 @@ MEMBERS: Final = b"\x10"
 
 LIVES_LEVEL: Final = 4
 """The first feature level at which configurations record each member's incarnation, the id of its data."""
+ORIGINS_LEVEL: Final = 8
+"""The first feature level at which configurations have the id of their cluster."""
+DIVERGED: Final = "diverged"
+"""How the source of an origin begins if the state of its node has differed from that of a majority."""
+
+
+class Origin(Struct, frozen=True, array_like=True):
+    """Where the data of a node comes from. `cqueue.raft.origins` keeps nodes of different origins apart.
+
+    source: what the cluster began with, such as "backup-5f0c19d2a7b3". It is empty if the cluster began without data,
+        or with a version before 0.8.
+    cluster: a random id that the first leader logs. It is empty until the node knows that entry to be committed,
+        because the next leader draws another id if the entry is lost.
+    """
+
+    source: str = ""
+    cluster: str = ""
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether the node has found that its state differs from that of a majority."""
+        return self.source.startswith(DIVERGED)
+
+    def __str__(self) -> str:
+        return "/".join(filter(None, (self.source, self.cluster and f"cluster-{self.cluster}"))) or "unnamed"
+
+
+def short_digest(*values: object) -> str:
+    """Twelve hexadecimal digits that identify these values."""
+    return blake2b(_encode(values), digest_size=6).hexdigest()
 
 
 class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -48,11 +79,13 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
         the node may vote as soon as it learns that. A negative value is an incarnation that a member reported later;
         the member must recover before it votes. 0 means that the incarnation is unknown.
     level: the feature level that all members can decode (cqueue.core.feature_level).
+    cluster: the id of the cluster, see `Origin`. It is empty below `ORIGINS_LEVEL`.
     """
 
     number: int
     members: dict[str, int]
     level: int = LEVEL_FIRST
+    cluster: str = ""
 
     @classmethod
     def of(cls, number: int, ids: Collection[str], level: int = LEVEL_FIRST) -> Configuration:
@@ -67,6 +100,11 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
     def incarnation_of(self, node_id: str) -> int:
         """The newest incarnation of a member; 0 if it is not known."""
         return abs(self.members.get(node_id, 0)) if self.has_incarnations else 0
+
+    @property
+    def incarnations(self) -> frozenset[int]:
+        """The incarnations of all members, as far as they are known."""
+        return frozenset(map(self.incarnation_of, self.members)) - {0}
 
     def others(self, node_id: str) -> list[str]:
         """The ids of all members except `node_id`."""
@@ -88,7 +126,7 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
         """The next configuration, with the same members and another feature level."""
         # Below LIVES_LEVEL, a member may have got a new incarnation since it was added, so the old values are reset.
         members = dict.fromkeys(self.members, 0) if self.level < LIVES_LEVEL <= level else self.members
-        return Configuration(self.number + 1, members, level)
+        return Configuration(self.number + 1, members, level, self.cluster)
 
     def reporting(self, incarnations: Mapping[str, int]) -> Configuration:
         """The next configuration, with the incarnations that these members have reported."""
@@ -97,10 +135,10 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
     def forced(self, number: int, ids: Collection[str], node_id: str, incarnation: int) -> Configuration:
         """The configuration with members `ids` that a forced bootstrap creates on `node_id`, in its `incarnation`."""
         known = {member: -self.incarnation_of(member) for member in sorted(ids)}
-        return Configuration(number, {**known, node_id: -incarnation}, self.level)
+        return Configuration(number, {**known, node_id: -incarnation}, self.level, self.cluster)
 
     def _next(self, members: dict[str, int]) -> Configuration:
-        return Configuration(self.number + 1, members, self.level)
+        return Configuration(self.number + 1, members, self.level, self.cluster)
 
 
 TERMS_OF_HISTORY: Final = 1 << 28
@@ -130,7 +168,10 @@ _decode = msgspec.msgpack.Decoder(Configuration).decode
 
 def encode_members(configuration: Configuration | None) -> bytes:
     """Encode a configuration; None becomes empty bytes."""
-    return b"" if configuration is None else _encode(configuration)
+    if configuration is None:
+        return b""
+    # Versions before 0.8 refuse the last field.
+    return _encode(configuration if configuration.cluster else astuple(configuration)[:-1])
 
 
 def decode_members(data: bytes) -> Configuration | None:

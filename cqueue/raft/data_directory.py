@@ -9,10 +9,12 @@ from __future__ import annotations
 import errno
 import os
 import secrets
+import shlex
 import shutil
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryFile, mkstemp
 from typing import Final
@@ -37,6 +39,10 @@ PREPARED_PART: Final = f"{PREPARED}.part"
 """The subdirectory into which a backup is restored; it is renamed to `PREPARED` when it is complete."""
 REPLACED: Final = "replaced-{index}-of-term-{term}.cqueue"
 """Backup of the state that another cluster's leader replaced; `cqueue inspect` and `cqueue restore` read it."""
+SET_ASIDE: Final = "set-aside"
+"""With a number, the name of a subdirectory with data that a restore or a rejoin has replaced."""
+REJOIN: Final = "rejoin"
+"""An empty file that tells the node to set its data aside at its next start, and to get that of the other members."""
 
 LOCK_NAME: Final = "lock"
 SECRET: Final = "ticket-secret"  # noqa: S105 - the name of a file
@@ -57,12 +63,14 @@ _PRIMARY: Final = 0xFF
 """The lower byte of an extended result code is the primary code. Source: sqlite.org/rescode.html."""
 
 _CAUSES: Final = {
-    errno.ENOSPC: "the disk is full. Make room and start the node again: nothing is lost",
-    errno.EDQUOT: "the disk quota is used up. Raise it or make room, and start the node again: nothing is lost",
+    errno.ENOSPC: "the disk is full. Enlarge it, or delete files outside the data directory, and start the node "
+    "again: nothing is lost",
+    errno.EDQUOT: "the disk quota is used up. Raise it, or delete files outside the data directory, and start the "
+    "node again: nothing is lost",
     errno.EFBIG: "a file reached the size that this process may write. Raise the limit (ulimit -f, or LimitFSIZE of "
     "systemd) and start the node again: nothing is lost",
     errno.EROFS: "the file system is read-only. If it was not mounted so, the kernel found errors of the disk: dmesg",
-    errno.EIO: "the disk has an I/O error: dmesg. If it is failing, copy the directory to another disk",
+    errno.EIO: "the disk has an I/O error: dmesg. If it is failing, move the directory to another disk",
     errno.EMFILE: "this process may open no more files. Raise the limit: ulimit -n, or LimitNOFILE of systemd",
     errno.ENFILE: "this machine may open no more files. Raise the limit: sysctl fs.file-max",
     errno.ENOMEM: "there is not enough memory",
@@ -140,12 +148,14 @@ def finish_replacement(directory: Path) -> None:
     """
     has_data = any((directory / name).exists() for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL, PREPARED))
     if (directory / PREPARED_PART).exists() and not has_data:
-        advice = f"run `cqueue restore` again, or delete {PREPARED_PART} in it to start without jobs"
-        raise Unusable(f"--data-dir: {directory}: a restore was interrupted: {advice}", exit_code=EXIT_DATA)
+        raise damaged(f"--data-dir: {directory}: a restore was interrupted")
     shutil.rmtree(directory / PREPARED_PART, ignore_errors=True)
     prepared = directory / PREPARED
     if not prepared.is_dir():
         return
+    if (prepared / SNAPSHOT).exists():  # none of the new files has been moved yet
+        (directory / REJOIN).unlink(missing_ok=True)
+        set_aside(directory)
     for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL):
         if (prepared / name).exists():
             if name == JOURNAL:
@@ -157,6 +167,31 @@ def finish_replacement(directory: Path) -> None:
             sync_directory(directory)
     shutil.rmtree(prepared)
     sync_directory(directory)
+
+
+def set_aside(directory: Path) -> Path | None:
+    """Move the node's data into a new subdirectory, and return that; None if there is no data.
+
+    The subdirectory is a complete data directory. This also continues an interrupted move. The caller holds the lock.
+    """
+    part = directory / f"{SET_ASIDE}.part"
+    for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL, *(SQLITE_JOURNAL + suffix for suffix in BESIDE_SQLITE)):
+        if (directory / name).exists():
+            make_directory(part, _OF_DIRECTORIES)
+            (directory / name).replace(part / name)
+    if not part.exists():
+        return None
+    sync_directory(part)
+    target = next(path for number in count(1) if not (path := directory / f"{SET_ASIDE}-{number}").exists())
+    part.replace(target)
+    sync_directory(directory)
+    return target
+
+
+def rejoin_advice(directory: Path) -> str:
+    """What an operator does to give a member the data of the other members, as a part of a sentence."""
+    command = f"cqueue cluster rejoin --data-dir {shlex.quote(str(directory.absolute()))}"
+    return f"run `{command}` on its machine, and restart it. Its present data is set aside, not deleted"
 
 
 def restrict_files(directory: Path) -> None:
@@ -258,15 +293,22 @@ class Damaged(Unusable):
     """Stored data is damaged or incomplete."""
 
     def in_directory(self, directory: Path, *, is_cluster: bool) -> Unusable:
-        """Return this error with the data directory in its message and, if `is_cluster`, the advice to empty it."""
+        """Return this error with the data directory in its message and the advice for a member or a single node."""
         what = self.detail if str(directory) in self.detail else f"--data-dir: {directory}: {self.detail}"
-        advice = ", or empty it: the node then gets its data from the other members" if is_cluster else ""
-        return Unusable(what + advice, exit_code=self.exit_code)
+        if is_cluster:
+            advice = (
+                "Do not restore a backup on this member alone. If the other members have a leader, this node can get "
+                f"their data: {rejoin_advice(directory)}. Otherwise see docs/how-to/recover-a-cluster.md"
+            )
+        else:
+            command = f"cqueue restore FILE --data-dir {shlex.quote(str(directory))} --force"
+            advice = f"To go back to a backup, run `{command}`, which sets the present files aside"
+        return Unusable(f"{what}. {advice}", exit_code=self.exit_code)
 
 
 def damaged(what: str) -> Damaged:
     """The error to report when stored data is damaged or incomplete."""
-    return Damaged(f"{what}. Nothing was changed; restore the data directory from a backup", exit_code=EXIT_DATA)
+    return Damaged(f"{what}. Nothing was changed", exit_code=EXIT_DATA)
 
 
 def damaged_file(path: Path, what: str) -> Damaged:
@@ -328,7 +370,7 @@ def _cause(directory: Path, error: OSError) -> str:
     if error.errno in {errno.EACCES, errno.EPERM}:
         return _whose(Path(error.filename or directory))
     if error.errno == errno.ENOSPC and _has_no_inodes(directory):
-        return "the file system has no inodes left, though it has room. Remove files and start the node again"
+        return "the file system has no inodes left. Delete files outside the data directory, and start the node again"
     return _CAUSES.get(error.errno or 0) or error.strerror or str(error)
 
 

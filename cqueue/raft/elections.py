@@ -6,6 +6,7 @@ Overrides PySyncObj where it could elect two leaders in one term, or depose a he
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 from typing import Any, Final
 
 from cqueue import logs
@@ -87,10 +88,13 @@ class Elections(Raft):
         """Whether to ignore a message because a forced bootstrap separated the sender's cluster from this node's.
 
         A sender from before the bootstrap gets no answer, so that its terms stay below this node's. A sender from the
-        forced cluster is ignored while this node has a leader, which an operator has to stop first.
+        forced cluster is ignored while this node has a leader, which an operator has to stop first. It gets no vote
+        either if this node has committed more entries than the sender had before the bootstrap.
         """
         theirs, ours = history_of(message["term"]), history_of(self.term)
-        return theirs < ours or (theirs > ours and self._has_leader_contact())
+        if theirs <= ours:
+            return theirs < ours
+        return self._has_leader_contact() or message.get("last_log_index", inf) <= self.commit_index
 
     @property
     def log_ms(self) -> int | None:

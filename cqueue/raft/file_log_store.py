@@ -128,8 +128,8 @@ class FileStore(Store):
         if ANY_NODE not in {node_id, self.meta.node} and node_id != self.meta.node:
             raise Unusable(
                 f"{self._directory}: belongs to node {self.meta.node!r}, this is {node_id!r}. Correct --data-dir or "
-                "--raft-addr. If its address has changed, start it with an empty directory and add it to the others; "
-                "if all addresses have: cqueue cluster bootstrap --force --data-dir DIR --members NEW_ADDRESS",
+                "--raft-addr. If an address has changed, follow docs/how-to/recover-a-cluster.md. To turn a single "
+                "node into a cluster, follow docs/how-to/add-or-remove-a-node.md",
                 exit_code=data_directory.EXIT_DATA,
             )
         if earlier is not None:

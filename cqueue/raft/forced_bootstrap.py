@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cqueue import logs
 from cqueue.core.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members, forced_term, history_of
-from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, SQLITE_JOURNAL, damaged
+from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, REJOIN, SQLITE_JOURNAL, damaged
 from cqueue.raft.elections import Elections
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
@@ -28,6 +28,11 @@ from cqueue.raft.raft_log import Journal
 from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 
 log = logs.of(__name__)
+
+ADD_AGAIN: Final = (
+    "If the cluster has the right data, set the data of that node aside with `cqueue cluster rejoin --data-dir DIR` on "
+    "its machine, restart it, and add it again"
+)
 
 
 class NodeData(NamedTuple):
@@ -72,12 +77,14 @@ def force(directory: Path, members: list[str]) -> NodeData:
         # The log of a single node may contain anything that this version can read.
         before = journal.configuration or Configuration.of(0, members, LEVEL)
         forced = before.forced(before.number + 1, members, node, journal.incarnation(0))
+        journal.accept_state()
         term = forced_term(journal.getCurrentTerm(), node, SystemClock().wall_ms())
         if not len(journal):
             journal.add(NO_OP, 1, 0)
         journal.setCurrentTerm(term, None)
         journal.add(MEMBERS + encode_members(forced), journal[-1].index + 1, term)
         journal.set_voter()
+        (directory / REJOIN).unlink(missing_ok=True)
         journal.commit()
         return _found(node, journal)
 
@@ -96,7 +103,9 @@ def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     journal = Journal(store)
     try:
-        journal.reconcile(FileSnapshots(directory).load())
+        snapshots = FileSnapshots(directory)
+        journal.reconcile(snapshots.load())
+        journal.name_source(snapshots)
         yield store, journal
     finally:
         journal._destroy()
@@ -128,14 +137,20 @@ class Histories(Elections):
     def _refuses_history(self, node: Peer, message: Message) -> bool:
         """If a leader has another history, either refuse it with a reason and return True, or take over its term.
 
-        It is refused if its history is older than this node's, or if this node still hears from another leader.
+        It is refused if its history is older than this node's, if this node still hears from another leader, or if
+        this node would give up more entries than the leader has.
         """
         if history_of(message["term"]) == history_of(self.term):
             return False
         leader = self._leader
         if self._ignores_history(message) and leader != node:
             who = "another node" if leader is None else leader.id
-            self._refuse(node, f"belongs to another cluster, which {who} leads: stop the nodes of that one first")
+            self._refuse(node, f"belongs to another cluster, which {who} leads. {ADD_AGAIN}")
+            return True
+        kept = message["commit_index"]
+        if self.commit_index - kept > kept:
+            lengths = f"its log has {self.commit_index} entries, and that of the cluster {kept}"
+            self._refuse(node, f"would give up more data than the cluster has: {lengths}. {ADD_AGAIN}")
             return True
         self._accept_leader(node, message)
         return False

@@ -223,6 +223,7 @@ class LogReplication(Histories):
     def _on_append_entries(self, node: Peer, message: Message) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
+        self._adopt_origin(node)
         self._note_leader(message)
         self._is_synced_by_leader = "unsynced" not in message
         if self._incoming is not None and message["entries"] and message["prevLogIdx"] <= self.last_index:
@@ -400,6 +401,7 @@ class LogReplication(Histories):
     def _on_install_snapshot(self, node: Peer, message: Message) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
+        self._adopt_origin(node)
         self._note_leader(message)
         self._accept_leader(node, message)
         index, term, size = message["index"], message["log_term"], message["bytes"]
@@ -439,6 +441,7 @@ class LogReplication(Histories):
             log.warning("snapshot_refused", error=str(error))
             return
         index, term, configuration = image.index, image.term, decode_members(image.members)
+        self._journal.commit()  # the origin has to be on disk before data of that origin
         is_replaced = self._is_between_histories or self._needs_replacement
         if is_replaced and not self._discard_history(node, index, term, configuration):
             return

@@ -25,6 +25,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from cqueue import logs
 from cqueue.core.feature_level import LEVEL, level_of
 from cqueue.core.log_entry import UnreadableEntry
@@ -269,7 +271,7 @@ class Membership(LogReplication):
             # Record the members in the log, whatever the other nodes' settings are. This entry has to follow the no-op
             # that opens the term, from which on the followers are sent what they lack.
             held = self._configuration
-            self._append_configuration(Configuration(max(1, held.number), held.members, held.level))
+            self._append_configuration(replace(held, number=max(1, held.number)))
 
     def _append(self, command: bytes) -> int:
         index = self.last_index + 1
@@ -382,8 +384,8 @@ class Membership(LogReplication):
             self._append_configuration(self._configuration.at(level))
             log.info("level_raised", to=level)
 
-    def _why_not_read(self, peer: Peer) -> str | None:
-        """Why `peer` runs too old a version to be added; None if its feature level is high enough or still unknown."""
+    def _why_not_added(self, peer: Peer) -> str | None:
+        """Why `peer` cannot become a member, such as too old a version; None if no reason is known."""
         level = self._configuration.level
         reads = self._levels.get(peer, level)
         if reads >= level:
@@ -479,7 +481,7 @@ class Membership(LogReplication):
             self._log_incarnations()
 
     def _continue_change(self, change: _Change, now_s: float) -> None:
-        why_not = None if change.catch_up is None or change.index else self._why_not_read(Peer(str(change.order.node)))
+        why_not = None if change.catch_up is None or change.index else self._why_not_added(Peer(str(change.order.node)))
         if why_not is not None:
             self._end_change(Failure("not_caught_up", why_not))
         elif change.index:
@@ -612,18 +614,23 @@ class Membership(LogReplication):
         self._hand_over(None)
         return False
 
+    def _why_not_forced(self, members: list[str]) -> Failure | None:
+        if self._leader is not None:
+            return Failure("leader_known", f"{self._leader.id} leads this cluster: add and remove members instead")
+        if self._me.id not in members:
+            return Failure("not_found", f"this node, {self._me.id}, is not among the new members")
+        return None
+
     def bootstrap(self, members: list[str]) -> Failure | None:
         """Force the cluster to consist of `members`, which include this node; return the failure, or None on success.
 
         This is for a cluster whose majority is down for good or has lost its data. Entries that only those nodes had
         are lost.
         """
-        leader = self._leader
-        if leader is not None:
-            return Failure("leader_known", f"{leader.id} leads this cluster: add and remove members instead")
+        if (failure := self._why_not_forced(members)) is not None:
+            return failure
         me = str(self._me.id)
-        if me not in members:
-            return Failure("not_found", f"this node, {me}, is not among the new members")
+        self._journal.accept_state()
         forced = self._configuration.forced(self._newest_number() + 1, members, me, self._incarnation)
         self._newer = None
         self._set_term(forced_term(self.term, me, self._clock.wall_ms()), None)

@@ -19,13 +19,14 @@ import pysyncobj.syncobj as pysyncobj_module
 from pysyncobj import SyncObjConf
 
 from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.snapshots import Piece
 from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
-from cqueue.raft.configuration import MEMBERS, Configuration
+from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest
 from cqueue.raft.elections import Recovery
-from cqueue.raft.outages import SILENCE_S, Outages
+from cqueue.raft.origins import Origins
+from cqueue.raft.outages import SILENCE_S
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal, LogCompaction
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
@@ -35,7 +36,7 @@ FULL_TICK_S: Final = 0.02
 _NEVER: Final = 1 << 60
 
 
-class Consensus(Outages):
+class Consensus(Origins):
     """One member of the Raft group.
 
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
@@ -53,6 +54,7 @@ class Consensus(Outages):
         transport: factory, called with (this object, own node, other nodes); see `HoldingTransport`.
         restored: the snapshot the present state was restored from, if any.
         level_max: the highest feature level this node can decode (cqueue.core.feature_level).
+        repair: see `Origins.repair`.
 
     Raises:
         Unusable: another version of PySyncObj is installed.
@@ -78,10 +80,13 @@ class Consensus(Outages):
         level_max: int = LEVEL,
         compact_bytes: int = COMPACT_BYTES,
         trailing_entries: int = TRAILING_ENTRIES,
+        repair: str = "restart it",
     ) -> None:
         if pysyncobj.version.VERSION != PYSYNCOBJ_VERSION:
             raise Unusable(f"PySyncObj {pysyncobj.version.VERSION} is installed; cqueue needs {PYSYNCOBJ_VERSION}")
         self.level_max = level_max
+        self.repair = repair
+        self._claims, self._log_ends = {}, {}
         self._journal = journal
         self._snapshots = snapshots
         self._timing = timing
@@ -121,7 +126,14 @@ class Consensus(Outages):
             "timeout_now": self._on_timeout_now,
         }
         journal.reconcile(restored)
-        others = self._begin_with(incarnation, node_id, Configuration.of(0, {node_id, *peers}))
+        members = {node_id, *peers}
+        if len(members) == 1 and journal.configuration is None:
+            # Whatever the data was before, no other node has what this run will add to it.
+            journal.set_origin(Origin(f"single-{short_digest(incarnation)}"))
+        journal.name_source(snapshots)
+        # A cluster that begins with data has no members of versions that do not know origins.
+        level = min(ORIGINS_LEVEL, level_max) if journal.origin.source else LEVEL_FIRST
+        others = self._begin_with(incarnation, node_id, Configuration.of(0, members, level))
         conf = SyncObjConf(
             autoTick=False,
             raftMinTimeout=timing.election_s_min,
@@ -146,6 +158,7 @@ class Consensus(Outages):
             self._election_at_s = 0.0
         elif not journal.is_voter:
             self._recovery = Recovery()
+        self._check_origin()
 
     @property
     def node_id(self) -> str:
@@ -238,6 +251,7 @@ class Consensus(Outages):
         if self.is_full_tick:
             if self._role == LEADER:
                 self._note_service()
+            self._check_origin()
             self._recover()
             self._pre_vote()
             self._advance_change()
@@ -307,6 +321,8 @@ class Consensus(Outages):
             self._append_stamped(data)
 
     def _receive(self, node: Peer, message: Message) -> None:
+        if not self._admits(node, message):
+            return
         check = self._checks.get(message["type"])
         if check is None or check(node, message):
             super()._receive(node, message)

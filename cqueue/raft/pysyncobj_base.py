@@ -40,6 +40,8 @@ ROLES: Final = ("follower", "candidate", "leader")
 REGULAR, NO_OP = b"\x00", b"\x01"
 
 Message = dict[str, Any]
+GREETING: Final = "origin"
+"""The type of the first message of a connection, see `cqueue.raft.origins`."""
 
 
 class Epoch(NamedTuple):
@@ -121,17 +123,19 @@ class HoldingTransport(Transport):  # type: ignore[misc]
     discarded, so that nothing can send them while the node shuts down. Only messages with the field `unsynced` do not
     wait for the commit.
 
+    muted: the ids of the nodes that get no message except `GREETING`.
     _held, _unheld: the (node id, message) pairs that wait for the commit, and that do not, in the order of sending.
     """
 
     def __init__(self, raft: Any, me: Any, others: set[Any]) -> None:
         super().__init__(raft, me, others)
+        self.muted: set[str] = set()
         self._held: list[tuple[str, Message]] = []
         self._unheld: list[tuple[str, Message]] = []
 
     def send(self, node: Any, message: Message) -> bool:
         """Hold `message` for `node` until the next flush; False if the node is not connected."""
-        if not self._has_link(node.id):
+        if not self._has_link(node.id) or (node.id in self.muted and message["type"] != GREETING):
             return False
         (self._unheld if "unsynced" in message else self._held).append((node.id, message))
         return True

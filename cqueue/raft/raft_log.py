@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple, overload
 from msgspec import Struct
 from pysyncobj.journal import Journal as PySyncObjJournal
 
-from cqueue.raft.configuration import MEMBERS, Configuration, decode_members, encode_members
+from cqueue.raft.configuration import MEMBERS, Configuration, Origin, decode_members, encode_members, short_digest
 from cqueue.raft.data_directory import damaged
-from cqueue.raft.snapshots import EncodeState, Image, Snapshots
+from cqueue.raft.snapshots import HEADER_BYTES, EncodeState, Image, Snapshots
 
 
 class Entry(NamedTuple):
@@ -66,6 +66,7 @@ class Meta(Struct, array_like=True):
     members: the encoded configuration as of `members_index`; later entries may hold newer configurations.
     incarnation: the id of this node's data, unique among all nodes and their restarts. It is 0 until it is set.
     first, last: the indexes of the first and the last entry. Both are 0 if the log is empty.
+    origin: where the data comes from. Versions before 0.8 ignore this field.
     """
 
     node: str
@@ -78,6 +79,7 @@ class Meta(Struct, array_like=True):
     incarnation: int = 0
     first: int = 0
     last: int = 0
+    origin: Origin = Origin()
 
 
 class Store:
@@ -160,7 +162,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         for entry in self._entries:
             self._note_members(entry)
         self.may_forget = store.may_forget
-        self.was_empty = not self._entries and meta.term == 0
+        self.was_empty = meta.term == 0
         self._held_from = 0
         self._unload_old_commands()
 
@@ -363,6 +365,31 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._meta.incarnation = fresh
             self._changed = self._has_promised = True
         return self._meta.incarnation
+
+    @property
+    def origin(self) -> Origin:
+        """Where this node's data comes from."""
+        return self._meta.origin
+
+    def set_origin(self, origin: Origin) -> None:
+        """Store where this node's data comes from."""
+        if origin != self._meta.origin:
+            self._meta.origin = origin
+            self._changed = self._has_promised = True
+
+    def name_source(self, snapshots: Snapshots) -> None:
+        """Give data that no cluster has written, as after a restore, an origin that follows from its contents."""
+        if self.configuration is not None or self.origin != Origin():
+            return
+        has_run = any(entry.command != _BASE_COMMAND for entry in self._entries)
+        if has_run or snapshots.latest is not None:
+            contents = short_digest(snapshots.read(0, HEADER_BYTES), self._entries[-1])
+            self.set_origin(Origin(f"single-{contents}" if has_run else f"backup-{contents}"))
+
+    def accept_state(self) -> None:
+        """In a forced bootstrap: give a node a new source if it has no data of its cluster, or a diverged state."""
+        if self.origin.has_diverged or (self.configuration is None and not self.origin.source):
+            self.set_origin(Origin(f"survivor-{short_digest(self._meta)}"))
 
     @property
     def is_voter(self) -> bool:

@@ -52,11 +52,13 @@ class Link:
         private_key: 32 random bytes, used as this end's X25519 key for this connection only.
         frame_bytes_max: maximum length of a frame after authentication.
         connect_to: the expected id of the other end if this end connected; None if it accepted.
+        fallback_secret: a second secret that the connecting end accepts. The link uses that of the accepting end.
     """
 
     __slots__ = (
         "_buffer",
         "_claimed",
+        "_fallback_secret",
         "_frame_bytes_max",
         "_key",
         "_me",
@@ -82,9 +84,11 @@ class Link:
         private_key: bytes,
         frame_bytes_max: int,
         connect_to: str | None = None,
+        fallback_secret: bytes = b"",
     ) -> None:
         self.peer: str | None = None
-        self._key = _derive(secret, b"", b"cqueue link proof")
+        self._key = _key_of(secret)
+        self._fallback_secret = fallback_secret
         self._me = me
         self._peers = peers
         self._private_key = X25519PrivateKey.from_private_bytes(private_key)
@@ -159,6 +163,8 @@ class Link:
         key, peer = self._split(body, PROOF_BYTES)
         self._transcript = _transcript(self._public_key, self._me, key, peer)
         proof = body[len(MAGIC) + KEY_BYTES :][:PROOF_BYTES]
+        if self._fallback_secret and not hmac.compare_digest(proof, self._proof(b"acceptor")):
+            self._key = _key_of(self._fallback_secret)
         if peer != expected or not hmac.compare_digest(proof, self._proof(b"acceptor")):
             raise LinkRefused("it does not know the cluster secret, or is another node")
         self._unsent += _frame(self._proof(b"connector"))
@@ -216,6 +222,10 @@ def _frame(body: bytes) -> bytes:
 def _transcript(connector_key: bytes, connector: str, acceptor_key: bytes, acceptor: str) -> bytes:
     """Encode the keys and ids of both ends in the order of their roles, as the input of the handshake's proofs."""
     return _encode((MAGIC, connector_key, connector, acceptor_key, acceptor))
+
+
+def _key_of(secret: bytes) -> bytes:
+    return _derive(secret, b"", b"cqueue link proof")
 
 
 def _derive(secret: bytes, salt: bytes, label: bytes) -> bytes:

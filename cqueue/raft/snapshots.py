@@ -439,6 +439,9 @@ class FileSnapshots(Snapshots):
     def keep_replaced(self, index: int, term: int, state: EncodeState) -> str | None:
         """Back up the state before another cluster's state replaces it; return None, or why no backup is possible."""
         if self._directory is None:
-            return "holds the data of another cluster in memory: restart it, and add it again"
+            return (
+                "holds the data of another cluster in memory: save it with `cqueue backup --stale`, "
+                "restart the node, and add it again"
+            )
         write_backup(self._directory / REPLACED.format(index=index, term=term), index, term, state())
         return None

@@ -79,6 +79,7 @@ class LinkSettings(Struct, frozen=True):
     """Maximum length of a received frame, and maximum amount of unsent data per connection."""
     certificates: Certificates | None = None
     """The certificates for TLS; None without TLS."""
+    fallback_secret: str = ""
 
 
 class TcpTransport(HoldingTransport):
@@ -225,6 +226,7 @@ class TcpTransport(HoldingTransport):
             private_key=os.urandom(32),
             frame_bytes_max=self._settings.buffer_bytes_max,
             connect_to=connect_to,
+            fallback_secret=self._settings.fallback_secret.encode(),
         )
 
     def opened(self, peer: str, connection: Connection) -> None:

@@ -130,7 +130,7 @@ def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool
     The first node that is started on the directory takes it over. Existing data stays until all of the new data has
     been written next to it.
 
-    `directory` is created if it is missing. `force` replaces an existing node's data, and leaves other files alone.
+    `directory` is created if it is missing. `force` sets an existing node's data aside, and leaves other files alone.
 
     Raises:
         Unusable: the directory is in use, not writable, or not empty; nothing was changed.
@@ -140,7 +140,8 @@ def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool
     try:
         shutil.rmtree(part, ignore_errors=True)
         _check_empty(directory, force=force)
-        _prepare(index, term, state, part)
+        part.mkdir(mode=0o700)
+        write_directory(index, term, skip_given_numbers(state), part)
         part.rename(directory / PREPARED)
         sync_directory(directory)
         data_directory.finish_replacement(directory)
@@ -152,11 +153,10 @@ def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool
         held.close()
 
 
-def _prepare(index: int, term: int, state: Piece, directory: Path) -> None:
+def write_directory(index: int, term: int, state: list[Piece], directory: Path) -> None:
     """Fill a new directory with a snapshot, and a log that starts after it."""
-    directory.mkdir(mode=0o700)
     # Leave out the members: a restored node belongs to the cluster in its settings.
-    snapshots.write_backup(directory / SNAPSHOT, index, term, skip_given_numbers(state))
+    snapshots.write_backup(directory / SNAPSHOT, index, term, state)
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     try:
         journal = Journal(store)
@@ -175,6 +175,6 @@ def _check_empty(directory: Path, *, force: bool) -> None:
     if there and not force:
         raise Unusable(
             f"--data-dir: {directory}: not empty: it holds {', '.join(there[:3])}{' …' if len(there) > 3 else ''}; "  # noqa: PLR2004
-            "choose an empty one, or have --force replace the data of a node that is there",
+            "choose an empty one, or add --force, which sets the data of a node aside",
             exit_code=EXIT_DATA,
         )

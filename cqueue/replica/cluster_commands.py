@@ -52,6 +52,7 @@ def node_status(
     draining: bool,
     consumers: int,
     waiting: tuple[int, int],
+    differing: set[str],
 ) -> NodeStatus:
     """The node's status.
 
@@ -59,6 +60,7 @@ def node_status(
     draining: whether the node is shutting down.
     consumers: how many consumers wait for a job.
     waiting: the number of waiting requests, and the limit for that number.
+    differing: the connected members whose state differs from this node's.
     """
     peers, clock_offset = dict(consensus.peer_states), checks.clock_offset
     not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
@@ -88,6 +90,9 @@ def node_status(
         capacity=checks.capacity(machine) | {"waiting_requests": waiting},
         refused=checks.refused_lately,
         refused_by_queue=checks.refused_lately_by_queue,
+        origin=consensus.origin_name,
+        is_excluded=consensus.why_excluded is not None,
+        differing=sorted(differing | consensus.other_origins.keys()),
     )
 
 
@@ -95,6 +100,7 @@ def why_not_ready(consensus: Consensus) -> str | None:
     """Why the node does not take requests, or would delay them; None if it is ready."""
     if (
         consensus.recovering
+        or consensus.why_excluded
         or not consensus.is_member
         or consensus.leader_id is None
         or consensus.is_majority_without_data
@@ -107,6 +113,21 @@ def why_not_ready(consensus: Consensus) -> str | None:
 
 def why_no_leader(consensus: Consensus) -> str:
     """The message that tells a client why this node cannot get a request committed, such as a missing leader."""
+    return consensus.why_excluded or _why_origins_differ(consensus) or _why_no_majority(consensus)
+
+
+def _why_origins_differ(consensus: Consensus) -> str | None:
+    if consensus.leader_id is None and consensus.other_origins and not consensus.recovering:
+        others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
+        return (
+            f"no leader is known, and the data of the members has different origins: this node has "
+            f"{consensus.origin_name}, and {others}. Start the members that are down. If that does not help, see "
+            "docs/how-to/recover-a-cluster.md#a-member-has-other-data"
+        )
+    return None
+
+
+def _why_no_majority(consensus: Consensus) -> str:
     if not consensus.is_member:
         members = ", ".join(consensus.members)
         return f"this node is no member of the cluster: it was removed, or not added yet; the members are {members}"
@@ -125,9 +146,12 @@ def _why_without_data(consensus: Consensus) -> str:
     behind = ", ".join(consensus.without_data)
     if consensus.leader_id is not None:
         return f"too few members have all data; still being brought up to date: {behind}"
+    why = f"too few members have their data; started without it: {behind}. Start the others"
+    if consensus.recovering:
+        return f"{why}. If all of them run, read /readyz of a member that still has its data"
     return (
-        f"too few members have their data; started without it: {behind}. Start the others. If a majority has lost its "
-        "data for good, continue with what is left: cqueue cluster bootstrap --force"
+        f"{why}. If a majority has lost its data for good, continue with the data of this node: run "
+        "`cqueue cluster bootstrap --force --node URL` with the HTTP address of this node, and add the others again"
     )
 
 

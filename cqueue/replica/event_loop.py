@@ -26,8 +26,9 @@ from cqueue.core.log_entry import UnreadableEntry
 from cqueue.core.snapshots import UnreadableSnapshot
 from cqueue.errors import Unusable
 from cqueue.processes import freeze_long_lived_objects, spare_the_collector
+from cqueue.raft import rejoin
 from cqueue.raft.clock import Clock, SystemClock
-from cqueue.raft.data_directory import EXIT_DATA, Damaged, why_not_written
+from cqueue.raft.data_directory import EXIT_DATA, Damaged, rejoin_advice, why_not_written
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import LoopPoller, Timing
@@ -169,8 +170,11 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
     timing = Timing(settings.election_ms_min / 1000, settings.election_ms_max / 1000, settings.heartbeat_ms / 1000)
     store: Store = Store()
     snapshots = Snapshots()
+    repair = "restart it. That discards its present data, which `cqueue backup --stale` can save first"
     if settings.data_dir:
         directory = Path(settings.data_dir)
+        repair = rejoin_advice(directory)
+        rejoin.carry_out(directory, clock, is_cluster=settings.is_cluster)
         store = FileStore(
             directory, settings.raft_addr or "single", settings.fsync, clock, replica.metrics.journal_synced
         )
@@ -189,6 +193,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         RETRY_S,
         LINK_BYTES_MAX + 2 * settings.body_bytes_max,
         _certificates(settings, clock),
+        settings.cluster_secret_fallback,
     )
     return Consensus(
         settings.node_id,
@@ -206,6 +211,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         restored=snapshots.latest,
         compact_bytes=LOG_BYTES_ALONE if needs_no_log else COMPACT_BYTES,
         trailing_entries=0 if needs_no_log else TRAILING_ENTRIES,
+        repair=repair,
     )
 
 

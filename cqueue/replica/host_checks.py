@@ -238,8 +238,8 @@ class Bounds:
             raise Unusable(
                 f"--cluster: it has the number {self._number}, but its jobs have ids of the number {given}, up to "
                 f"{state.next_id - 1}. Give it the number {given} in the file of --clusters. If another cluster has "
-                "that one: start this one without --clusters until its queues are empty, then with empty data "
-                "directories",
+                "that one: start this one without --clusters until its queues are empty, save its settings and "
+                "schedules with `cqueue export`, and then start all its nodes with new data directories",
                 exit_code=EXIT_DATA,
             )
 

@@ -34,6 +34,7 @@ from cqueue.raft.node import Consensus
 from cqueue.replica import cluster_commands
 from cqueue.replica.backups import Backups
 from cqueue.replica.cluster_commands import AdminCommands, ConsistencyCheck, ConsumerSurvey
+from cqueue.replica.divergence import DivergenceWatch
 from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
 from cqueue.replica.leader_duties import LeaderDuties
 from cqueue.replica.memory import MemoryWatch
@@ -48,6 +49,8 @@ SHORT_BYTES: Final = 250
 
 _TRIES_S: Final = 1.0
 """How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
+_ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
+"""The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
 _OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
 
 
@@ -119,6 +122,7 @@ class Replica:
         self._consensus = consensus
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
+        self._divergence = DivergenceWatch(consensus)
         self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self.state, self._start)
         self._long_requests |= {
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
@@ -145,7 +149,9 @@ class Replica:
         request = Request(kind, decoded, reply, self._request_number, now_s + self._request_timeout_s, encoded)
         if wait_ms and not self._draining:
             request.wait_until_s = now_s + wait_ms / 1000
-        if len(body) > SHORT_BYTES and kind == ipc.OPERATE and is_divided(decoded, self._consensus):
+        if self._consensus.why_excluded and kind in _ABOUT_JOBS:
+            self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", self._consensus.why_excluded, 1))
+        elif len(body) > SHORT_BYTES and kind == ipc.OPERATE and is_divided(decoded, self._consensus):
             LongOperation(self, request, decoded).submit_next()
         elif kind == ipc.OPERATE:
             self._queue(request)
@@ -223,6 +229,9 @@ class Replica:
     def drain(self) -> None:
         """Prepare for shutdown: end all waits, and report this node as not ready."""
         self._draining = True
+        self._end_waits()
+
+    def _end_waits(self) -> None:
         for request in list(self._waiting):
             self.stop_waiting(request)
 
@@ -254,6 +263,9 @@ class Replica:
                     self.stop_waiting(request)
                 else:
                     self._end(request)
+            self._divergence.advance(self.machine.state, now_s)
+            if consensus.why_excluded:
+                self._end_waits()
             self._proposals.propose_again(now_s)
             self.metrics.observe_leader(consensus.epoch)
             self._leader_duties.perform(consensus, self.machine)
@@ -302,6 +314,7 @@ class Replica:
         if self.machine.state.pushed is not self._push_targets.seen:
             self._push_targets.advance(index, 0.0)
         state = self.machine.state
+        self._divergence.on_applied(state)
         finished, written, ready = state.finished_now, state.written_now, state.ready_now
         if finished or written:
             for request in self._waiting.take_watching(dict.fromkeys(finished + written) if written else finished):
@@ -418,6 +431,7 @@ class Replica:
             draining=self._draining,
             consumers=self._waiting.consumers,
             waiting=self._waiting.capacity,
+            differing=self._divergence.differing,
         )
 
 

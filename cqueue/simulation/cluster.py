@@ -21,8 +21,10 @@ from cqueue.core import limits, log_entry
 from cqueue.core.change_feed import ChangeFilter
 from cqueue.core.feature_level import LEVEL, level_of
 from cqueue.core.log_entry import UnreadableEntry
+from cqueue.core.state_machine import StateMachine
 from cqueue.errors import Unusable
 from cqueue.ipc import ADD, encode
+from cqueue.raft import rejoin
 from cqueue.raft.clock import SLEW
 from cqueue.raft.configuration import MEMBERS, decode_members, history_of
 from cqueue.raft.file_log_store import FileStore
@@ -30,7 +32,7 @@ from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import NO_OP, REGULAR, Timing
 from cqueue.raft.raft_log import TRAILING_ENTRIES, Entry, Journal, NotWritten, Store
 from cqueue.raft.snapshots import FileSnapshots
-from cqueue.replica import event_loop
+from cqueue.replica import backups, event_loop
 from cqueue.replica.replica import Replica
 from cqueue.simulation.disk import Crashed, Disk
 from cqueue.simulation.network import Network, SimTransport
@@ -57,6 +59,7 @@ class Setup(Struct, frozen=True):
     durable: nodes keep a journal; otherwise they work in memory. fsync: their `--fsync` setting. spares: nodes that are
     running but not members at first. bounds: limits for jobs and bytes. level_max: the feature level that the nodes
     support at first (cqueue.core.feature_level). number: the cluster's range of job ids (cqueue.core.id_ranges).
+    is_restored: the members begin with the backup of an empty queue. first: the number in the first node's id.
     """
 
     nodes: int
@@ -68,6 +71,8 @@ class Setup(Struct, frozen=True):
     level_max: int = LEVEL
     fsync: str = "always"
     number: int | None = None
+    is_restored: bool = False
+    first: int = 1
 
 
 class Cluster:
@@ -86,7 +91,7 @@ class Cluster:
     def __init__(self, world: World, setup: Setup) -> None:
         self.world = world
         self.setup = setup
-        self.ids = [f"n{number}:1" for number in range(1, setup.nodes + setup.spares + 1)]
+        self.ids = [f"n{number}:1" for number in range(setup.first, setup.first + setup.nodes + setup.spares)]
         self.first_ids = self.ids[: setup.nodes]
         self.network = Network(world, self.ids, self.wake)
         skew = partial(world.random.randint, -SKEW_MS_MAX, SKEW_MS_MAX)
@@ -103,6 +108,8 @@ class Cluster:
         self.lost_entries = False
         pysyncobj_module.random = world.random
         for node_id in self.ids:
+            if setup.is_restored and node_id in self.first_ids:
+                self.nodes[node_id].restore_first_backup()
             self.start(node_id)
 
     # -- starting and stopping nodes -----------------------------------------------------------
@@ -145,7 +152,7 @@ class Cluster:
             events_max=EVENTS_MAX,
             start=Inline,
         )
-        journal, kept = node.open(self._on_append)
+        journal, kept = node.open((lambda _entry: None) if node.is_stray else self._on_append)
         if kept.load() is not None:
             replica.restore(kept.state())
         consensus = Consensus(
@@ -157,7 +164,8 @@ class Cluster:
             timing=Timing(),
             clock=node.clock,
             transport=partial(SimTransport, network=self.network, disk=node.disk),
-            on_apply=lambda index, data: self._on_apply(node, index, data),  # looked up late: `forks` replaces it
+            # `_on_apply` is looked up late, because `forks` replaces it.
+            on_apply=replica.on_apply if node.is_stray else lambda index, data: self._on_apply(node, index, data),
             on_install=replica.restore,
             state=replica.state,
             state_bytes=lambda: replica.machine.state.bytes,
@@ -253,9 +261,16 @@ class Cluster:
             for lost in [each for each in known if each > index]:
                 known.pop(lost)
 
+    @property
+    def strays(self) -> list[str]:
+        """The nodes whose data has another origin, see `cqueue.simulation.slips`."""
+        return [node.id for node in self.nodes.values() if node.is_stray]
+
     def is_up(self, node_id: str) -> bool:
-        """Whether the node is running and not paused."""
+        """Whether the node is running and not paused. Several strays are another cluster, which gets no clients."""
         node = self.nodes[node_id]
+        if node.is_stray and len(self.strays) > 1:
+            return False
         return node.replica is not None and node.paused_until_s <= self.world.now_s
 
     def members(self) -> list[str]:
@@ -286,6 +301,7 @@ class Cluster:
             and all(
                 node.consensus is not None
                 and node.stop_by_s is None
+                and not node.is_stray
                 and not node.consensus.recovering
                 and {other.incarnation_of(node.id) for other in known} <= {0, node.consensus._incarnation}
                 for node in members
@@ -317,7 +333,9 @@ class Cluster:
         except Exception as error:  # noqa: BLE001 - any exception ends the node's process
             self._end_after(node, error)
             return
-        if node.consensus.is_leader:
+        if node.consensus._journal.origin.has_diverged and not node.is_stray and not self.unexcused:
+            self._violate(f"{node.id} takes its state for diverged")
+        if node.consensus.is_leader and not node.is_stray:
             self._note_leader(node)
         if self._has_left(node):
             self._stop(node, "it was asked to")
@@ -421,6 +439,7 @@ class SimNode:
     stop_by_s: the deadline for handing over leadership and stopping; None if the node was not asked to stop.
     level_max: the feature level of the installed version, which runs from the next start on.
     was_alone: the node was the only member when it last stopped.
+    is_stray: the node's data has another origin than the cluster's.
     answers: responses to send when `answer` is called.
     """
 
@@ -434,7 +453,7 @@ class SimNode:
         self.paused_until_s = 0.0
         self.fails_to_apply = False
         self.stop_by_s: float | None = None
-        self.was_alone = False
+        self.was_alone = self.is_stray = False
         self.replica: Replica | None = None
         self.consensus: Consensus | None = None
         self.iteration_s = float("inf")
@@ -445,8 +464,14 @@ class SimNode:
         """Open what the node has stored, as `cqueue.replica.event_loop` does."""
         if self._fsync is None:
             return SimJournal(Store(), self.disk, on_add), FileSnapshots(None)
+        rejoin.carry_out(self.disk.path, self.clock, is_cluster=True)
         store = FileStore(self.disk.path, self.id, self._fsync, self.clock)
         return SimJournal(store, self.disk, on_add), FileSnapshots(self.disk.path)
+
+    def restore_first_backup(self) -> None:
+        """Restore the backup of an empty queue. Unlike `cqueue restore`, this skips no ids: the model begins at 1."""
+        with self.disk.in_use():
+            backups.write_directory(5, 2, [StateMachine().snapshot()], self.disk.path)
 
     @property
     def has_lost_entries(self) -> bool:
@@ -563,6 +588,7 @@ class LogTime:
             # A node in a later term may know another leader's time, or its own. A node in a term before the last jump
             # knows only the time before that jump.
             if node.consensus is not None
+            and not node.is_stray
             and node.consensus.log_ms is not None
             and self._jumped_term <= node.consensus.term <= term
         }

@@ -165,6 +165,18 @@ class Disk:
         self.has_lost_power = self.is_damaged = False
         self._medium.wipe()
 
+    def copy_from(self, other: Disk) -> None:
+        """Copy all files of another disk to this empty one, and sync them."""
+        with self.in_use():
+            for path in sorted(other.path.rglob("*")):
+                target = self.path / path.relative_to(other.path)
+                if path.is_dir():
+                    target.mkdir()
+                else:
+                    target.touch()
+                    self.replace(target, path.read_bytes())
+                files.sync_directory(target.parent)
+
     def damage(self, random: Random) -> None:
         """Delete a random file, or change one of its bytes. The damage also survives a power cut."""
         # Names of unfinished files may be random.

@@ -396,6 +396,8 @@ def _force(faults: Faults) -> None:
     The other nodes restart with or without their data, may elect a leader of their own, and are added again.
     """
     cluster, rng = faults.cluster, faults.world.random
+    if cluster.strays:
+        return
     members = cluster.members()
     whole = [each.id for each in cluster.nodes.values() if each.consensus is not None and not each.consensus.recovering]
     # Nodes without data contact those in their settings. If the remaining node were not among these, they would start a
@@ -412,7 +414,7 @@ def _make_whole_cluster(faults: Faults, survivors: list[str]) -> None:
     cluster, rng = faults.cluster, faults.world.random
     running = [survivor for survivor in survivors if cluster.is_up(survivor)]
     left = forks.furthest(cluster, running or survivors)
-    is_forced = not faults.is_over and forks.force(cluster, left, running)
+    is_forced = not faults.is_over and not cluster.strays and forks.force(cluster, left, running)
     for other in cluster.ids:
         if other != left:
             if is_forced and rng.random() < EMPTIED_SHARE:
@@ -443,7 +445,7 @@ def _order(faults: Faults, wanted: str | None = None) -> None:
         REMOVE: members if may_remove else [],
         TRANSFER: members,
     }[verb]
-    if faults.is_over or through.replica is None or not candidates:
+    if faults.is_over or through.replica is None or through.is_stray or not candidates:
         return
     order = Order(verb, rng.choice(candidates), ORDER_WAIT_MS)
     if verb == REMOVE:
@@ -575,7 +577,3 @@ def _when(faults: Faults, condition: Callable[[], bool], then: Callable[[], None
             faults.world.after(CHECK_S, check)
 
     check()
-
-
-KINDS: Final = frozenset(FAULTS)
-"""Names of all kinds of faults."""

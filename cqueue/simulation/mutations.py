@@ -32,6 +32,7 @@ from cqueue.raft.forced_bootstrap import Histories
 from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.membership import Membership
 from cqueue.raft.node import Consensus
+from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import REGULAR, HoldingTransport, Raft, Timing
 from cqueue.raft.raft_log import Journal, LogCompaction, NotWritten
 from cqueue.raft.segment import Segment
@@ -285,6 +286,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "newer-state-stays": (LogReplication, "_is_behind", _always(False)),
     "newer-term-told": (Elections, "_is_outdated", _ignore_older_term),
     "one-vote-each": (Elections, "_on_response_vote", _always(True)),
+    "origins-stay-apart": (Claim, "matches", _always(True)),
     "own-log-only": (LogCompaction, "_note_installed", _drop_new_log),
     "piece-by-piece": (log_replication, "PIECE_AGAIN_S", 0.0),
     "pre-vote": (Elections, "_pre_vote", _always(None)),

@@ -229,7 +229,7 @@ def old_node_joins_forced_cluster(stage: Stage, n1: str, n2: str, n3: str, entri
 def old_node_restarts_in_forced_cluster(stage: Stage, n1: str, n2: str, n3: str) -> None:
     """A node with a newer snapshot of the old cluster joins a force-bootstrapped one, gets entries, and restarts."""
     stage.quick_snapshots()
-    old_node_joins_forced_cluster(stage, n1, n2, n3, entries=30)
+    old_node_joins_forced_cluster(stage, n1, n2, n3, entries=18)
     stage.write_each(n1, *(40 * [10]))
     stage.run(0.5)
     stage.cluster.crash(n2, wipe=False)

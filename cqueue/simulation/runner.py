@@ -11,21 +11,23 @@ from operator import itemgetter
 from typing import Final
 
 import pysyncobj.syncobj as pysyncobj_module
+from msgspec.structs import replace
 
 from cqueue import ipc
 from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
-from cqueue.simulation import (  # noqa: F401 - the scenarios are registered
+from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are registered
     checkers,
     disk,
     election_scenarios,
     mutations,
     node_scenarios,
     safety_scenarios,
+    slips,
 )
 from cqueue.simulation.checkers import Undecided
 from cqueue.simulation.cluster import Cluster, Setup, SimNode
-from cqueue.simulation.faults import KINDS, Faults
+from cqueue.simulation.faults import FAULTS, Faults
 from cqueue.simulation.mutations import replaced
 from cqueue.simulation.scenario_steps import SCENARIOS, Failed, Stage
 from cqueue.simulation.virtual_time import START_S, World
@@ -33,6 +35,8 @@ from cqueue.simulation.workload import LEASES_MS, OperationGenerator, Request, W
 
 __all__ = ["SCENARIOS", "Verdict", "judge", "run", "run_scenario", "simulated"]
 
+KINDS: Final = frozenset(FAULTS)
+"""Names of all kinds of faults."""
 SETTLE_S: Final = 15.0
 """Time after all repairs in which the nodes must agree and become ready."""
 RECHECK_S: Final = 0.05
@@ -41,6 +45,7 @@ RECHECKS: Final = 20
 SEARCHED_S_MAX: Final = 6.0
 """Runs up to this length also get the linearizability search; they use only basic operations and long leases."""
 DURABLE_SHARE: Final = 0.6
+RESTORED_SHARE: Final = 0.4
 FSYNC_MODES: Final = ("always", "always", "interval", "never")
 COMPACT_BYTES: Final = (2_000, 20_000, 1 << 40)
 TRAILING_ENTRIES: Final = (0, 20, 1_000)
@@ -61,7 +66,7 @@ LIMITS: Final = {
     "SWEEP_SLOTS_MAX": 2,
 }
 """Overrides for `cqueue.core.limits`, small enough to be reached in a run and for the slow model to keep up."""
-LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, V0_5, V0_6)
+LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, V0_5, V0_6, V0_7, LEVEL)
 """The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
 """The cluster numbers, chosen by seed. A number selects a range of job ids; None is a standalone cluster."""
@@ -103,7 +108,7 @@ def run(
         seed: determines the whole run.
         nodes: 1 to 9.
         seconds: simulated duration.
-        faults: names from `cqueue.simulation.faults.KINDS`.
+        faults: names from `KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
     """
@@ -121,6 +126,8 @@ def run(
         fsync=rng.choice(FSYNC_MODES) if "power" in faults else "always",
         number=None if is_short else NUMBERS[seed % len(NUMBERS)],
     )
+    if "restored-again" in faults and setup.durable and setup.level_max == LEVEL:
+        setup = replace(setup, is_restored=rng.random() < RESTORED_SHARE)
     with simulated(without):
         cluster = Cluster(world, setup)
         injector = Faults(world, cluster, faults)

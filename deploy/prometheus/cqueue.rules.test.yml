@@ -207,3 +207,18 @@ tests:
             exp_annotations:
               summary: a of queue cannot reload its certificate, tokens or keys.
               runbook: docs/reference/operations.md#cqueuereloadfailed
+
+  - name: a member has other data
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_members_differing{job="queue", instance="a"}', values: 0x4 1x5}
+      - {series: 'cqueue_node_excluded{job="queue", instance="a"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: CqueueMembersDiffer, eval_time: 4m, exp_alerts: []}
+      - alertname: CqueueMembersDiffer
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: queue}
+            exp_annotations:
+              summary: The members of queue do not all have the same data.
+              runbook: docs/reference/operations.md#cqueuemembersdiffer

@@ -19,6 +19,14 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} knows no leader."
           runbook: docs/reference/operations.md#cqueuenodewithoutleader
 
+      - alert: CqueueMembersDiffer
+        expr: max by (job) (cqueue_members_differing + cqueue_node_excluded) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The members of {{ $labels.job }} do not all have the same data."
+          runbook: docs/reference/operations.md#cqueuemembersdiffer
+
       - alert: CqueueNodeLags
         # How far each node is behind what any of them knows to be committed.
         expr: max by (job) (cqueue_raft_commit_index) - on (job) group_right () cqueue_raft_applied_index > 1000

@@ -12,6 +12,7 @@ import pytest
 
 from cqueue import Client, Job
 from cqueue.core.feature_level import LEVEL
+from tests.cluster.machines import commands_of
 from tests.docker.compose import Project
 from tests.docker.conftest import BringUp, Build
 from tests.harness.load import Load
@@ -106,3 +107,18 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
             eventually(lambda: {node.status()["level"] for node in cluster.nodes} == {LEVEL}, within_s=WITHIN_S)
             load.wait_progress(5, cluster.nodes)
         load.record.check(cluster.nodes)
+
+
+@pytest.mark.parametrize("line", [0, 1])
+def test_the_deployments_of_the_how_to_keep_their_jobs_through_a_kill(line: int, image: str, bring_up: BringUp) -> None:
+    """Its third command adds programs whose images would have to be downloaded."""
+    words = commands_of("deploy-with-docker", "docker compose").splitlines()[line].split()
+    with ExitStack() as stack:
+        nodes = bring_up(stack, image, words[words.index("-f") + 1] if "-f" in words else "compose.yaml").nodes
+        load = Load(nodes)
+        with load.running():
+            load.wait_progress(5, nodes)
+            nodes[0].kill()
+            nodes[0].start()
+            load.wait_progress(5, nodes)
+        load.record.check(nodes)

@@ -23,12 +23,10 @@ RUN_ELSEWHERE = {
     *("use-sqs-clients", "test-with-sqs"),  # tests/sqs
     "use-node",  # tests/javascript
     "deploy-on-kubernetes",  # tests/deploy
+    *("replace-a-dead-node", "add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster
+    *("deploy-with-systemd", "switch-tls-on", "change-the-cluster-secret"),  # tests/cluster
+    "deploy-with-docker",  # tests/docker
 }
-NOT_RUN = {
-    *("replace-a-dead-node", "add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),
-    *("deploy-with-systemd", "deploy-with-docker", "switch-tls-on"),
-}
-"""These pages are about several machines. The tests of clusters and deployments do the same, with their own words."""
 WORDS_MAX = 1_000
 NODE_JS = "\n## In Node.js\n"
 
@@ -68,7 +66,7 @@ def end(shell):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("page", sorted(HOW_TOS.keys() - RUN_ELSEWHERE - NOT_RUN))
+@pytest.mark.parametrize("page", sorted(HOW_TOS.keys() - RUN_ELSEWHERE))
 def test_the_first_example_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page], q, tmp_path, cleanup)
 

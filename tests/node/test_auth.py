@@ -299,3 +299,41 @@ def test_commands_send_the_configured_token(start_node: StartNode, callers: Call
     for wrong in ("", "two words", "é"):
         file.write_text(wrong)
         assert run("--token-file", str(file))[0] == 2
+
+
+def test_an_emptied_tokens_file_locks_callers_out_only_if_it_says_so(start_node: StartNode, callers: Callers) -> None:
+    node = start_node(tokens=str(callers.path), workers=1)
+    callers.path.write_text("")
+    node.send_signal(signal.SIGHUP)
+    eventually(lambda: "lock all callers out" in node.log)
+    assert status(node, callers, "ann") == 200
+
+    callers.path.write_text("token = []")
+    node.send_signal(signal.SIGHUP)
+    eventually(lambda: status(node, callers, "ann") == 401)
+
+
+def test_a_reload_reports_settings_that_need_a_restart(start_node: StartNode, callers: Callers, tmp_path: Path) -> None:
+    settings = tmp_path / "cqueue.toml"
+    settings.write_text("")
+    node = start_node(config=str(settings))
+    settings.write_text(f'tokens = "{callers.path}"')
+    node.send_signal(signal.SIGHUP)
+    eventually(lambda: "a reload does not apply tokens" in node.log)
+    eventually(lambda: b"cqueue_reload_failed 1" in node.ask("GET", "/metrics").data)
+
+
+def test_reloads_during_the_start_do_not_end_the_node(start_node: StartNode, callers: Callers) -> None:
+    node = start_node(wait=False, variables={"PYTHONPROFILEIMPORTTIME": "1"}, tokens=str(callers.path), workers=1)
+    eventually(lambda: "click" in node.log, within_s=60)
+
+    def has_started() -> bool:
+        node.send_signal(signal.SIGHUP)
+        return " serves " in node.log
+
+    eventually(has_started, within_s=60)
+    callers.add("bob", "viewer")
+    node.send_signal(signal.SIGHUP)
+    node.wait_ready()
+    eventually(lambda: "bob" in node.log, within_s=60)
+    eventually(lambda: status(node, callers, "bob") == 200, within_s=60)

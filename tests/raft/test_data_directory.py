@@ -32,7 +32,7 @@ from tests.raft.interrupted import CUT, interrupted_at
 from tests.raft.media import NODE
 
 FILE = "journal/000000000001"
-RESTORE = "restore the data directory from a backup"
+DAMAGED = "Nothing was changed"
 OTHER_USER = 65534
 CHANGES: Final = ("fsync", "rename", "replace", "unlink", "rmdir", "mkdir")
 
@@ -94,7 +94,7 @@ def test_a_file_of_another_user_is_reported_with_both_users(directory: Path, nam
         said = refusal(directory)
 
     assert f"permission denied: {directory / name}" in said or "may not read and write" in said
-    assert RESTORE not in said
+    assert DAMAGED not in said
 
 
 def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
@@ -106,7 +106,7 @@ def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
         said = refusal(directory)
 
     assert "may open no more files" in said
-    assert RESTORE not in said
+    assert DAMAGED not in said
 
 
 def test_a_file_size_limit_is_reported(directory: Path) -> None:
@@ -161,13 +161,13 @@ def test_system_errors_are_reported_with_advice(directory: Path, number: int, wo
     assert len(said) > len(os.strerror(number))
 
 
-def test_only_damaged_files_suggest_restoring_a_backup(directory: Path) -> None:
+def test_only_damaged_files_are_reported_as_damaged(directory: Path) -> None:
     """That is, readable files with invalid contents."""
     (directory / FILE).write_bytes(b"garbage" * 1000)
     (directory / "snapshot").write_bytes(images.encode(1, 1, b"state")[:-1])
 
-    assert RESTORE in refusal(directory)
-    with pytest.raises(Unusable, match=RESTORE):
+    assert DAMAGED in refusal(directory)
+    with pytest.raises(Unusable, match=DAMAGED):
         FileSnapshots(directory).load()
 
 
@@ -179,7 +179,7 @@ def test_an_unreadable_snapshot_is_not_reported_as_damaged(directory: Path) -> N
     with another_user(), pytest.raises(Unusable, match="permission denied") as caught:
         FileSnapshots(directory).load()
 
-    assert RESTORE not in caught.value.detail
+    assert DAMAGED not in caught.value.detail
 
 
 @pytest.fixture
@@ -280,11 +280,18 @@ def test_an_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path: Path) -
         code = interrupted_at(step, CHANGES, partial(backups.restore, *images.decode(NEW), directory, force=True))
         found.append(started(directory))
         assert not (directory / "restored.part").exists()
+        assert found[-1] == ("old", 510) or started(directory / "set-aside-1") == ("old", 510)
     old, new = ("old", 510), ("new", 7)
     turn = found.index(new)
     assert turn > 0
     assert found == [old] * turn + [new] * (len(found) - turn)
-    assert {path.name for path in directory.iterdir()} == {"journal", "journal.sqlite3", "lock", "snapshot"}
+    assert {path.name for path in directory.iterdir()} == {
+        "journal",
+        "journal.sqlite3",
+        "lock",
+        "snapshot",
+        "set-aside-1",
+    }
 
 
 def test_a_restore_without_disk_space_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,4 +22,6 @@ def cluster() -> Iterator[Cluster]:
         world = World(7)
         made = Cluster(world, Setup(3, compact_bytes=2_000, trailing_entries=0))
         until(made, lambda: all(replica.status().not_ready is None for replica in replicas(made)))
+        until(made, lambda: all(replica.status().origin != "unnamed" for replica in replicas(made)))
+        world.run_until(world.now_s + 0.3)  # until the members are all in the log
         yield made

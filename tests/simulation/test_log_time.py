@@ -16,7 +16,7 @@ def _violations(
 
     forked: when an operator made a node the cluster, and its term since then.
     """
-    node = SimpleNamespace(id="n1", lives=1, consensus=SimpleNamespace(log_ms=None, raftCurrentTerm=1))
+    node = SimpleNamespace(id="n1", lives=1, is_stray=False, consensus=SimpleNamespace(log_ms=None, raftCurrentTerm=1))
     cluster: Any = SimpleNamespace(
         world=SimpleNamespace(now_s=0.0), nodes={"n1": node}, members=lambda: ["n1"], violations=[]
     )

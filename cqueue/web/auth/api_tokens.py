@@ -62,8 +62,8 @@ class Token(Struct, frozen=True):
         return self.expires_s is not None and self.expires_s <= time.time()
 
 
-def read(path: Path) -> list[Token]:
-    """Read the tokens in the file.
+def read(path: Path, *, may_be_blank: bool = True) -> list[Token]:
+    """Read the tokens in the file. Without `may_be_blank`, a file without tokens has to say `token = []`.
 
     Raises:
         Unusable: the file cannot be read, other users can read or change it, or its content is invalid.
@@ -75,7 +75,10 @@ def read(path: Path) -> list[Token]:
             data = file.read()
     except OSError as error:
         raise _wrong(path, f"cannot be read: {error.strerror}") from error
-    return parse(data, path)
+    tokens = parse(data, path)
+    if not (tokens or may_be_blank or parse_toml(data)):
+        raise _wrong(path, "it is empty, which would lock all callers out. To remove all tokens, write `token = []`")
+    return tokens
 
 
 def parse(data: bytes, path: Path) -> list[Token]:

@@ -45,9 +45,12 @@ class Access:
         self._settings = settings
         self.is_on = settings.requires_authentication
         """Whether this node requires authentication."""
-        self.tickets = Tickets(settings.cluster_secret)
-        self.output_signer = Signer(settings.cluster_secret or node_secret, b"cqueue output tickets 1")
-        self._use(*self._read())
+        fallback = settings.cluster_secret_fallback
+        self.tickets = Tickets(settings.cluster_secret, fallback)
+        self.output_signer = Signer(settings.cluster_secret or node_secret, b"cqueue output tickets 1", fallback)
+        self._use(*self._read(may_be_blank=True))
+        if settings.tokens and not self._tokens and self._jwts is None:
+            log.warning("no_tokens", path=settings.tokens, why="the file has no token, so every caller is refused")
         self._reload_failed = mmap.mmap(-1, 1)  # shared with the processes that the supervisor forks
 
     @property
@@ -58,6 +61,11 @@ class Access:
     @reload_failed.setter
     def reload_failed(self, has_failed: bool) -> None:
         self._reload_failed[0] = has_failed
+
+    @property
+    def token_names(self) -> set[str]:
+        """The names of all API tokens."""
+        return {token.principal.name for token in self._tokens.values()}
 
     def next_expiry_s(self) -> float | None:
         """When the next API token expires, in seconds since the Unix epoch; None if no valid token has an end."""
@@ -73,7 +81,7 @@ class Access:
     def renew(self, *, with_keys: bool) -> bool:
         """Reload the token and JWKS files. Return False, and keep the previous credentials, if a file is invalid."""
         try:
-            tokens, jwts = self._read()
+            tokens, jwts = self._read(may_be_blank=not self._tokens)
             if with_keys and jwts is not None:
                 jwts.load_keys()
         except Unusable as error:
@@ -136,10 +144,10 @@ class Access:
         self._by_identity = {token.principal.identity: token for token in tokens.values()}
         self._by_credential = {token.principal.credential: token for token in tokens.values()}
 
-    def _read(self) -> tuple[dict[bytes, Token], Jwts | None]:
+    def _read(self, *, may_be_blank: bool) -> tuple[dict[bytes, Token], Jwts | None]:
         """Read the files. Return the API tokens by their SHA-256, and the JWT verifier, or None without a JWKS file."""
         settings = self._settings
-        tokens = api_tokens.read(Path(settings.tokens)) if settings.tokens else ()
+        tokens = api_tokens.read(Path(settings.tokens), may_be_blank=may_be_blank) if settings.tokens else ()
         return {token.digest: token for token in tokens}, Jwts(settings) if settings.jwt_jwks else None
 
 
@@ -177,10 +185,12 @@ class Signer:
     """Turns claims into a text for a URL that only processes with the same secret can make, and reads such texts.
 
     The key depends on `label`, so that one kind of ticket is never valid as another. Without a secret, it is random.
+    Tickets that were signed with the secret `fallback` are valid, too.
     """
 
-    def __init__(self, secret: str, label: bytes) -> None:
+    def __init__(self, secret: str, label: bytes, fallback: str = "") -> None:
         self._key = hmac.digest(secret.encode() or secrets.token_bytes(_KEY_BYTES), label, "sha256")
+        self._accepted = [self._key, hmac.digest(fallback.encode(), label, "sha256")] if fallback else [self._key]
 
     def sign(self, claims: Struct) -> str:
         """The claims with their HMAC. Anybody can read the claims."""
@@ -194,7 +204,8 @@ class Signer:
         except (binascii.Error, UnicodeError):
             return None
         mac, claims = data[:_MAC_BYTES], data[_MAC_BYTES:]
-        return claims if hmac.compare_digest(mac, hmac.digest(self._key, claims, "sha256")) else None
+        is_signed = any(hmac.compare_digest(mac, hmac.digest(key, claims, "sha256")) for key in self._accepted)
+        return claims if is_signed else None
 
 
 class Tickets:
@@ -205,8 +216,8 @@ class Tickets:
     from the cluster's secret, which all nodes share. A single node generates a random one at its start.
     """
 
-    def __init__(self, cluster_secret: str = "") -> None:
-        self._signer = Signer(cluster_secret, _LABEL)
+    def __init__(self, cluster_secret: str = "", fallback: str = "") -> None:
+        self._signer = Signer(cluster_secret, _LABEL, fallback)
 
     def issue(self, principal: Principal) -> tuple[str, int]:
         """A ticket and its expiry, in ms since the Unix epoch."""

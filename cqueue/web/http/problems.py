@@ -64,6 +64,7 @@ KINDS: Final[dict[str, Kind]] = {
     "change_in_progress": Kind(409, "Another change is in progress", 1),
     "last_member": Kind(409, "This node is the only member"),
     "leader_known": Kind(409, "The cluster has a leader"),
+    "more_data_elsewhere": Kind(409, "Another member has more data"),
     "lease_lost": Kind(409, "The lease is no longer valid"),
     "token_required": Kind(409, "The lease token is required"),
     "already_finished": Kind(409, "The job is finished"),

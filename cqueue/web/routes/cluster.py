@@ -51,6 +51,7 @@ class ClusterAnswer(Struct):
     consumers_waiting: dequeues that wait for a job on this node. accepts_jobs: false while too few members have free
     disk space for new jobs. disk_low: this node has too little free disk space. clock_offset_seconds: how far this
     node's clock is ahead of the others. last_index, last_term: of the last entry in its log, committed or not.
+    origin: where this node's data comes from. differing: the reachable members whose data has another origin or state.
     """
 
     node: ipc.NodeId
@@ -70,6 +71,8 @@ class ClusterAnswer(Struct):
     clock_offset_seconds: Annotated[float | None, Meta(examples=[0.002])]
     last_index: ipc.Index
     last_term: fields.Count
+    origin: Annotated[str, Meta(examples=["cluster-5f0c19d2a7b3"])]
+    differing: list[ipc.NodeId]
 
 
 class HealthAnswer(Struct):
@@ -237,7 +240,9 @@ def _order_spec(*codes: str, **more: Any) -> RouteSpec:
 ADD_MEMBER: Final = _order_spec("no_majority", "not_caught_up", bodies=(AddBody,), body_required=True)
 REMOVE_MEMBER: Final = _order_spec("not_found", "last_member", "no_majority", "not_caught_up")
 MOVE_LEADERSHIP: Final = _order_spec("not_found", "last_member", "not_caught_up", bodies=(TransferBody,))
-BOOTSTRAP_CLUSTER: Final = _order_spec("not_found", "leader_known", bodies=(BootstrapBody,), body_required=True)
+BOOTSTRAP_CLUSTER: Final = _order_spec(
+    "not_found", "leader_known", "more_data_elsewhere", bodies=(BootstrapBody,), body_required=True
+)
 
 
 def _add_member_routes(app: Application, replica: ReplicaClient) -> None:

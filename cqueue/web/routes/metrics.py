@@ -167,6 +167,8 @@ def _of_node(status: NodeStatus) -> Iterator[Simple]:
         ("cqueue_raft_term", status.term),
         ("cqueue_raft_commit_index", status.commit_index),
         ("cqueue_raft_applied_index", status.applied_index),
+        ("cqueue_node_excluded", status.is_excluded),
+        ("cqueue_members_differing", len(status.differing)),
     ):
         yield name, [((), int(value))]
     yield "cqueue_disk_required_bytes", [((), status.disk_required_bytes)] if status.disk_required_bytes else []

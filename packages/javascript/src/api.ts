@@ -184,6 +184,7 @@ export interface ChangesBody {
  * consumers_waiting: dequeues that wait for a job on this node. accepts_jobs: false while too few members have free
  * disk space for new jobs. disk_low: this node has too little free disk space. clock_offset_seconds: how far this
  * node's clock is ahead of the others. last_index, last_term: of the last entry in its log, committed or not.
+ * origin: where this node's data comes from. differing: the reachable members whose data has another origin or state.
  */
 export interface ClusterAnswer {
   /** a node's `host:port` for the other nodes */
@@ -212,6 +213,8 @@ export interface ClusterAnswer {
   last_index: number;
   /** how many */
   last_term: number;
+  origin: string;
+  differing: string[];
 }
 
 /** A node of another cluster. same_file: whether it had this node's `--clusters` file when it was last connected. */

@@ -24,7 +24,7 @@ patches:
     target:
       kind: StatefulSet
       name: cqueue
-# The names stay as they are: nodes read new tokens on SIGHUP, and another secret is for another cluster.
+# The names stay as they are: nodes read new tokens on SIGHUP, and the cluster secret changes in three rounds.
 generatorOptions:
   disableNameSuffixHash: true
 secretGenerator:

@@ -1,0 +1,222 @@
+"""Keeps nodes apart whose data has different origins, such as a cluster and one member that was restored from a backup.
+
+Raft takes two logs for equal if they have the same term at the same index. That holds only for logs of one cluster. So
+each connection begins with the origins of both nodes, and Raft learns of the connection only if they match. To Raft, a
+node of another origin is down: it gets no votes or entries, and cannot disturb an election. DESIGN.md has the reasons.
+"""
+
+from __future__ import annotations
+
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cqueue import logs
+from cqueue.ipc import Failure
+from cqueue.raft.configuration import DIVERGED, ORIGINS_LEVEL, Origin, decode_members, history_of, short_digest
+from cqueue.raft.elections import Place
+from cqueue.raft.forced_bootstrap import ADD_AGAIN
+from cqueue.raft.outages import Outages
+from cqueue.raft.pysyncobj_base import FOLLOWER, GREETING, Message, Peer
+
+log = logs.of(__name__)
+
+WITH_LOG_END: Final = frozenset({GREETING, "pre_vote"})
+"""The types of messages that say where the log of their sender ends."""
+
+
+class Claim(Struct, frozen=True):
+    """What a node says about its data.
+
+    origin: None if the node has no data yet. It takes the origin of its first leader.
+    incarnations: the ids of the members' data that the node knows; empty if it knows none.
+    history: identifies the last forced bootstrap, or is 0. `Histories` keeps different histories apart.
+    """
+
+    origin: Origin | None
+    incarnations: frozenset[int] = frozenset()
+    history: int = 0
+
+    def matches(self, other: Claim) -> bool:
+        """Whether the two nodes may hold parts of the same log."""
+        ours, theirs = self.origin, other.origin
+        if ours is None or theirs is None or ours == theirs:
+            return True
+        if ours.source != theirs.source or (ours.cluster and theirs.cluster):
+            return False
+        # One node has not learned the cluster's id yet, as after an upgrade. Members know each other's data, though.
+        return not (self.incarnations and other.incarnations) or bool(self.incarnations & other.incarnations)
+
+    def __str__(self) -> str:
+        name = str(self.origin or Origin())
+        return f"{name}/forced-{self.history:x}" if self.history else name
+
+
+class Origins(Outages):
+    """Exchanges origins with the other nodes, and shows Raft only the connections to nodes whose origin matches.
+
+    repair: what an operator does so that this node takes the data of the other members, as a part of a sentence.
+    why_excluded: why this node's data is not that of its cluster, so that it must serve nothing; otherwise None.
+    _claim: what this node has last said about its data.
+    _claims: {node with an open connection: what it says about its data, or None before its first message}.
+    _log_ends: {node with an open connection: its last entry, when it last said so}.
+    """
+
+    repair: str
+    why_excluded: str | None = None
+    _claim = Claim(None)
+    _claims: dict[Peer, Claim | None]
+    _log_ends: dict[Peer, Place]
+
+    @property
+    def origin_name(self) -> str:
+        """The origin of this node's data, as operators see it."""
+        return str(self._claim)
+
+    @property
+    def other_origins(self) -> dict[str, str]:
+        """{node id: its origin} for the nodes that can be reached, and whose data has another origin."""
+        return {
+            peer.id: str(claim)
+            for peer, claim in self._claims.items()
+            if claim and claim.origin and (peer not in self._connected or claim.history != self._claim.history)
+        }
+
+    # -- connections ---------------------------------------------------------------------------
+
+    def _on_connected(self, node: Peer) -> None:
+        self._claims[node] = None
+        self._transport.muted.add(node.id)
+        self._greet(node)
+
+    def _on_disconnected(self, node: Peer) -> None:
+        self._claims.pop(node, None)
+        self._log_ends.pop(node, None)
+        super()._on_disconnected(node)
+
+    def _greet(self, node: Peer) -> None:
+        last = {"last_log_index": self.last_index, "last_log_term": self.last_term}
+        self._send(node, GREETING, claim=self._claim, unsynced=True, **last)
+
+    def _admits(self, node: Peer, message: Message) -> bool:
+        """Note what a message says about its sender's data, and return whether Raft may process the message."""
+        kind = message["type"]
+        if kind in WITH_LOG_END:
+            self._log_ends[node] = message["last_log_term"], message["last_log_index"]
+        if kind == GREETING:
+            self._compare(node, msgspec.convert(message["claim"], Claim))
+        elif kind == "configuration" and self._claims[node] is None:  # versions before 0.8 begin with this message
+            theirs = decode_members(message["configuration"]) or self._first
+            origin = Origin() if theirs.number else None
+            self._compare(node, Claim(origin, theirs.incarnations, history_of(message["term"])))
+        return node in self._connected
+
+    def _compare(self, node: Peer, claim: Claim) -> None:
+        """Let Raft use the connection to `node` if its data matches this node's, and hide the connection if not."""
+        is_news = self._claims[node] is None or node in self._connected
+        self._claims[node] = claim
+        if self._claim.matches(claim):
+            self._transport.muted.discard(node.id)
+            super()._on_connected(node)
+        elif is_news:
+            log.warning("origin_differs", peer=node.id, theirs=str(claim), ours=self.origin_name)
+            self._transport.muted.add(node.id)
+            super()._on_disconnected(node)
+
+    # -- this node's origin --------------------------------------------------------------------
+
+    def _check_origin(self) -> None:
+        """Periodically: give the cluster an id, store that id once it is committed, and notice if this node is odd."""
+        origin, held = self._journal.origin, self._configuration
+        committed = self._journal.configuration_at(self.commit_index)
+        if not origin.cluster and committed is not None and committed.cluster:
+            self._journal.set_origin(replace(origin, cluster=committed.cluster))
+        lacks_id = held.level >= ORIGINS_LEVEL and not held.cluster and not self.is_single
+        if lacks_id and self.is_leader and not self._has_uncommitted():
+            # After a forced bootstrap, only another member may know the id.
+            claims = [self._claim, *(self._claims[peer] for peer in self._connected)]
+            known = max(claim.origin.cluster if claim and claim.origin else "" for claim in claims)
+            cluster = known or short_digest(self._unused_incarnation, self.term)
+            self._append_configuration(replace(held, number=held.number + 1, cluster=cluster))
+        self._announce()
+        why = self._why_odd()
+        if why is not None and why != self.why_excluded:
+            log.error("node_excluded", why=why)
+        if why is not None or self._leader is not None:  # a lost connection does not end the exclusion
+            self.why_excluded = why
+
+    def _adopt_origin(self, leader: Peer) -> None:
+        """Take over what the leader knows of the origin, before this node stores any of the leader's data."""
+        if not self._journal.origin.cluster and (claim := self._claims[leader]) and claim.origin:
+            self._journal.set_origin(claim.origin)
+            self._announce()
+
+    def _announce(self) -> None:
+        """If this node has something new to say about its data, tell all nodes, and compare their data again."""
+        origin, known = self._journal.origin, self._configuration.incarnations
+        claim = Claim(
+            None if origin == Origin() and self.last_index == 1 else origin,
+            # A node that recovers may have got only the beginning of the log, whose incarnations are long gone.
+            known | {self._incarnation} if known and self._recovery is None else frozenset(),
+            history_of(self.term),
+        )
+        if claim != self._claim:
+            self._claim = claim
+            for node, theirs in list(self._claims.items()):
+                self._greet(node)
+                if theirs is not None:
+                    self._compare(node, theirs)
+
+    def diverge(self) -> None:
+        """Leave the cluster until an operator repairs this node, because its state differs from that of a majority.
+
+        The data gets an origin of its own, so the node stays excluded after a restart, too.
+        """
+        self._journal.set_origin(Origin(f"{DIVERGED}-{short_digest(self._incarnation)}"))
+        self._set_role(FOLLOWER)
+        self._leader = None
+        self._check_origin()
+
+    def _why_odd(self) -> str | None:
+        advice = f"To give this node the data of the majority, {self.repair}"
+        if self._journal.origin.has_diverged:
+            return f"this node serves nothing, because its state differs from that of a majority. {advice}"
+        strangers = {
+            peer.id: str(claim) for peer, claim in self._claims.items() if peer not in self._connected and claim
+        }
+        for name in strangers.values():
+            sharing = {node_id for node_id, theirs in strangers.items() if theirs == name}
+            if self._configuration.is_majority(sharing):
+                return (
+                    f"this node serves nothing, because its data has the origin {self.origin_name}, and that of the "
+                    f"majority ({', '.join(sorted(sharing))}) has the origin {name}. {advice}"
+                )
+        return None
+
+    # -- orders of operators -------------------------------------------------------------------
+
+    def _why_not_added(self, peer: Peer) -> str | None:
+        claim = self._claims.get(peer)
+        if claim is None or peer in self._connected:
+            return super()._why_not_added(peer)
+        return (
+            f"the data of {peer.id} has the origin {claim}, and that of this cluster has the origin "
+            f"{self.origin_name}. {ADD_AGAIN}; it was not added"
+        )
+
+    def _why_not_forced(self, members: list[str]) -> Failure | None:
+        failure = super()._why_not_forced(members)
+        for peer, (term, index) in sorted(self._log_ends.items(), key=itemgetter(1), reverse=True):
+            # Terms of different origins cannot be compared.
+            own_term = self.last_term if peer in self._connected else term
+            if failure is None and (term, index) > (own_term, self.last_index):
+                failure = Failure(
+                    "more_data_elsewhere",
+                    f"{peer.id} has data that this node lacks, and that a bootstrap here would discard: its log goes "
+                    f"up to index {index} of term {term}, and this node's up to index {self.last_index} of term "
+                    f"{self.last_term}. Name the HTTP address of that member in --node instead",
+                )
+        return failure
