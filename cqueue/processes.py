@@ -182,7 +182,7 @@ class Child:
         reader, writer = os.pipe()
         try:
             with warnings.catch_warnings():
-                # Python warns about forks of processes with threads. The threads here only resolve names or close
+                # Python warns about forks of processes with threads. The threads here only resolve names or use
                 # files, and the child uses none of their state.
                 warnings.simplefilter("ignore", DeprecationWarning)
                 self._pid = os.fork()

@@ -25,7 +25,6 @@ calling `super()`. Four calls go down the table: `Histories` calls `LogReplicati
 
 A message from another node reaches `Consensus._receive`, which finds its handler in the table `_checks`. PySyncObj
 processes the message afterwards if the handler returns True, or if there is no handler. Handlers change memory and
-queue messages. `Consensus.flush` then writes the changes to disk, and sends the messages that depend on them. There are
-two exceptions. The handler that receives a snapshot writes to disk itself. And with `--fsync always`, `flush` sends a
-leader's new entries before it writes them, so that the leader and its followers sync at the same time.
+queue messages. `Consensus.flush` then passes the changes to the journal's thread, and `HoldingTransport` keeps each
+message until what it promises is on disk. Only the handler that receives a snapshot writes to disk itself.
 """

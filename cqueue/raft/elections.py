@@ -68,7 +68,12 @@ class Elections(Raft):
         """
         committed = self._journal.configuration_at(self.commit_index)
         is_needed = committed is not None and self._me.id in committed.members
-        return not self.recovering and (self.is_member or is_needed)
+        return not self.recovering and not self.is_behind_disk and (self.is_member or is_needed)
+
+    @property
+    def is_behind_disk(self) -> bool:
+        """Whether this node's disk has stalled or does not keep up, so that the node should not lead."""
+        return self._journal.is_behind_disk
 
     @property
     def recovering(self) -> bool:
@@ -131,7 +136,7 @@ class Elections(Raft):
         return True
 
     def _on_timeout_now(self, _node: Peer, _message: Message) -> bool:
-        return not self.recovering and self.is_member
+        return self._may_lead and self.is_member
 
     def _set_term(self, term: int, voted_for: str | None) -> None:
         if term != self.term:

@@ -1,11 +1,12 @@
-"""Stores a node's Raft log in files that are only appended to, with one record per iteration of the event loop.
+"""Stores a node's Raft log in files that are only appended to, with one record for each transaction.
 
 The log is in the directory `journal`, as segments (`cqueue.raft.segment`). A record holds the changes of one
 transaction, so an interrupted one leaves the log as it was. A segment is deleted once it holds no entry that is needed.
 
 With `--fsync always`, a commit returns once it is on disk. With `interval` it is synced within a second, in a thread;
 with `never`, within half a minute. A commit with `sync` is on disk when it returns, in every mode. A crash of the
-process alone loses nothing.
+process alone loses nothing. In a node, commits and `maintain` run in the thread of `cqueue.raft.writer`, and all other
+methods in the event loop.
 
 A failed sync ends the node, because a later one would succeed without the lost data. The next start replaces
 each segment by a copy, unless a sync has confirmed all of it, and syncs the copies before the node relies on them.
@@ -18,6 +19,8 @@ import shutil
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import copy
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,6 +34,7 @@ from cqueue.raft.clock import Clock
 from cqueue.raft.data_directory import JOURNAL, SQLITE_JOURNAL, DirectoryLock, damaged_file, unusable
 from cqueue.raft.raft_log import Entry, Meta, NotWritten, Store
 from cqueue.raft.segment import HEADER_BYTES, BackgroundSync, Segment
+from cqueue.raft.writer import Write
 from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
@@ -60,7 +64,9 @@ class FileStore(Store):
     _unsynced_s: when the oldest unsynced commit was made, on the monotonic clock; None if no commit waits for a sync.
     _syncing: the arguments for `_on_synced` when the background sync ends; None if no such sync is running.
     _needed_from: the number of the first segment that the synced part of the log still needs.
-    _read: {index: entry} of the segment that `read` has read last.
+    _read: {index: entry} of the segment that `read` has read last. It is valid while `_read_cuts` equals `_cuts`,
+        the number of commits that have deleted the end of the log.
+    _first_index: the index of the first entry of the log, as of the last commit.
 
     Args:
         directory: the data directory, created if it is missing.
@@ -88,7 +94,7 @@ class FileStore(Store):
         self.syncs = fsync == "always"
         self.may_forget = not self.syncs
         self.meta = Meta(node_id)
-        self._cut = 0
+        self._cut = self._cuts = self._read_cuts = self._first_index = 0
         self._appended: list[Entry] = []
         self._read: dict[int, Entry] = {}
         self._segments: list[Segment] = []
@@ -124,7 +130,7 @@ class FileStore(Store):
             self.meta = earlier.meta
         self._loaded = contents
         if contents.meta is not None:
-            self.meta = contents.meta
+            self.meta, self._first_index = contents.meta, contents.meta.first
         if ANY_NODE not in {node_id, self.meta.node} and node_id != self.meta.node:
             raise Unusable(
                 f"{self._directory}: belongs to node {self.meta.node!r}, this is {node_id!r}. Correct --data-dir or "
@@ -186,9 +192,10 @@ class FileStore(Store):
 
     def read(self, index: int) -> Entry:
         """Read a committed entry from disk. Its whole segment is cached, as the next entries are usually needed too."""
-        if index not in self._read:
+        if index not in self._read or self._read_cuts != self._cuts:
+            self._read_cuts = self._cuts
             # An earlier segment may hold an entry with this index that was replaced since.
-            segment = next(each for each in reversed(self._segments) if 0 < each.first_index <= index)
+            segment = next(each for each in self._segments[::-1] if 0 < each.first_index <= index)
             entries: list[Entry] = []
             try:
                 for payload in segment.records_again():
@@ -220,6 +227,15 @@ class FileStore(Store):
 
     def commit(self, *, sync: bool = False) -> None:
         """Write the changes since the last commit as one record; sync it now if `sync` or `--fsync always` is set."""
+        self.take_commit(sync=sync)()
+
+    def take_commit(self, *, sync: bool) -> Write:
+        """End the transaction, and return the function that writes its record."""
+        record = Record(copy(self.meta), self._cut, self._appended)
+        self._cut, self._appended = 0, []
+        return partial(self._write, record, sync=sync)
+
+    def _write(self, record: Record, *, sync: bool) -> None:
         if self._error is not None:
             raise NotWritten(self._error)
         begun_s = self._clock.monotonic_s()
@@ -227,10 +243,13 @@ class FileStore(Store):
         try:
             if self._segments[-1].end >= SEGMENT_BYTES:
                 self._begin_segment()
-            self._segments[-1].append(_encode_record(Record(self.meta, self._cut, self._appended)))
-            note_indexes(self._segments, self._cut, self._appended)
-            if self._cut:
-                self._read = {}
+            if record.meta.first > self._first_index > 0:
+                sync_directory(self._directory.parent)  # the name of the snapshot that replaces the dropped entries
+            self._segments[-1].append(_encode_record(record))
+            note_indexes(self._segments, record.cut, record.entries)
+            self._first_index = record.meta.first
+            if record.cut:
+                self._cuts += 1
             if sync or self.syncs:
                 self._sync()
             elif self._unsynced_s is None:
@@ -238,8 +257,6 @@ class FileStore(Store):
         except OSError as error:
             self._error = error
             raise NotWritten(error) from error
-        self._cut = 0
-        self._appended.clear()
         self._on_commit(self._clock.monotonic_s() - begun_s)
 
     def _begin_segment(self) -> None:
@@ -265,7 +282,7 @@ class FileStore(Store):
 
     def _first_needed(self) -> int:
         """The number of the first segment with an entry of the log, or of the last segment if the log is empty."""
-        first = self.meta.first or sys.maxsize
+        first = self._first_index or sys.maxsize
         return next((older.number for older in self._segments if older.last_index >= first), self._segments[-1].number)
 
     def _on_synced(self, number: int, end: int, needed_from: int) -> None:

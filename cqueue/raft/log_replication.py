@@ -60,7 +60,7 @@ class LogReplication(Histories):
     _sent_commit: {follower: the commit index it was last sent}.
     _recovering: {follower: the id of its data (incarnation), or 0 if it was not recovering when it last answered}.
     _acknowledged: (term, index) up to which this node has acknowledged that term's log since it started.
-    _quorum: (term, index) up to which both this follower and its leader hold the log, if the two are a majority.
+    _quorum: (term, index) up to which this follower's log is known to be on its leader's disk.
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
     _served_ms: the log time from which a new leader would count an outage; see `cqueue.raft.outages`.
     _proposer: the follower that proposed an entry last. It is sent entries first, because its clients wait for them.
@@ -108,10 +108,6 @@ class LogReplication(Histories):
 
     def _send_entries(self, peer: Peer) -> None:
         following = self._next_index
-        # A message without entries is never marked `unsynced`: it tells the follower that earlier entries are synced.
-        unsynced = {"unsynced": True} if self._sends_before_sync else {}
-        if unsynced and self._two_suffice(peer, self.last_index):
-            self._send(peer, "synced", index=self.last_index)
         while True:
             previous = self._journal.entry_at(following[peer] - 1)
             if previous is None:  # the peer claims more entries than this log has; its answer will correct that
@@ -120,6 +116,8 @@ class LogReplication(Histories):
             acknowledged = self._window_from.setdefault(peer, previous.index)
             on_its_way = self._journal.bytes_between(acknowledged, previous.index)
             entries = self._journal.slice(following[peer], APPEND_BYTES_MAX) if on_its_way < WINDOW_BYTES_MAX else []
+            # Without this field, the follower counts the leader's copy of all entries up to the message's last one.
+            unsynced = {"unsynced": True} if previous.index + len(entries) > self._journal.stored_index else {}
             self._send(
                 peer,
                 "append_entries",
@@ -129,20 +127,27 @@ class LogReplication(Histories):
                 entries=entries,
                 log_ms=self._leader_clock.now_ms(),
                 served_ms=self._served_ms,
-                **(unsynced if entries else {}),
+                **unsynced,
             )
             self._sent_commit[peer] = self.commit_index
             following[peer] += len(entries)
             if not entries or following[peer] > self.last_index:
                 return
 
-    @property
-    def _sends_before_sync(self) -> bool:
-        """Whether the leader sends its new entries before it syncs them, so that the followers sync at the same time.
+    def _send_synced(self) -> None:
+        """Tell the followers that count for themselves how much of the log this leader now has on disk."""
+        index = self._journal.stored_index
+        for peer in self._peers:
+            if index > self._sent_commit.get(peer, 0) and self._two_suffice(peer, index):
+                self._send(peer, "synced", index=index)
+                self._note_counted(peer)
+        self._unsent_commit = True
 
-        A cluster of one counts its entries as committed before they are on disk, which a learner must not learn yet.
-        """
-        return bool(self._peers) and self._journal.syncs_only_entries
+    def _note_counted(self, peer: Peer) -> None:
+        """Note that a follower commits by itself what both it and this leader have on disk, and need not be told."""
+        index = min(self._match_index[peer], self._journal.stored_index)
+        if index > self._sent_commit.get(peer, 0) and self._two_suffice(peer, index):
+            self._sent_commit[peer] = index
 
     def _send_committed(self) -> None:
         """Announce the commit index to the followers as soon as it advances; they do not answer.
@@ -151,7 +156,8 @@ class LogReplication(Histories):
         AppendEntries would do as well, but each would be acknowledged, which costs the leader an iteration.
         """
         for peer in self._connected & (self._peers | self._learners):
-            index = min(self.commit_index, self._match_index[peer])
+            # A follower's clients need not wait for its disk. Without disks, its acknowledgement is about to arrive.
+            index = self.commit_index if self._journal.has_files else min(self.commit_index, self._match_index[peer])
             if index > self._sent_commit.get(peer, 0):
                 self._sent_commit[peer] = index
                 self._send(peer, "committed", index=index)
@@ -202,17 +208,19 @@ class LogReplication(Histories):
                 following[node] = max(following[node], next_index)
                 self._window_from[node] = max(self._window_from.get(node, 0), next_index - 1)
                 self._outgoing.pop(node, None)
-                if counts and self._two_suffice(node, next_index - 1):
-                    self._sent_commit[node] = max(self._sent_commit.get(node, 0), next_index - 1)
+                if counts:
+                    self._note_counted(node)
                 self._unsent_commit = True
             if moved and following[node] <= self.last_index:
                 self._unsent_entries = True
         return False
 
     def _commit_replicated(self) -> None:
-        """Commit the entries of this term that a majority holds, this node included (Raft 3.6.2)."""
-        copied = sorted([self._match_index[peer] for peer in self._peers])
-        index = copied[len(copied) // 2] if copied else 0
+        """Commit the entries of this term that a majority has on disk, with or without this leader (3.6.2, 10.2.1)."""
+        index = self._journal.stored_index
+        if self._peers:
+            stored = sorted([index, *[self._match_index[peer] for peer in self._peers]])
+            index = stored[len(self._peers) // 2]
         held = self._journal.entry_at(index)
         if held is not None and held.term == self.term:
             self._commit(index)
@@ -226,6 +234,8 @@ class LogReplication(Histories):
         self._adopt_origin(node)
         self._note_leader(message)
         self._is_synced_by_leader = "unsynced" not in message
+        if self._journal.lacks_too_much(self.last_index):
+            message["entries"] = []  # the leader sends them again when this node reports the gap
         if self._incoming is not None and message["entries"] and message["prevLogIdx"] <= self.last_index:
             self._stop_receiving()  # a new leader has the entries that this node lacks
         return not self._skip_known_entries(node, message)
@@ -295,13 +305,13 @@ class LogReplication(Histories):
         """On a follower: the leader has synced entries that it sent earlier, so count its copy toward a majority."""
         term, index = self._acknowledged
         if node == self._leader and message["term"] == term == self.term:
-            self._count_both(node, min(index, message["index"]))
+            self._count_both(min(index, message["index"]))
         return False
 
-    def _count_both(self, leader: Peer, index: int) -> None:
-        """On a follower: commit up to `index` after the next flush, if this node and the leader are a majority."""
-        if self._recovery is None and self._two_suffice(leader, index):
-            self._quorum = self.term, index
+    def _count_both(self, index: int) -> None:
+        """On a follower: note that the leader has on disk what this node's log has up to `index`."""
+        if self._recovery is None:
+            self._quorum = max(self._quorum, (self.term, index))
 
     def _two_suffice(self, peer: Peer, index: int) -> bool:
         """Whether this node and `peer`, one of which leads, are enough to commit the entry at `index`.
@@ -320,7 +330,10 @@ class LogReplication(Histories):
         call, because the leader's clients wait for it.
         """
         term, index = self._quorum
-        if index > self.commit_index and term == self.term:
+        if index <= self.commit_index or term != self.term or self._leader is None:
+            return
+        index = min(index, self._journal.stored_index)
+        if index > self.commit_index and self._two_suffice(self._leader, index):
             self._commit(index)
             self._apply_committed()
 
@@ -345,7 +358,7 @@ class LogReplication(Histories):
             known = index if term == self.term else 0
             self._acknowledged = self.term, max(known, next_index - 1)
             if self._is_synced_by_leader:
-                self._count_both(node, next_index - 1)
+                self._count_both(next_index - 1)
         self._send(
             node,
             "next_node_idx",

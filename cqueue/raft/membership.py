@@ -97,7 +97,7 @@ class Membership(LogReplication):
         operations need no further check.
     _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
     _outcomes: {order's key: its outcome}, for the latest orders of this leader.
-    _leaving: whether this node is shutting down.
+    _leaving: whether this node is shutting down. _gives_up: whether it leads, but is behind its disk.
     """
 
     level_max: int
@@ -111,7 +111,7 @@ class Membership(LogReplication):
     _change: _Change | None = None
     _removed: dict[Peer, float]
     _outcomes: dict[tuple[str, int, int], Failure | None]
-    _leaving = False
+    _leaving = _gives_up = False
     _transfer_again_s = float("-inf")
 
     def _begin_with(self, incarnation: int, node_id: str, first: Configuration) -> set[Peer]:
@@ -461,6 +461,7 @@ class Membership(LogReplication):
         """Continue the change under way; give it up if this node no longer leads."""
         if self._members_being_removed() != self._leaving_members:
             self._link()
+        self._check_disk()
         if not self.is_leader:
             self._abandon_change()
             return
@@ -595,11 +596,20 @@ class Membership(LogReplication):
     @property
     def _is_handing_over(self) -> bool:
         """Whether proposals are refused, so that another member can catch up and take over (Raft 3.10)."""
-        return self._leaving or (self._change is not None and self._change.hands_over)
+        return self._leaving or self._gives_up or (self._change is not None and self._change.hands_over)
+
+    def _check_disk(self) -> None:
+        """Hand leadership over while this node is behind its disk."""
+        gave_up, self._gives_up = self._gives_up, self.is_leader and not self.is_alone and self.is_behind_disk
+        if self._gives_up:
+            if not gave_up:
+                log.warning("leader_behind_disk", write_s=round(self._journal.writer.busy_s, 1))
+            self._hand_over(None)
 
     def _hand_over(self, to: str | None) -> None:
         now_s = self._clock.monotonic_s()
-        if now_s >= self._transfer_again_s:
+        has_successor = any(self._match_index[peer] == self.last_index for peer in self._peers if to in {None, peer.id})
+        if has_successor and now_s >= self._transfer_again_s:
             self._transfer_again_s = now_s + self._timing.heartbeat_s
             self.transferLeadership(None if to is None else Peer(to))
 
@@ -637,6 +647,7 @@ class Membership(LogReplication):
         self._append_configuration(forced)
         if self._recovery is not None:
             self._regain_vote()
+        self._journal.commit()  # before the operator gets the response
         self._election_at_s = 0.0
         log.warning("cluster_forced", members=list(members), index=self.last_index)
         return None

@@ -5,7 +5,7 @@ entries. Votes are in elections.py, AppendEntries in log_replication.py, and mem
 every fix. Entries are opaque bytes here: once committed, they are passed to `on_apply` in log order.
 
 The event loop calls, in each iteration: `poll` (read from the connections), `begin_iteration`, `tick` (elect,
-commit, apply, send) and `flush` (commit the log to disk, then send the messages that depend on it).
+commit, apply, send) and `flush` (begin to write the log, and send the messages that wait for no write).
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
 FULL_TICK_S: Final = 0.02
 """Under load, the event loop checks its timers only this often, in a so-called full iteration."""
+MAINTAIN_S: Final = 0.2
+"""The time between two runs of the journal's background work, such as deleting a file."""
 _NEVER: Final = 1 << 60
 
 
@@ -40,8 +42,8 @@ class Consensus(Origins):
     """One member of the Raft group.
 
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
-        heartbeat or election is due, and always while the members change or this node recovers.
-    _full_tick_index: the applied index when the last such iteration began.
+        heartbeat or election is due, and always while the members or the leader change or this node recovers.
+    _full_tick_index, _full_tick_leader: the applied index and the leader when the last such iteration began.
 
     Args:
         node_id: this node's host:port.
@@ -103,8 +105,9 @@ class Consensus(Origins):
         self._voters = set()
         self._window_from, self._sent_commit, self._outgoing = {}, {}, {}
         self.is_full_tick = True
-        self._full_tick_at_s = 0.0
+        self._full_tick_at_s = self._maintain_at_s = 0.0
         self._full_tick_index = -1
+        self._full_tick_leader: Peer | None = None
         # Handlers by message type. A handler returns whether PySyncObj should process the message as well.
         self._checks: dict[str, Callable[[Peer, Message], bool]] = {
             "append_entries": self._on_append_entries,
@@ -238,19 +241,30 @@ class Consensus(Origins):
         self._poller.wait(timeout_s)
 
     def begin_iteration(self) -> None:
-        """Decide whether this iteration of the event loop also checks timers, and set `is_full_tick` accordingly."""
+        """Note a write that has ended, and decide whether this iteration also checks timers (`is_full_tick`)."""
+        if self._journal.is_writing:
+            stored_index = self._journal.stored_index
+            self._journal.end_write()
+            if self._role == LEADER and self._journal.stored_index > stored_index:
+                self._send_synced()
         now_s = self._clock.monotonic_s()
-        is_changing = self._change is not None or self._recovery is not None
+        is_changing = (
+            self._change is not None
+            or self._recovery is not None
+            or self._gives_up
+            or self._leader is not self._full_tick_leader
+        )
         self.is_full_tick = is_changing or now_s >= min(self._full_tick_at_s, self._due_s())
         if self.is_full_tick:
             self._full_tick_at_s = now_s + FULL_TICK_S
-            self._full_tick_index = self.applied_index
+            self._full_tick_index, self._full_tick_leader = self.applied_index, self._leader
 
     def tick(self) -> None:
         """Commit, apply and send pending entries; if `is_full_tick` is set, also run elections and other timers."""
         if self.is_full_tick:
             if self._role == LEADER:
                 self._note_service()
+                self._commit_replicated()
             self._check_origin()
             self._recover()
             self._pre_vote()
@@ -262,24 +276,23 @@ class Consensus(Origins):
             self._apply_committed()
             self._send_pending()
         if not self._peers and self._role == LEADER:
-            self._apply_at_once()
+            self._commit_replicated()
+            self._apply_committed()
 
     @property
-    def may_answer_first(self) -> bool:
-        """Whether clients can be answered before `flush` writes the changes of this loop iteration to disk.
-
-        In a cluster they can, because applied entries are already on the disks of a majority. They must wait on a
-        single node, which applies entries before it stores them. They must also wait if the iteration stores more than
-        entries, such as new members, because an answer may be about that change.
-        """
-        return self._journal.has_only_entries and not self.is_alone
+    def takes_proposals(self) -> bool:
+        """False while the only member writes: its next entry cannot be written sooner, and may as well grow."""
+        return bool(self._peers) or not self._journal.is_writing
 
     def flush(self) -> None:
-        """Commit this iteration's changes to disk, then send the messages that depend on them (Raft 3.8)."""
-        self._transport.flush(self._journal.commit)
+        """Begin to write the journal's changes, and send the messages whose promises are on disk (Raft 3.8)."""
+        if not self._journal.is_writing:
+            maintains = self.is_full_tick and self._clock.monotonic_s() >= self._maintain_at_s
+            if maintains:
+                self._maintain_at_s = self._clock.monotonic_s() + MAINTAIN_S
+            self._journal.begin_write(maintains=maintains)
+        self._transport.flush()
         self._commit_quorum()
-        if self.is_full_tick:
-            self._journal.maintain()
 
     def wait_s_max(self) -> float:
         """How long the loop may wait for messages before the next iteration is due, in seconds."""
@@ -295,17 +308,6 @@ class Consensus(Origins):
         """When the next heartbeat (leader) or election (follower, candidate) is due, on the monotonic clock."""
         leads = self._role == LEADER
         return self._heartbeat_at_s if leads else self._election_at_s
-
-    def _apply_at_once(self) -> None:
-        """In a cluster of one, commit and apply this iteration's entries now instead of in the next iteration.
-
-        The entries are on disk once the iteration is flushed, which is before any client gets an answer. All of them
-        are of the current term: the entries from before the start were committed with the term's no-op (Raft 5.4.2).
-        """
-        _, last, term = self._journal[-1]
-        if self.commit_index < last and term == self.term:
-            self._commit(last)
-            self._apply_committed()
 
     def _on_apply_command(self, node: Peer, message: Message) -> bool:
         self._proposer = node

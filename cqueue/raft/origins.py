@@ -99,7 +99,7 @@ class Origins(Outages):
 
     def _greet(self, node: Peer) -> None:
         last = {"last_log_index": self.last_index, "last_log_term": self.last_term}
-        self._send(node, GREETING, claim=self._claim, unsynced=True, **last)
+        self._send(node, GREETING, claim=self._claim, **last)
 
     def _admits(self, node: Peer, message: Message) -> bool:
         """Note what a message says about its sender's data, and return whether Raft may process the message."""

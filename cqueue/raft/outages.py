@@ -3,7 +3,7 @@
 `cqueue.core.outages` has what follows from an outage. There are two kinds:
 
 - A node becomes leader. The outage began when it last knew of a working leader.
-- A leader goes on after a silence: it was suspended or blocked, or no majority answered it.
+- A leader goes on after a silence: it was suspended or blocked, or no majority of the disks answered it.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ class Outages(Membership):
     def _note_service(self) -> None:
         """On the leader: record until when a majority has answered, and notice if that ends a silence."""
         now_s = self._clock.monotonic_s()
-        answered_s = sorted([now_s, *(self._answered_s.get(peer, now_s) for peer in self._peers)])
+        written_s = now_s - self._journal.writer.busy_s  # the leader's disk answers like a follower
+        answered_s = sorted([written_s, *(self._answered_s.get(peer, now_s) for peer in self._peers)])
         served_s = answered_s[len(self._peers) // 2]
         if served_s > self._served_s:
             if served_s - self._served_s > self.silence_s_max:

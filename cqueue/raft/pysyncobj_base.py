@@ -42,6 +42,8 @@ REGULAR, NO_OP = b"\x00", b"\x01"
 Message = dict[str, Any]
 GREETING: Final = "origin"
 """The type of the first message of a connection, see `cqueue.raft.origins`."""
+HELD_MAX: Final = 10_000
+"""How many messages may wait for one write, which a stalled disk never ends. Further messages are dropped."""
 
 
 class Epoch(NamedTuple):
@@ -117,52 +119,63 @@ class Timing(Struct, frozen=True):
 
 
 class HoldingTransport(Transport):  # type: ignore[misc]
-    """Holds messages until the log entries and votes they refer to are on disk.
+    """Holds each message until what it promises is on disk, and at least until the end of the loop's iteration.
 
-    Messages are sent by `flush` alone, which commits to disk first. If the commit fails, the held messages are
-    discarded, so that nothing can send them while the node shuts down. Only messages with the field `unsynced` do not
-    wait for the commit.
+    An acknowledgement waits for all earlier changes of the journal. A forwarded proposal promises nothing. Any other
+    message waits only for the node's term and vote, so it may overtake an acknowledgement. If a write fails, the
+    messages that wait for it are never sent.
 
     muted: the ids of the nodes that get no message except `GREETING`.
-    _held, _unheld: the (node id, message) pairs that wait for the commit, and that do not, in the order of sending.
+    _held: {number of a write of the journal: the (node id, message) pairs that wait for it, in order}.
     """
 
     def __init__(self, raft: Any, me: Any, others: set[Any]) -> None:
         super().__init__(raft, me, others)
         self.muted: set[str] = set()
-        self._held: list[tuple[str, Message]] = []
-        self._unheld: list[tuple[str, Message]] = []
+        self._journal: Journal = raft._journal
+        self._held: dict[int, list[tuple[str, Message]]] = {}
 
     def send(self, node: Any, message: Message) -> bool:
-        """Hold `message` for `node` until the next flush; False if the node is not connected."""
-        if not self._has_link(node.id) or (node.id in self.muted and message["type"] != GREETING):
+        """Hold `message` for `node`; False if it is dropped, as when the node is not connected."""
+        kind, journal = message.get("type"), self._journal
+        if not self._has_link(node.id) or (node.id in self.muted and kind != GREETING):
             return False
-        (self._unheld if "unsynced" in message else self._held).append((node.id, message))
+        if kind == "next_node_idx":
+            write = journal.newest_write
+        else:
+            write = 0 if kind == "apply_command" else journal.promised_write
+        held = self._held.setdefault(write, [])
+        if held and kind == "next_node_idx" and _is_covered(held[-1], node.id, message):
+            held.pop()
+        if len(held) >= HELD_MAX and kind not in {GREETING, "configuration"}:
+            return False  # all other messages are repeated
+        held.append((node.id, message))
         return True
 
-    def flush(self, commit: Callable[[], None]) -> None:
-        """Send the messages marked `unsynced`, call `commit` to write the log, then send the held messages.
-
-        Messages that `commit` itself sends wait for the next flush.
-        """
-        if self._unheld:
-            unheld, self._unheld = self._unheld, []
-            self._write(unheld)
-        held, self._held = self._held, []
-        commit()
-        if held:
-            self._write(held)
+    def flush(self) -> None:
+        """Send the messages whose writes have ended."""
+        due: list[tuple[str, Message]] = []
+        for write in sorted(self._held):
+            if write <= self._journal.writes_done:
+                due += self._held.pop(write)
+        if due:
+            self._write(due)
 
     def _drop_held(self, node_id: str) -> None:
         """Discard the messages held for a node whose connection was closed; they must not be sent on the next one."""
-        self._held = [held for held in self._held if held[0] != node_id]
-        self._unheld = [unheld for unheld in self._unheld if unheld[0] != node_id]
+        self._held = {write: [each for each in held if each[0] != node_id] for write, held in self._held.items()}
 
     def _has_link(self, node_id: str) -> bool:
         raise NotImplementedError
 
     def _write(self, messages: list[tuple[str, Message]]) -> None:
         raise NotImplementedError
+
+
+def _is_covered(held: tuple[str, Message], node_id: str, acknowledgement: Message) -> bool:
+    """Whether a held message is the same as a later acknowledgement, or differs only in having fewer entries."""
+    index = min(held[1].get("next_node_idx", 0), acknowledgement["next_node_idx"])
+    return held == (node_id, {**acknowledgement, "next_node_idx": index})
 
 
 class Peer(int, TCPNode):  # type: ignore[misc]
@@ -201,7 +214,7 @@ class Raft(SyncObj):  # type: ignore[misc]
     term: int
     commit_index: int
     applied_index: int
-    _role: int
+    _role = FOLLOWER
     _leader: Peer | None
     _me: Peer
     _peers: set[Peer]
@@ -303,3 +316,12 @@ def _rename(theirs: str, ours: str) -> None:
 
 for _theirs, _ours in _NAMES.items():
     _rename(_theirs, _ours)
+
+
+def _commit_as_follower(raft: Raft, index: int) -> None:
+    """Ignore what PySyncObj commits as a leader, because it counts the leader's copy before that is on disk."""
+    if not raft.is_leader:
+        raft.commit_index = index
+
+
+Raft._SyncObj__raftCommitIndex = property(attrgetter("commit_index"), _commit_as_follower)

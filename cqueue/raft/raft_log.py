@@ -1,8 +1,8 @@
 """The Raft log of one node: in memory for reading, in a `Store` for durability, and shortened by snapshots.
 
-`Journal` implements PySyncObj's interface of the same name. The changes of one iteration of the event loop are
-one transaction: `commit` is called before any message that depends on them is sent. PySyncObj's positions count
-from the first entry held; a `Store` uses log indexes.
+`Journal` implements PySyncObj's interface of the same name. Changes take effect in memory at once, and a
+`Writer` stores them meanwhile. All changes that are made during one write become the next write, which is one
+transaction. PySyncObj's positions count from the first entry held; a `Store` uses log indexes.
 
 If the store has files, only the commands of the newest entries stay in memory. Older ones are read again when a
 follower lags far behind, and when the log is applied after a start.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
+from functools import partial
 from itertools import accumulate
 from typing import Any, Final, NamedTuple, overload
 
@@ -21,6 +22,7 @@ from pysyncobj.journal import Journal as PySyncObjJournal
 from cqueue.raft.configuration import MEMBERS, Configuration, Origin, decode_members, encode_members, short_digest
 from cqueue.raft.data_directory import damaged
 from cqueue.raft.snapshots import HEADER_BYTES, EncodeState, Image, Snapshots
+from cqueue.raft.writer import Write, Writer
 
 
 class Entry(NamedTuple):
@@ -46,6 +48,12 @@ TRAILING_BYTES: Final = 16 * 1024 * 1024
 """Maximum size of the entries kept before a snapshot's index, since one entry may be larger than a megabyte."""
 HELD_BYTES: Final = 16 * 1024 * 1024
 """Bytes of the newest entries that stay in memory although they are on disk: twice a follower's send window."""
+STALLED_S: Final = 5.0
+"""A node is behind its disk if one write takes longer than this."""
+UNWRITTEN_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A node is also behind its disk if the committed entries that it has not written are larger than this."""
+_SLOW_WRITE_S: Final = 0.1
+"""While a write takes longer than this, the loop creates and renames no snapshot file, which could block it, too."""
 _DROPPED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum log bytes dropped in one loop iteration, so that dropping a long log does not stall the loop."""
 
@@ -91,13 +99,11 @@ class Store:
 
     meta: the term, vote and other state besides the entries. Its changes are stored with the next `commit`.
     may_forget: whether a power failure can lose entries that the node has acknowledged.
-    syncs: whether every commit is on disk when it returns, which takes time.
     has_files: whether `read` can return committed entries.
     """
 
     has_files = False
     may_forget = False
-    syncs = False
 
     def __init__(self) -> None:
         self.meta = Meta("")
@@ -130,8 +136,12 @@ class Store:
             NotWritten: this commit, an earlier one or a sync failed; nothing more can be written.
         """
 
+    def take_commit(self, *, sync: bool) -> Write:
+        """End the transaction, and return its `commit`, which another thread may run while the next one is made."""
+        return partial(self.commit, sync=sync)
+
     def maintain(self) -> None:
-        """Do a little background work, such as syncing and freeing space. Called several times a second.
+        """Do a little background work, such as syncing and freeing space. Called between two commits.
 
         Raises:
             NotWritten: a sync in the background failed.
@@ -144,6 +154,9 @@ class Store:
 class Journal(PySyncObjJournal):  # type: ignore[misc]
     """The Raft log. Its first entry is the base: everything up to it may exist only in a snapshot.
 
+    writes_done: how many writes have ended. Writes are numbered from 1.
+    promised_write: the number of the write with the newest term, vote, incarnation or right to vote.
+    _stored_index, _writing_index: up to where the log equals what is on disk, and what the running write leaves there.
     _entries: the entries, with consecutive indexes. Before the index `_held_from` their commands are only on disk and
         are empty here: use `command_at` or `slice` to get a command.
     _ends: for each entry, the total size in bytes of all commands up to and including it.
@@ -151,12 +164,16 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         overrides all entries up to that index, then the configurations in later entries.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, writer: Writer | None = None) -> None:
         self._store = store
+        self.writer = writer or Writer()
+        self.has_files = store.has_files
+        self.is_writing = False
+        self._writes_begun = self.writes_done = self.promised_write = 0
         self._meta = meta = store.meta
         self._entries = store.load()
         self._ends = list(accumulate(len(command) for command, _, _ in self._entries))
-        self._changed = self._has_promised = False
+        self._changed = self._must_sync = False
         settled = decode_members(meta.members)
         self._configurations = [] if settled is None else [(meta.members_index, settled)]
         for entry in self._entries:
@@ -164,6 +181,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self.may_forget = store.may_forget
         self.was_empty = meta.term == 0
         self._held_from = 0
+        self._stored_index = self._writing_index = self._entries[-1].index if self._entries else 0
         self._unload_old_commands()
 
     @overload
@@ -188,10 +206,10 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return self._entries[index - self._entries[0].index].command
 
     def _unload_old_commands(self) -> None:
-        """Keep only the newest commands in memory. Call this only when the store has all entries."""
+        """Keep only the newest of the stored commands in memory, and those that are not stored yet."""
         if not self._store.has_files or not self._entries:
             return
-        base, held_from = self._entries[0].index, self.reach_back(self._entries[-1].index, HELD_BYTES)
+        base, held_from = self._entries[0].index, self.reach_back(self._stored_index, HELD_BYTES)
         for index in range(max(self._held_from, base), held_from):
             self._entries[index - base] = Entry(b"", index, self._entries[index - base].term)
         self._held_from = max(self._held_from, held_from)
@@ -245,7 +263,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """Set the configuration as of `index`; it overrides all entries up to there."""
         self._configurations = [(index, configuration), *(later for later in self._configurations if later[0] > index)]
         self._meta.members_index, self._meta.members = index, encode_members(configuration)
-        self._changed = self._has_promised = True
+        self._changed = self._must_sync = True
 
     def _note_members(self, entry: Entry) -> None:
         command, index, _ = entry
@@ -301,7 +319,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self._store.append(entry)
         if command[:1] == MEMBERS:
             self._note_members(entry)
-            self._has_promised = True
+            self._must_sync = True
         self._changed = True
 
     def clear(self) -> None:
@@ -310,7 +328,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._store.delete_from(self._entries[0].index)
             self._entries.clear()
             self._ends.clear()
-            self._held_from = 0
+            self._held_from = self._stored_index = self._writing_index = 0
             self._changed = True
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - PySyncObj's name
@@ -320,11 +338,17 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self._store.delete_from(index)
             while self._configurations and self._configurations[-1][0] >= max(index, self._meta.members_index + 1):
                 self._configurations.pop()
-                self._has_promised = True
+                self._must_sync = True
             del self._entries[entryFrom:]
             del self._ends[entryFrom:]
             self._held_from = min(self._held_from, index)
+            self._forget_stored(index)
             self._changed = True
+
+    def _forget_stored(self, index: int) -> None:
+        """Note that the entries from `index` on were deleted: the disk does not have the ones that replace them."""
+        self._stored_index = min(self._stored_index, index - 1)
+        self._writing_index = min(self._writing_index, index - 1)
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803 - PySyncObj's name
         """Delete the entries before position `entryTo`."""
@@ -349,7 +373,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803 - PySyncObj's name
         """Store the current term and the vote."""
         self._meta.term, self._meta.voted_for = term, votedForNodeId
-        self._changed = self._has_promised = True
+        self._promise()
 
     def getCurrentTerm(self) -> int:  # noqa: N802 - PySyncObj's name
         """The stored term."""
@@ -363,7 +387,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """Return the stored id of this node's data; if there is none yet, store and return `fresh`."""
         if not self._meta.incarnation:
             self._meta.incarnation = fresh
-            self._changed = self._has_promised = True
+            self._promise()
         return self._meta.incarnation
 
     @property
@@ -375,7 +399,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """Store where this node's data comes from."""
         if origin != self._meta.origin:
             self._meta.origin = origin
-            self._changed = self._has_promised = True
+            self._changed = self._must_sync = True
 
     def name_source(self, snapshots: Snapshots) -> None:
         """Give data that no cluster has written, as after a restore, an origin that follows from its contents."""
@@ -399,39 +423,82 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def set_voter(self) -> None:
         """Store that this node may vote and count toward a majority."""
         self._meta.is_voter = True
-        self._changed = self._has_promised = True
+        self._promise()
 
     def begin_life(self, incarnation: int) -> None:
         """Store a new id for this node's outdated data, and store that the node must recover before it votes."""
         self._meta.incarnation, self._meta.is_voter = incarnation, False
-        self._changed = self._has_promised = True
+        self._promise()
 
-    def commit(self) -> None:
-        """Commit every change since the last commit; cheap if there is none.
+    def _promise(self) -> None:
+        self._changed = self._must_sync = True
+        self.promised_write = self._writes_begun + 1
 
-        The term, vote, configuration, incarnation and `is_voter` are synced to disk in every `--fsync` mode: a node
-        that forgets one of them could elect a second leader (Raft 3.8). They are rare.
+    # -- writing -------------------------------------------------------------------------------
+
+    @property
+    def newest_write(self) -> int:
+        """The number of the write after which all changes so far are stored."""
+        return self._writes_begun + self._changed
+
+    @property
+    def stored_index(self) -> int:
+        """The index up to which this log is on disk, so that it counts toward a majority."""
+        return self._stored_index if self.has_files else self._entries[-1].index
+
+    @property
+    def is_behind_disk(self) -> bool:
+        """Whether the disk has stalled, or does not keep up with the disks of the majority."""
+        return self.is_writing and (self.writer.busy_s > STALLED_S or self.lacks_too_much(self._meta.commit_index))
+
+    def lacks_too_much(self, index: int) -> bool:
+        """Whether the entries up to `index` that are not stored yet exceed their limit."""
+        return self.is_writing and self.bytes_between(self._stored_index, index) > UNWRITTEN_BYTES_MAX
+
+    def begin_write(self, *, maintains: bool = False) -> None:
+        """Begin to store all changes, if there are any. With `maintains`, the store also does its background work.
+
+        No write may be running. The term, vote, configuration, incarnation and `is_voter` are synced to disk in every
+        `--fsync` mode: a node that forgets one of them could elect a second leader (Raft 3.8). They are rare.
         """
-        if self._changed:
-            self._store.commit(sync=self._has_promised)
-            self._changed = self._has_promised = False
-            self._unload_old_commands()
+        commit = self._take_changes() if self._changed else None
+        write = partial(self._write_and_maintain, commit) if maintains else commit
+        if write is not None:
+            self.writer.begin(write)
+            self.is_writing = True
+            if not self.has_files:
+                self.end_write()
 
-    @property
-    def has_only_entries(self) -> bool:
-        """Whether the next commit stores entries and nothing else."""
-        return self._changed and not self._has_promised
+    def _take_changes(self) -> Write:
+        commit = self._store.take_commit(sync=self._must_sync)
+        self._changed = self._must_sync = False
+        self._writes_begun += 1
+        self._writing_index = self._entries[-1].index if self._entries else 0
+        return commit
 
-    @property
-    def syncs_only_entries(self) -> bool:
-        """Whether the next commit stores entries and nothing else, and puts them on disk before it returns."""
-        return self.has_only_entries and self._store.syncs
-
-    def maintain(self) -> None:
-        """Let the store do its background work, such as syncing and freeing space."""
+    def _write_and_maintain(self, commit: Write | None) -> None:
+        if commit is not None:
+            commit()
         self._store.maintain()
 
+    def end_write(self, *, wait: bool = False) -> None:
+        """If the running write has ended, note what it has stored.
+
+        Raises:
+            NotWritten: it has failed. What waits for it must never be sent, and the node has to stop.
+        """
+        if self.is_writing and self.writer.is_done(wait=wait):
+            self.is_writing, self.writes_done, self._stored_index = False, self._writes_begun, self._writing_index
+            self._unload_old_commands()
+
+    def commit(self) -> None:
+        """Store all changes, and wait for that. Only for a node that serves no clients meanwhile."""
+        self.end_write(wait=True)
+        self.begin_write()
+        self.end_write(wait=True)
+
     def _destroy(self) -> None:
+        self.writer.close()
         self._store.close()
 
 
@@ -443,6 +510,7 @@ class LogCompaction:
     _latest: the newest snapshot. Its index is 0 if there is no snapshot.
     _bytes_then, _bytes_begun: the state's size in memory when the newest snapshot, and the running one, began.
     _drop_before: entries before this index may be dropped.
+    _needs_write: the write of the journal that the running snapshot must not overtake, as that write has its term.
     """
 
     def __init__(
@@ -465,7 +533,7 @@ class LogCompaction:
         self._trailing_entries = trailing_entries
         self._latest = snapshots.latest or Image(0, 0, 0)
         self._bytes_then = self._bytes_begun = state_bytes()
-        self._drop_before = 0
+        self._drop_before = self._needs_write = 0
 
     def advance(self, applied: int) -> None:
         """Take a snapshot when the log has grown enough, and drop log entries it covers, a few per iteration.
@@ -473,8 +541,10 @@ class LogCompaction:
         PySyncObj truncates a log that was replaced while the snapshot was made, discards history if no file was
         configured, and rewrites its journal in place (Raft 5.1).
         """
+        if self._journal.writer.busy_s > _SLOW_WRITE_S:
+            return
         self._snapshots.maintain()
-        image = self._snapshots.finished()
+        image = self._snapshots.finished() if self._journal.writes_done >= self._needs_write else None
         if image is not None:
             self.is_wanted = False
             self._latest, self._bytes_then = image, self._bytes_begun
@@ -488,6 +558,7 @@ class LogCompaction:
                 members = encode_members(self._journal.configuration_at(applied))
                 if self._snapshots.begin(applied, held.term, self._state, members):
                     self._bytes_begun, self.applying_s = self._state_bytes(), 0.0
+                    self._needs_write = self._journal.newest_write
         base = self._journal[0].index
         if base < self._drop_before:
             self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))

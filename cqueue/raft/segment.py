@@ -130,9 +130,10 @@ class Segment:
             Unusable: a record is damaged.
             OSError: the file cannot be read.
         """
-        payloads = list(self._whole_records(memoryview(os.pread(self._open(), self.end, 0))))
+        written_end = self.end  # another thread may append meanwhile
+        payloads = list(self._whole_records(memoryview(os.pread(self._open(), written_end, 0))))
         end = HEADER_BYTES + sum([_RECORD.size + len(payload) for payload in payloads])
-        if end < self.end:
+        if end < written_end:
             raise damaged_file(self.path, f"the record at byte {end} is damaged")
         return payloads
 

@@ -252,7 +252,7 @@ class FileSnapshots(Snapshots):
     """Stores the newest snapshot in one file.
 
     With a data directory, a new snapshot is synced before it replaces the last one, whatever `--fsync` says, because
-    the log up to its index is deleted next.
+    the log up to its index is deleted next. The journal syncs the new name before it does so.
 
     _file: the descriptor of the newest snapshot.
     _part: the descriptor of the snapshot that the child process `_work` is writing.
@@ -350,8 +350,6 @@ class FileSnapshots(Snapshots):
             Thread(target=os.close, args=(self._file,)).start()
         self._file, self._part = part, None
         self.latest = image
-        if self._directory is not None:
-            sync_directory(self._directory)
 
     def finished(self) -> Image | None:
         """If the child has completed its snapshot, make that the newest snapshot and return it; else return None."""
@@ -419,6 +417,7 @@ class FileSnapshots(Snapshots):
                 self._replace(_RECEIVED_NAME, received.descriptor, image)
             if self._directory is not None:
                 (self._directory / _PART_NAME).unlink(missing_ok=True)
+                sync_directory(self._directory)
 
     def drop_received(self) -> None:
         """Delete the pieces of a received snapshot that was not installed."""

@@ -1,7 +1,7 @@
 """Connects the nodes over TCP, and sends Raft's messages once the log they refer to is on disk.
 
 It replaces PySyncObj's TCP transport, which unpickles data from unauthenticated connections. Of two nodes, the
-one with the greater id connects. Messages are held until the iteration's transaction is committed
+one with the greater id connects. Messages are held until what they promise is on disk
 (`HoldingTransport`), since an acknowledgement or a vote must still be true after a crash. A connection that
 cannot keep up is closed: Raft then resumes from the other node's last entry, whereas it could not cope with messages
 missing in between. Connections that are not authenticated get little memory, time and log output

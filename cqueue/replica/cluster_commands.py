@@ -101,6 +101,7 @@ def why_not_ready(consensus: Consensus) -> str | None:
     if (
         consensus.recovering
         or consensus.why_excluded
+        or consensus.is_behind_disk
         or not consensus.is_member
         or consensus.leader_id is None
         or consensus.is_majority_without_data
@@ -113,6 +114,8 @@ def why_not_ready(consensus: Consensus) -> str | None:
 
 def why_no_leader(consensus: Consensus) -> str:
     """The message that tells a client why this node cannot get a request committed, such as a missing leader."""
+    if consensus.is_behind_disk:
+        return "the disk of this node has stalled, or is too slow for the cluster's writes"
     return consensus.why_excluded or _why_origins_differ(consensus) or _why_no_majority(consensus)
 
 

@@ -1,9 +1,9 @@
 """The replica process: starts the node's parts, and runs its single-threaded event loop.
 
 In each iteration the loop waits for messages (from nodes and web workers) and timers, and reads them; the replica
-proposes; Raft elects, commits and applies; the log is committed to disk; held messages are sent. The workers get their
-answers before that commit if a majority has the entries on disk, else after it. Messages are read before timers are
-checked, so that a loop that was stalled sees its leader's heartbeats before it considers an election.
+proposes; Raft elects, commits and applies; the journal's thread begins its next write; messages and answers are sent.
+The end of a write wakes the loop like a message. Messages are read before timers are checked, so that a loop that was
+stalled sees its leader's heartbeats before it considers an election.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ from cqueue.raft.clock import Clock, SystemClock
 from cqueue.raft.data_directory import EXIT_DATA, Damaged, rejoin_advice, why_not_written
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import LoopPoller, Timing
+from cqueue.raft.pysyncobj_base import READ, LoopPoller, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Journal, NotWritten, Store
 from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 from cqueue.raft.transport import LinkSettings, NoTransport, Resolver, TcpTransport, host_of
+from cqueue.raft.writer import ThreadWriter
 from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.memory import MemoryWatch, warn_of_unknown_memory
@@ -150,19 +151,18 @@ def step(consensus: Consensus, replica: Replica, answer: Callable[[], None]) -> 
     consensus.begin_iteration()
     replica.advance()
     consensus.tick()
-    if consensus.may_answer_first:
-        answer()
     consensus.flush()
     answer()
 
 
 def _leave(consensus: Consensus, replica: Replica, inbox: IpcServer, clock: Clock) -> None:
-    """Answer pending requests, then hand leadership over."""
+    """Answer pending requests, hand leadership over, and write the rest of the log."""
     replica.drain()
     until_s = clock.monotonic_s() + LEAVE_S_MAX
     while clock.monotonic_s() < until_s and not (replica.is_idle and consensus.leave()):
         consensus.poll(min(consensus.wait_s_max(), 0.01))
         step(consensus, replica, inbox.flush)
+    consensus._journal.commit()
 
 
 def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: int, state: EncodeState) -> Consensus:
@@ -182,7 +182,8 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         snapshots.load()
     elif settings.is_cluster:
         snapshots = FileSnapshots(None, on_made=replica.metrics.snapshot_made)
-    journal = Journal(store)  # first, because it frees the old entries before the state takes its memory
+    writer = ThreadWriter() if settings.data_dir else None
+    journal = Journal(store, writer)  # first, because it frees the old entries before the state takes its memory
     if snapshots.latest is not None:
         replica.restore(snapshots.state())
     needs_no_log = not isinstance(snapshots, FileSnapshots)
@@ -195,7 +196,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         _certificates(settings, clock),
         settings.cluster_secret_fallback,
     )
-    return Consensus(
+    consensus = Consensus(
         settings.node_id,
         settings.peers,
         incarnation=incarnation,
@@ -213,6 +214,9 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         trailing_entries=0 if needs_no_log else TRAILING_ENTRIES,
         repair=repair,
     )
+    if writer is not None:
+        consensus._poller.subscribe(writer.descriptor, writer.on_readable, READ)
+    return consensus
 
 
 def _certificates(settings: Settings, clock: Clock) -> Certificates | None:

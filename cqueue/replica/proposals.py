@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from cqueue import ipc
@@ -20,7 +21,13 @@ from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.requests import Request
 
-BATCHES_IN_FLIGHT_MAX: Final = 4
+BATCHES_AT_ONCE_MAX: Final = 4
+BATCHES_IN_FLIGHT_MAX: Final = 16
+"""Beyond `BATCHES_AT_ONCE_MAX`, batches are spread over the time that a commit takes.
+
+So requests on slow disks wait for no earlier commit, and those of a busy node still share their entries.
+"""
+SPACING_S_MIN: Final = 0.002
 PROPOSE_AGAIN_S: Final = 1.0
 ENTRY_OPERATIONS_MAX: Final = 1_000
 ENTRY_BYTES_MAX: Final = 1024 * 1024
@@ -78,10 +85,15 @@ class Proposals:
         """Whether no request is waiting to be proposed or applied."""
         return not self.queue and not self._batches
 
-    def may_propose(self, sessions: Sessions) -> bool:
-        """Whether requests are queued and another batch may be in flight: only one until the log knows this session."""
-        limit = BATCHES_IN_FLIGHT_MAX if self._session in sessions else 1
-        return bool(self.queue) and len(self._batches) < limit
+    def due_s(self, sessions: Sessions) -> float:
+        """When the next batch may be proposed, on the monotonic clock; infinity if it needs a request or a commit."""
+        limit = BATCHES_IN_FLIGHT_MAX if self._session in sessions else 1  # only one until the log knows this session
+        if not self.queue or len(self._batches) >= limit or not self._consensus.takes_proposals:
+            return inf
+        if len(self._batches) < BATCHES_AT_ONCE_MAX:
+            return 0.0
+        oldest, *_, newest = self._batches.values()
+        return newest.begun_s + max(SPACING_S_MIN, (newest.begun_s - oldest.begun_s) / BATCHES_AT_ONCE_MAX)
 
     def propose(self, now_s: float) -> None:
         """Propose the next requests, as many as fit into an entry."""

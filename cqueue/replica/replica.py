@@ -12,6 +12,7 @@ Sources: docs/architecture.md; sessions: cqueue.core.deduplication; reads: Raft 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 import msgspec
@@ -169,7 +170,7 @@ class Replica:
 
     def _queue(self, request: Request) -> None:
         """Queue a request for the next log entry, unless it can be refused or answered at once."""
-        if not self._consensus.is_member:
+        if not self._consensus.is_member or self._is_held_up_by_disk:
             # Other nodes can handle it at once, while this one would have to wait.
             why = cluster_commands.why_no_leader(self._consensus)
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", why, 1))
@@ -186,6 +187,12 @@ class Replica:
             self._proposals.queue.append(request)
             if self._consensus.leader_id is not None:
                 self._proposals.queue.extend(self._waiting.join(request, self.machine))
+
+    @property
+    def _is_held_up_by_disk(self) -> bool:
+        """Whether this node has written so little that the leader sends it no more entries."""
+        consensus = self._consensus
+        return consensus.is_behind_disk and consensus.leader_id is not None and not consensus.is_current
 
     def _report(self, kind: int) -> bytes:
         if kind == ipc.STATUS:
@@ -271,17 +278,18 @@ class Replica:
             self._leader_duties.perform(consensus, self.machine)
         if (self._proposals.queue or self._waiting.candidates) and consensus.leader_id is not None:
             self._wake(now_s)
-            while self._proposals.may_propose(self.machine.sessions):
+            while self._proposals.due_s(self.machine.sessions) <= now_s:
                 self._proposals.propose(now_s)
 
     def wait_s_max(self) -> float:
         """How long the event loop may wait for messages before this replica needs the next iteration, in seconds."""
         if self._subscriptions.open and self._subscriptions.has_changes:
             return 0.0
-        may_propose = self._proposals.may_propose(self.machine.sessions)
-        if (may_propose or self._waiting.may_wake) and self._consensus.leader_id is not None:
-            # An entry applied just now left something to do, such as a job for a waiting consumer.
-            return 0.0
+        if self._consensus.leader_id is not None:
+            # An entry applied just now may have left something to do, such as a job for a waiting consumer.
+            due_s = 0.0 if self._waiting.may_wake else self._proposals.due_s(self.machine.sessions)
+            if due_s < inf:
+                return max(0.0, due_s - self._clock.monotonic_s())
         if not self._consensus.is_settled:
             return 1.0  # the consensus limits the wait to less than this
         now_s = self._clock.monotonic_s()

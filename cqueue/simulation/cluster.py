@@ -30,11 +30,12 @@ from cqueue.raft.configuration import MEMBERS, decode_members, history_of
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import NO_OP, REGULAR, Timing
-from cqueue.raft.raft_log import TRAILING_ENTRIES, Entry, Journal, NotWritten, Store
+from cqueue.raft.raft_log import TRAILING_ENTRIES, Entry, NotWritten, Store
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.replica import backups, event_loop
 from cqueue.replica.replica import Replica
 from cqueue.simulation.disk import Crashed, Disk
+from cqueue.simulation.journal import SimJournal, SimWriter
 from cqueue.simulation.network import Network, SimTransport
 from cqueue.simulation.virtual_time import Inline, NodeClock, World
 
@@ -60,6 +61,7 @@ class Setup(Struct, frozen=True):
     running but not members at first. bounds: limits for jobs and bytes. level_max: the feature level that the nodes
     support at first (cqueue.core.feature_level). number: the cluster's range of job ids (cqueue.core.id_ranges).
     is_restored: the members begin with the backup of an empty queue. first: the number in the first node's id.
+    jitter_s: the average time of a write on a healthy disk.
     """
 
     nodes: int
@@ -73,6 +75,7 @@ class Setup(Struct, frozen=True):
     number: int | None = None
     is_restored: bool = False
     first: int = 1
+    jitter_s: float = 0.0
 
 
 class Cluster:
@@ -132,9 +135,10 @@ class Cluster:
         except (Crashed, NotWritten, Unusable) as error:
             self._cannot_start(node, error)
             return
-        if node.was_alone and node_id in self.members():
-            # It had applied entries that it had neither stored nor acknowledged.
-            self.truncate(consensus.last_index)
+        if node.unstored_term > consensus.term:
+            # As the only member, it had begun to lead a term of which neither its disk nor another node has learned.
+            self.leaders.pop(node.unstored_term, None)
+            self.appended = {place: held for place, held in self.appended.items() if place[1] != node.unstored_term}
         self._note_lost(node)
         self.world.log(f"{node_id} starts, life {node.lives}, applied {replica.index}")
         self.network.up(node_id)
@@ -152,7 +156,9 @@ class Cluster:
             events_max=EVENTS_MAX,
             start=Inline,
         )
-        journal, kept = node.open((lambda _entry: None) if node.is_stray else self._on_append)
+        node.disk.jitter_s = self.setup.jitter_s
+        writer = SimWriter(self.world, node.disk, partial(self._schedule, node, WAKE_S_MIN))
+        journal, kept = node.open(writer, (lambda _entry: None) if node.is_stray else self._on_append)
         if kept.load() is not None:
             replica.restore(kept.state())
         consensus = Consensus(
@@ -163,7 +169,7 @@ class Cluster:
             snapshots=kept,
             timing=Timing(),
             clock=node.clock,
-            transport=partial(SimTransport, network=self.network, disk=node.disk),
+            transport=partial(SimTransport, network=self.network),
             # `_on_apply` is looked up late, because `forks` replaces it.
             on_apply=replica.on_apply if node.is_stray else lambda index, data: self._on_apply(node, index, data),
             on_install=replica.restore,
@@ -246,7 +252,12 @@ class Cluster:
         self._end(node, wipe=False)
 
     def _end(self, node: SimNode, *, wipe: bool) -> None:
-        node.was_alone = node.consensus is not None and node.consensus.is_alone
+        if (consensus := node.consensus) is not None:
+            journal = consensus._journal
+            is_unstored = consensus.is_leader and consensus.is_alone and journal.promised_write > journal.writes_done
+            node.unstored_term = consensus.term if is_unstored else 0
+            if isinstance(journal.writer, SimWriter):
+                journal.writer.crash()
         node.replica = node.consensus = None
         node.iteration_s = float("inf")
         node.answers.clear()
@@ -340,7 +351,6 @@ class Cluster:
         if self._has_left(node):
             self._stop(node, "it was asked to")
             return
-        node.paused_until_s = max(node.paused_until_s, self.world.now_s + node.disk.rest())
         wait_s = min(node.consensus.wait_s_max(), node.replica.wait_s_max())
         self._schedule(node, max(wait_s, WAKE_S_MIN) + self.world.random.uniform(0, WAKE_S_MAX))
 
@@ -438,7 +448,7 @@ class SimNode:
     fails_to_apply: applying the next entry fails.
     stop_by_s: the deadline for handing over leadership and stopping; None if the node was not asked to stop.
     level_max: the feature level of the installed version, which runs from the next start on.
-    was_alone: the node was the only member when it last stopped.
+    unstored_term: the term that the node led alone when it last stopped, if that term was not stored yet; else 0.
     is_stray: the node's data has another origin than the cluster's.
     answers: responses to send when `answer` is called.
     """
@@ -453,20 +463,21 @@ class SimNode:
         self.paused_until_s = 0.0
         self.fails_to_apply = False
         self.stop_by_s: float | None = None
-        self.was_alone = self.is_stray = False
+        self.unstored_term = 0
+        self.is_stray = False
         self.replica: Replica | None = None
         self.consensus: Consensus | None = None
         self.iteration_s = float("inf")
         self.answers: list[Callable[[], None]] = []
         self._fsync = setup.fsync if setup.durable else None
 
-    def open(self, on_add: Callable[[Entry], None]) -> tuple[SimJournal, FileSnapshots]:
+    def open(self, writer: SimWriter, on_add: Callable[[Entry], None]) -> tuple[SimJournal, FileSnapshots]:
         """Open what the node has stored, as `cqueue.replica.event_loop` does."""
         if self._fsync is None:
-            return SimJournal(Store(), self.disk, on_add), FileSnapshots(None)
+            return SimJournal(Store(), None, self.disk, on_add), FileSnapshots(None)
         rejoin.carry_out(self.disk.path, self.clock, is_cluster=True)
         store = FileStore(self.disk.path, self.id, self._fsync, self.clock)
-        return SimJournal(store, self.disk, on_add), FileSnapshots(self.disk.path)
+        return SimJournal(store, writer, self.disk, on_add), FileSnapshots(self.disk.path)
 
     def restore_first_backup(self) -> None:
         """Restore the backup of an empty queue. Unlike `cqueue restore`, this skips no ids: the model begins at 1."""
@@ -494,7 +505,7 @@ class SimNode:
         return self.consensus is not None and latest is not None and latest.index == self.consensus.last_index
 
     def answer(self) -> None:
-        """Send the responses, as the event loop does before or after it stores an iteration."""
+        """Send the responses, as the event loop does at the end of an iteration."""
         answers, self.answers = self.answers, []
         for answer in answers:
             answer()
@@ -503,36 +514,6 @@ class SimNode:
     def supports(self) -> int:
         """The feature level of the running version, or of the next one to start."""
         return self.level_max if self.consensus is None else self.consensus.level_max
-
-
-class SimJournal(Journal):
-    """A node's Raft log whose disk commits take simulated time and can crash the node. `on_add` gets each new entry."""
-
-    def __init__(self, store: Store, disk: Disk, on_add: Callable[[Entry], None]) -> None:
-        self._disk = disk
-        self._on_add = on_add
-        super().__init__(store)
-
-    def add(self, command: bytes, idx: int, term: int) -> None:
-        """Report an entry to `on_add`, and append it to the log."""
-        self._on_add(Entry(command, idx, term))
-        super().add(command, idx, term)
-
-    def commit(self) -> None:
-        """Write pending changes to the simulated disk, and crash before or after the write if a fault asks for that."""
-        disk, last = self._disk, self[-1][1:] if len(self) else (0, 0)
-        if not self._changed:
-            return
-        if disk.crash_at_commit == "before":
-            raise Crashed
-        if disk.commits_left is not None:
-            disk.commits_left -= 1
-        disk.stored = (*disk.stored[-1:], last)
-        super().commit()
-        disk.stored = (last,)
-        disk.busy_s += disk.commit_s
-        if disk.crash_at_commit == "after":
-            raise Crashed
 
 
 class LogTime:

@@ -60,8 +60,8 @@ class Disk:
     commits_left: how many more writes of the log (commits) fit on the disk, or None for no limit.
     fails_sync: whether the next sync of a file fails.
     making_s: the average time to make a snapshot.
-    commit_s: how long a commit currently takes.
-    busy_s: the total duration of the commits since the last call of `rest`.
+    commit_s: how long a commit currently takes. jitter_s: the average of a random time that is added.
+    stalled_until_s: no commit ends before this time.
     stored: the (index, term) of the last stored entry. Empty at first; both candidates after an interrupted commit.
     has_failed: whether a file operation has failed since the node last crashed.
     has_lost_power, is_damaged: whether the power was cut, or a file was damaged, since the node last started.
@@ -72,7 +72,7 @@ class Disk:
         self.path = Path(mkdtemp(prefix="cqueue-disk-", dir=files.memory_directory())).resolve()
         _REMOVALS.append(finalize(self, _remove, self.path))
         self.making_s = MAKING_S
-        self.commit_s = self.busy_s = 0.0
+        self.commit_s = self.jitter_s = self.stalled_until_s = 0.0
         self.crash_at_commit: str | None = None
         self.calls_left: int | None = None
         self.commits_left: int | None = None
@@ -132,11 +132,6 @@ class Disk:
         path = self.path / SNAPSHOT
         return path.read_bytes() if path.exists() else None
 
-    def rest(self) -> float:
-        """Return the simulated seconds that writes of the log have taken since the last call, and reset that sum."""
-        busy_s, self.busy_s = self.busy_s, 0.0
-        return busy_s
-
     # -- faults --------------------------------------------------------------------------------
 
     def crash(self) -> None:
@@ -147,12 +142,11 @@ class Disk:
         _close_files(self.path)
         self.crash_at_commit = self.calls_left = None
         self.has_failed = False
-        self.busy_s = 0.0
 
     def repair(self) -> None:
         """Cancel all pending faults, so that the disk is fast, has room, and causes no crash."""
         self.crash_at_commit = self.calls_left = self.commits_left = None
-        self.commit_s, self.fails_sync = 0.0, False
+        self.commit_s, self.stalled_until_s, self.fails_sync = 0.0, 0.0, False
 
     def lose_power(self, written: float) -> None:
         """Cut the power of the crashed node: only about the share `written` of its unsynced changes survives."""

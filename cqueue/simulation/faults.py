@@ -19,7 +19,7 @@ from cqueue.raft.configuration import LIVES_LEVEL
 from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica import event_loop
 from cqueue.simulation import forks
-from cqueue.simulation.cluster import LEVEL_SIMULATED, Cluster, SimNode
+from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, SimNode
 from cqueue.simulation.disk import Disk
 from cqueue.simulation.virtual_time import START_S, World
 
@@ -73,6 +73,7 @@ class Faults:
             node.disk.repair()
             self.cluster.start(node.id)
             self.cluster.wake(node.id)
+            self.world.after(OPERATOR_S, self.cluster.start, node.id)  # it may be about to learn of a failed write
         self.cluster.network.heal_all()
 
     def any_node(self) -> SimNode:
@@ -112,11 +113,10 @@ def _crash(faults: Faults) -> None:
         return
     victims = cluster.ids if random.random() < ALL_SHARE else [random.choice(cluster.ids)]
     for node_id in victims:
-        # A single node applies and answers in the same iteration as the commit: do not crash it at the commit.
         disk, when = cluster.nodes[node_id].disk, random.choice(("now", "now", "before", "after", "between"))
         if when == "between":
             disk.calls_left = random.randrange(CALLS_MAX)
-        elif when != "now" and cluster.members() != [node_id]:
+        elif when != "now":
             disk.crash_at_commit = when
         else:
             cluster.crash(node_id, wipe=False)
@@ -194,10 +194,22 @@ LATE_S: Final = 0.4
 
 @fault("slow-disk")
 def _slow_disk(faults: Faults) -> None:
-    """A node's commits are slow for a while, and block the node."""
+    """A node's commits are slow for a while."""
     disk = faults.any_node().disk
     disk.commit_s = faults.world.random.choice(COMMIT_S)
     faults.world.after(faults.world.expo(2.0), setattr, disk, "commit_s", 0.0)
+
+
+@fault("stalled-disk")
+def _stalled_disk(faults: Faults) -> None:
+    """A disk writes nothing for a while. Before it continues, its node may lose power, or all nodes may."""
+    node, stall_s = faults.any_node(), faults.world.expo(1.5)
+    if not faults.cluster.setup.durable:
+        return
+    faults.world.log(f"the disk of {node.id} stalls for {stall_s:.2f} s")
+    node.disk.stalled_until_s = faults.world.now_s + stall_s
+    for node_id in faults.world.random.choice(([], [], [node.id], faults.cluster.ids)):
+        faults.world.after(0.9 * stall_s, _cut_power, faults, node_id)
 
 
 @fault("full-disk")

@@ -16,7 +16,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from cqueue.raft.configuration import history_of
+from cqueue.raft.raft_log import NotWritten
 from cqueue.simulation.cluster import Cluster, SimNode
+from cqueue.simulation.disk import Crashed
 from cqueue.simulation.workload import Request
 
 _NEVER: Final = float("inf")
@@ -126,8 +128,13 @@ def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool
     applied = consensus.applied_index
     held = _held(cluster, node_id)
     others = {other: _held(cluster, other) for other in survivors}
-    if consensus.bootstrap([node_id]) is not None:
-        return False
+    with cluster.nodes[node_id].disk.in_use():
+        try:
+            consensus._journal.end_write()
+        except (Crashed, NotWritten):  # the node is about to end
+            return False
+        if consensus.bootstrap([node_id]) is not None:
+            return False
     cluster.world.log(f"an operator makes {node_id} the whole cluster, with what it has up to index {applied}")
     gone = [index for index, data in forked.items() if index > applied and held.get(index) != data]
     for other, entries in others.items():

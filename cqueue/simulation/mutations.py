@@ -33,7 +33,7 @@ from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.membership import Membership
 from cqueue.raft.node import Consensus
 from cqueue.raft.origins import Claim
-from cqueue.raft.pysyncobj_base import REGULAR, HoldingTransport, Raft, Timing
+from cqueue.raft.pysyncobj_base import REGULAR, Raft, Timing
 from cqueue.raft.raft_log import Journal, LogCompaction, NotWritten
 from cqueue.raft.segment import Segment
 from cqueue.replica import event_loop
@@ -42,6 +42,7 @@ from cqueue.simulation.cluster import Cluster
 
 _count_acknowledgement = LogReplication._on_next_node_idx
 _install = LogReplication._install
+_begin_iteration = Consensus.begin_iteration
 _close = FileStore.close
 _start_over = Journal.start_over
 _compact = LogCompaction.advance
@@ -188,23 +189,16 @@ def _commit_and_close(self: Any) -> None:
     _close(self)
 
 
-def _send_before_commit(self: Any) -> None:
-    self._transport.flush(lambda: None)
-    self._persist()
-
-
-def _send_despite_failed_commit(self: Any, commit: Any) -> None:
-    held, self._held = self._held, []
+def _send_despite_failed_commit(self: Any) -> None:
     try:
-        commit()
-    finally:
-        self._write(held)
+        _begin_iteration(self)
+    except NotWritten:
+        self._journal.writes_done = self._journal.newest_write
+        self._transport.flush()
+        raise
 
 
-def _commit_without_sync(self: Any) -> None:
-    if self._changed:
-        self._store.commit()
-        self._changed = self._has_promised = False
+_LAST_INDEX: Final = property(lambda journal: journal[-1].index)
 
 
 def _start_from_wall_clock(self: Any, _log_ms: int) -> None:
@@ -269,9 +263,9 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "ends-where-it-fails": (Consensus, "_apply_committed", _retry_failed_entry),
     "exactly-once": (Sessions, "accept", _always(True)),
     "handed-over": (Consensus, "leave", _always(True)),
-    "held-for-commit": (HoldingTransport, "flush", _send_despite_failed_commit),
+    "held-for-commit": (Consensus, "begin_iteration", _send_despite_failed_commit),
     "idle-is-synced": (FileStore, "maintain", _always(None)),
-    "journal-before-word": (Consensus, "flush", _send_before_commit),
+    "journal-before-word": (Journal, "newest_write", _constant(0)),
     "kept-at-restart": (Journal, "reconcile", _discard_journal_after_snapshot),
     "leads-one-term": (Elections, "_step_down", lambda self, term: self._set_term(term, None)),
     "leads-with-majority": (LogReplication, "_keeps_leader", _always(True)),
@@ -293,21 +287,19 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "prompt-step-down": (Timing, "fallback_s", _constant(30.0)),
     "read-before-doubt": (Cluster, "_run_iteration", _check_timeouts_before_reading),
     "replaced-node-recovers": (Membership, "_forget_acknowledged", lambda _self, configuration: configuration),
-    "sent-while-synced": (Journal, "syncs_only_entries", _constant(False)),
+    "sent-while-synced": (Journal, "promised_write", property(lambda self: self.newest_write, lambda *_: None)),
     "snapshots-are-synced": (snapshots.PacedWriter, "sync", _always(None)),
-    "stored-before-answered": (Consensus, "may_answer_first", _constant(True)),
-    "synced-before-committed": (
-        LogReplication,
-        "_sends_before_sync",
-        property(lambda self: self._journal.syncs_only_entries),
-    ),
+    "stored-before-answered": (Journal, "stored_index", _LAST_INDEX),
+    "stalled-leader-leaves": (Membership, "_check_disk", _always(None)),
+    "synced-before-committed": (Journal, "stored_index", _LAST_INDEX),
     "synced-before-counted": (LogReplication, "_is_synced_by_leader", _constant(True)),
     "synced-is-told": (LogReplication, "_on_synced", _always(False)),
     "tail-behind-snapshot": (Journal, "start_over", _start_over_empty),
     "terms-of-its-own": (membership, "forced_term", lambda term, _node_id, _wall_ms: term),
     "time-continues": (LeaderClock, "lead", _start_from_wall_clock),
     "time-from-voters": (Elections, "_on_pre_vote_granted", _ignore_time_of_voter),
-    "vote-is-synced": (Journal, "commit", _commit_without_sync),
+    "truncated-is-unwritten": (Journal, "_forget_stored", _always(None)),
+    "vote-is-synced": (Journal, "_must_sync", _constant(False)),
     "whole-before-count": (Elections, "_accept_leader", _commit_with_each_piece),
     "whole-changes-only": (FileStore, "close", _commit_and_close),
     "whole-is-kept": (Journal, "is_voter", property(lambda self: len(self) > 0, lambda _self, _value: None)),

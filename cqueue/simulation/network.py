@@ -19,7 +19,6 @@ from typing import Any, Final
 import msgspec
 
 from cqueue.raft.pysyncobj_base import HoldingTransport, Message
-from cqueue.simulation.disk import Disk
 from cqueue.simulation.virtual_time import World
 
 DELAY_S_MIN, DELAY_S_MAX = 0.0002, 0.002
@@ -40,12 +39,11 @@ Direction = tuple[str, str]
 class SimTransport(HoldingTransport):
     """A node's interface to the network. It shares the code that holds messages back with the real transport."""
 
-    def __init__(self, raft: Any, me: Any, others: set[Any], network: Network, disk: Disk) -> None:
+    def __init__(self, raft: Any, me: Any, others: set[Any], network: Network) -> None:
         super().__init__(raft, me, others)
         self._me = str(me.id)
         self.nodes = {str(node.id): node for node in others}
         self._network = network
-        self._disk = disk
         network.transports[self._me] = self
 
     def addNode(self, node: Any) -> None:  # noqa: N802 - PySyncObj's name
@@ -66,9 +64,9 @@ class SimTransport(HoldingTransport):
         return self._network.is_connected(self._me, node_id)
 
     def _write(self, messages: list[tuple[str, Message]]) -> None:
-        """Pass messages to the network, delayed by the time that the node's disk commits take."""
+        """Pass messages to the network."""
         for peer, message in messages:
-            self._network.send(self._me, peer, _encode(message), self._disk.busy_s)
+            self._network.send(self._me, peer, _encode(message))
 
     def receive(self, peer: str, data: bytes) -> None:
         """Handle a message from `peer`."""
@@ -189,12 +187,12 @@ class Network:
 
     # -- messages ------------------------------------------------------------------------------
 
-    def send(self, a: str, b: str, data: bytes, after_s: float = 0.0) -> None:
-        """Send a message, `after_s` seconds from now."""
+    def send(self, a: str, b: str, data: bytes) -> None:
+        """Send a message."""
         if (a, b) not in self._open or (b, a) not in self._open:
             return
         rng = self._world.random
-        delay_s = after_s + rng.uniform(DELAY_S_MIN, DELAY_S_MAX) + self.slow.get((a, b), 0.0) * rng.random()
+        delay_s = rng.uniform(DELAY_S_MIN, DELAY_S_MAX) + self.slow.get((a, b), 0.0) * rng.random()
         if rng.random() < 0.01:  # noqa: PLR2004 - see HICCUP_S_MAX
             delay_s += rng.uniform(0, self.hiccup_s_max)
         in_flight = self._in_flight[a, b]

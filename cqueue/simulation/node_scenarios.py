@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from shutil import rmtree
 
 from cqueue import ipc
@@ -9,6 +10,7 @@ from cqueue.core.feature_level import V0_3
 from cqueue.ipc import ADD, REMOVE, Order
 from cqueue.raft.configuration import MEMBERS, decode_members
 from cqueue.raft.data_directory import JOURNAL
+from cqueue.raft.log_replication import PIECE_BYTES
 from cqueue.raft.pysyncobj_base import Message
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.scenario_steps import (
@@ -37,11 +39,12 @@ def crash_before_commit(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("stored-before-answered", Setup(1))
 def single_node_crashes_before_commit(stage: Stage, n1: str) -> None:
-    """The only node of a cluster crashes after it applied an entry and before it writes the entry to disk."""
+    """The only node of a cluster crashes after it appended an entry and before it writes the entry to disk."""
     stage.cluster.nodes[n1].disk.crash_at_commit = "before"
-    stage.write(n1)
+    written = stage.write(n1)
     stage.reach(lambda: stage.cluster.nodes[n1].replica is None)
     stage.cluster.start(n1)
+    stage.expect("the job is not acknowledged", lambda: not is_done(written))
 
 
 @scenario("synced-before-counted", Setup(3))
@@ -54,6 +57,41 @@ def leader_crashes_before_commit(stage: Stage, n1: str, n2: str, n3: str) -> Non
     stage.reach(lambda: stage.cluster.nodes[n1].replica is None)
     stage.network.disconnect(n1, n3)
     stage.run(0.05)
+    stage.cluster.start(n1)
+    stage.continue_with(n3, n1)
+
+
+@scenario("stalled-leader-leaves", Setup(3))
+def stalled_disk_of_leader(stage: Stage, n1: str, *_: str) -> None:
+    """The leader's disk stalls. No client waits for it, also while another node takes over."""
+    until_s = stage.cluster.nodes[n1].disk.stalled_until_s = stage.world.now_s + 3.0
+    while stage.world.now_s < until_s - 0.2:
+        written = [stage.write(node_id) for node_id in stage.ids]
+        stage.expect("all nodes respond", partial(is_done, *written), 0.06)
+        stage.run(0.02)
+    stage.expect("it does not lead", lambda: not stage.node(n1).is_leader)
+
+
+@scenario("truncated-is-unwritten", Setup(3))
+def truncation_during_write(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """A deposed leader has stored entries that are replaced while its disk stalls; it must not count the new ones."""
+    stage.isolate(n1)
+    stage.ticks(n1, 20)
+    stage.lead(n2)
+    stage.agree(n2, n3)
+    stage.withhold(
+        n2, n1, since=lambda message: stage.node(n1).term == message["term"] and bool(message.get("entries"))
+    )
+    stage.network.disconnect(n1, n2)
+    stage.rejoin(n1)
+    stage.network.connect(n1, n2)
+    stage.reach(lambda: (n2, n1) in stage.network.stalled)
+    stage.cluster.nodes[n1].disk.stalled_until_s = stage.world.now_s + 0.4
+    stage.release(n2, n1)
+    stage.isolate(n3)
+    stage.write(n1)
+    stage.run(0.2)
+    stage.cluster.cut_power(n1)
     stage.cluster.start(n1)
     stage.continue_with(n3, n1)
 
@@ -357,13 +395,13 @@ def snapshot_cannot_be_stored(stage: Stage, n1: str, n2: str, n3: str) -> None:
     """An emptied node joins a force-bootstrapped cluster, and its sync fails while it stores the leader's snapshot."""
     stage.quick_snapshots()
     stage.make_whole_cluster(n1)
-    stage.write_each(n1, *(10 * [LARGE]))
+    stage.write_each(n1, PIECE_BYTES)
     stage.reach(lambda: stage.cluster.nodes[n1].disk.snapshot is not None)
     stage.run(0.5)
     stage.cluster.nodes[n2].disk.wipe()
     stage.cluster.start(n2)
     stage.order(n1, Order(ADD, n2, 5_000))
-    stage.withhold(n1, n2, since=lambda message: bool(message.get("data")))
+    stage.withhold(n1, n2, since=lambda message: bool(message.get("offset")))
     stage.run(1.0)
     stage.cluster.nodes[n2].disk.fails_sync = True
     stage.release(n1, n2)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cqueue import ipc
 from cqueue.core import limits
 from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.raft import raft_log
 from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are registered
     checkers,
     disk,
@@ -39,6 +40,8 @@ KINDS: Final = frozenset(FAULTS)
 """Names of all kinds of faults."""
 SETTLE_S: Final = 15.0
 """Time after all repairs in which the nodes must agree and become ready."""
+STALLED_S: Final = 1.5
+"""Replaces `raft_log.STALLED_S`, so that short runs have nodes that are behind their disks."""
 RECHECK_S: Final = 0.05
 RECHECKS: Final = 20
 """How many times the final check that all nodes agree is repeated, in case a change was still in progress."""
@@ -47,6 +50,7 @@ SEARCHED_S_MAX: Final = 6.0
 DURABLE_SHARE: Final = 0.6
 RESTORED_SHARE: Final = 0.4
 FSYNC_MODES: Final = ("always", "always", "interval", "never")
+WRITE_S: Final = (0.0005, 0.004, 0.02)
 COMPACT_BYTES: Final = (2_000, 20_000, 1 << 40)
 TRAILING_ENTRIES: Final = (0, 20, 1_000)
 LIMITS: Final = {
@@ -124,6 +128,7 @@ def run(
         bounds=BOUNDS[seed % len(BOUNDS)],
         level_max=LEVELS[seed % len(LEVELS)],
         fsync=rng.choice(FSYNC_MODES) if "power" in faults else "always",
+        jitter_s=rng.choice(WRITE_S),
         number=None if is_short else NUMBERS[seed % len(NUMBERS)],
     )
     if "restored-again" in faults and setup.durable and setup.level_max == LEVEL:
@@ -160,7 +165,12 @@ def simulated(without: str | None) -> Iterator[None]:
     sources = {name: getattr(pysyncobj_module, name) for name in ("random", "monotonicTime")}  # nodes replace them
     logging.disable(logging.CRITICAL)
     try:
-        with mutations.without(without), replaced(limits, **LIMITS), replaced(pysyncobj_module, **sources):
+        with (
+            mutations.without(without),
+            replaced(limits, **LIMITS),
+            replaced(raft_log, STALLED_S=STALLED_S),
+            replaced(pysyncobj_module, **sources),
+        ):
             yield
     finally:
         disk.remove_all()

@@ -72,6 +72,7 @@ class Stage:
                 raise Failed
             self._step()
         self.lead(self.ids[0])
+        self.run(0.0 if self.cluster.setup.number is None else 1.5)  # until the log has the first job id
         self.write_through(self.ids[0])
         self.agree(*self.ids)
         level = min(self.cluster.nodes[node_id].supports for node_id in self.ids)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 import pysyncobj.syncobj as pysyncobj_module
+from msgspec.structs import replace
 
 from cqueue.raft import rejoin
 from cqueue.raft.configuration import majority
@@ -43,7 +44,7 @@ def run_elsewhere(cluster: Cluster, node: SimNode, *, is_alone: bool) -> None:
     # Each cluster sets these to its own world.
     with replaced(pysyncobj_module, random=random, monotonicTime=pysyncobj_module.monotonicTime):
         setup = Setup(1, first=cluster.ids.index(node.id) + 1) if is_alone else Setup(cluster.setup.nodes)
-        stage = Stage(random.getrandbits(32), setup)
+        stage = Stage(random.getrandbits(32), replace(setup, number=cluster.setup.number))
         stage.open()
         stage.write_each(node.id, *random.choice((1, 100)) * [1])
         stage.cluster.crash(node.id, wipe=False)

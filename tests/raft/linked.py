@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from cqueue.raft.pysyncobj_base import LoopPoller, Peer
+from cqueue.raft.raft_log import Journal, Store
 from cqueue.raft.secure_channel import Link, Message
 from cqueue.raft.tls import Certificates
 from cqueue.raft.transport import LinkSettings, Resolver, TcpTransport, host_of, port_of
@@ -36,6 +37,7 @@ class Engine:
     """The parts of PySyncObj that a transport uses: a poller, and callbacks for every iteration."""
 
     def __init__(self) -> None:
+        self._journal = Journal(Store())
         self._poller = LoopPoller()
         self.on_tick: list[Callable[[], None]] = []
 
@@ -83,7 +85,7 @@ class Linked:
         self._engine._poller.wait(wait_s)
         for callback in self._engine.on_tick:
             callback()
-        self.transport.flush(lambda: None)
+        self.transport.flush()
 
     def tell(self, other: str, message: Message) -> None:
         """Send a message to a node that it has a link to."""

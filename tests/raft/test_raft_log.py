@@ -279,6 +279,7 @@ def test_a_node_that_stores_no_snapshot_drops_its_log() -> None:
     journal = Journal(Store())
     for index in range(2, 100):
         journal.add(b"x" * 1_000, index, 1)
+    journal.commit()
     compaction = LogCompaction(journal, Snapshots(), bytes, lambda: 0, compact_bytes=10_000, trailing_entries=0)
     for _ in range(3):
         compaction.advance(99)

@@ -9,7 +9,10 @@ from pathlib import Path
 import pytest
 
 from cqueue.errors import Unusable
+from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SNAPSHOT
+from cqueue.raft.file_log_store import FileStore
+from cqueue.raft.raft_log import Entry
 from cqueue.raft.snapshots import FileSnapshots, Image
 from tests.raft import images
 from tests.support import eventually
@@ -60,7 +63,10 @@ def test_a_new_snapshot_replaces_the_last_one(tmp_path: Path) -> None:
 def test_a_snapshot_is_on_disk_before_it_replaces_the_last_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """And its name before the log up to there is deleted, whatever `--fsync` says."""
     steps, directory = tmp_path / "steps", tmp_path / "data"
-    directory.mkdir()
+    store = FileStore(directory, "node", "never", SystemClock())
+    for index in (99, 100):
+        store.append(Entry(b"entry", index, 1))
+    store.commit()
     fsync, replace = os.fsync, Path.replace
 
     def note(step: str) -> None:
@@ -80,12 +86,15 @@ def test_a_snapshot_is_on_disk_before_it_replaces_the_last_one(tmp_path: Path, m
     monkeypatch.setattr(Path, "replace", noted_replace)
 
     made(FileSnapshots(directory), 100, lambda: b"state")
+    store.delete_before(100)
+    store.commit()
 
     assert steps.read_text().splitlines()[-3:] == [
         "sync snapshot.part, 69 bytes",
         "rename snapshot.part",
         "sync data, 0 bytes",
     ]
+    store.close()
 
 
 def test_a_deleted_snapshot_is_written_again(tmp_path: Path) -> None:

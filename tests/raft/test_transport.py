@@ -90,39 +90,31 @@ def test_messages_wait_for_the_flush(nodes: Pair) -> None:
     turn_until(nodes, lambda: b.received)
 
 
-def test_messages_held_for_a_failed_commit_are_never_sent(nodes: Pair) -> None:
-    """Neither with the next flush nor when the node stops."""
+def test_a_vote_waits_for_its_write_and_a_proposal_does_not(nodes: Pair) -> None:
+    """A vote that is still held when the node stops is never sent."""
     a, b = nodes
-
-    def fail() -> None:
-        raise OSError("the disk is full")
-
-    a.tell(b.node_id, {"type": "vote"})
-    with pytest.raises(OSError, match="full"):
-        a.transport.flush(fail)
-    a.tell(b.node_id, {"type": "later"})
+    a.transport._journal.setCurrentTerm(2, b.node_id)
+    a.tell(b.node_id, {"type": "response_vote"})
+    a.tell(b.node_id, {"type": "apply_command"})
     turn_until(nodes, lambda: b.received)
-    a.tell(b.node_id, {"type": "vote"})
     a.transport.destroy()
     turn_until((b,), lambda: not b.peers)
 
-    assert b.received == [(a.node_id, {"type": "later"})]
+    assert b.received == [(a.node_id, {"type": "apply_command"})]
 
 
-def test_unsynced_entries_do_not_wait_for_the_commit(nodes: Pair) -> None:
-    """Whatever comes of it: a follower that gets them may write them first."""
+def test_only_acknowledgements_wait_for_entries_and_one_covers_a_whole_write(nodes: Pair) -> None:
     a, b = nodes
+    for index in (1, 2):
+        a.transport._journal.add(b"entry", index, 1)
+        a.tell(b.node_id, {"type": "next_node_idx", "next_node_idx": index + 1})
+    a.tell(b.node_id, {"type": "append_entries"})
+    turn_until(nodes, lambda: b.received)
+    assert b.received == [(a.node_id, {"type": "append_entries"})]
 
-    def commit() -> None:
-        turn_until((b,), lambda: b.received)
-        raise OSError("the disk is full")
-
-    a.tell(b.node_id, {"type": "vote"})
-    a.tell(b.node_id, {"type": "append_entries", "unsynced": True})
-    with pytest.raises(OSError, match="full"):
-        a.transport.flush(commit)
-
-    assert b.received == [(a.node_id, {"type": "append_entries", "unsynced": True})]
+    a.transport._journal.commit()
+    turn_until(nodes, lambda: len(b.received) > 1)
+    assert b.received[1:] == [(a.node_id, {"type": "next_node_idx", "next_node_idx": 3})]
 
 
 # -- strangers and attackers -------------------------------------------------------------------

@@ -145,6 +145,7 @@ def test_old_marks_are_ignored_after_a_restart(cluster: Cluster) -> None:
     for node_id in cluster.ids:
         cluster.start(node_id)
     until(cluster, lambda: all(replica.status().not_ready is None for replica in replicas(cluster)))
+    cluster.world.run_until(cluster.world.now_s + 0.1)
     again = Asked(cluster, cluster.ids[0], ipc.VERIFY, b"", 5_000)
     answered(cluster, again)
     assert verdict_of(again).result == "equal"

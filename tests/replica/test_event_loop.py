@@ -24,7 +24,7 @@ def enqueue(request_id: int, payload: bytes) -> bytes:
 
 
 def test_a_client_gets_no_answer_if_the_commit_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A single node applies a job in the iteration that commits it, so the answer is ready before."""
+    """A single node applies a job only when its journal has it."""
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as worker:
         listener.bind(str(tmp_path / "socket"))
         listener.listen()
@@ -53,7 +53,7 @@ def test_a_client_gets_no_answer_if_the_commit_fails(tmp_path: Path, monkeypatch
         worker.send(enqueue(2, b"1" * 50_000))
         with pytest.raises(NotWritten, match="No space left"):
             eventually(lambda: answer() == (2, ipc.RESULT))
-        assert replica.machine.state.bytes > 50_000  # the job was applied, and its answer was ready
+        assert replica.machine.state.bytes < 50_000
         inbox.close()
         consensus.destroy()
 

@@ -1,0 +1,88 @@
+"""Runs the writes of the journal in a thread, one at a time, so that the replica's loop does not wait for the disk."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from queue import SimpleQueue
+from threading import Lock, Thread
+
+Write = Callable[[], None]
+
+
+class Writer:
+    """Runs writes. This class itself runs them at once, for a log in memory and for commands without an event loop."""
+
+    def begin(self, write: Write) -> None:
+        """Begin a write. The previous one must be done."""
+        write()
+
+    def is_done(self, *, wait: bool = False) -> bool:  # noqa: ARG002 - for writers that take time
+        """Whether the last write has ended; with `wait`, wait for that. Raises the exception of a failed write."""
+        return True
+
+    @property
+    def busy_s(self) -> float:
+        """For how long the present write has been running; 0 if none is."""
+        return 0.0
+
+    def close(self) -> None:
+        """Wait for the present write, and ignore its failure."""
+
+
+class ThreadWriter(Writer):
+    """Runs writes in a thread.
+
+    descriptor: becomes readable when a write has ended. The event loop polls it, and calls `on_readable`.
+    _busy: held from the beginning of a write to its end.
+    """
+
+    def __init__(self) -> None:
+        self.descriptor, self._notifier = os.pipe()
+        self._writes: SimpleQueue[Write | None] = SimpleQueue()
+        self._busy = Lock()
+        self._begun_s = 0.0
+        self._error: Exception | None = None
+        self._thread = Thread(target=self._run, name="journal", daemon=True)
+        self._thread.start()
+
+    def begin(self, write: Write) -> None:
+        """Pass a write to the thread."""
+        self._busy.acquire()
+        self._begun_s = time.monotonic()
+        self._writes.put(write)
+
+    def _run(self) -> None:
+        for write in iter(self._writes.get, None):
+            try:
+                write()
+            except Exception as error:  # noqa: BLE001 - `is_done` raises it in the event loop
+                self._error = error
+            self._busy.release()
+            os.write(self._notifier, b".")
+
+    def on_readable(self, _descriptor: int, _events: int) -> None:
+        """Take the notifications that have woken the event loop."""
+        os.read(self.descriptor, 64)
+
+    def is_done(self, *, wait: bool = False) -> bool:
+        """See `Writer`."""
+        if not self._busy.acquire(wait):
+            return False
+        self._busy.release()
+        if self._error is not None:
+            raise self._error
+        return True
+
+    @property
+    def busy_s(self) -> float:
+        """See `Writer`."""
+        return time.monotonic() - self._begun_s if self._busy.locked() else 0.0
+
+    def close(self) -> None:
+        """End the thread after its present write."""
+        self._writes.put(None)
+        self._thread.join()
+        os.close(self.descriptor)
+        os.close(self._notifier)

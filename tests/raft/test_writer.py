@@ -1,0 +1,51 @@
+"""A journal whose writes run in a real thread."""
+
+import select
+from threading import Event
+
+import pytest
+
+from cqueue.raft.clock import SystemClock
+from cqueue.raft.file_log_store import FileStore, read_journal
+from cqueue.raft.raft_log import Journal, NotWritten
+from cqueue.raft.writer import ThreadWriter
+from cqueue.system import files
+
+
+@pytest.fixture
+def journal(tmp_path):
+    made = Journal(FileStore(tmp_path, "node", "always", SystemClock()), ThreadWriter())
+    yield made
+    made._destroy()
+
+
+def test_entries_that_replace_those_of_the_running_write_count_after_the_next_write(journal, tmp_path, monkeypatch):
+    may_sync = Event()
+    monkeypatch.setattr(files, "sync_data", lambda _descriptor: may_sync.wait(60))
+    for index in (1, 2, 3):
+        journal.add(b"old", index, 1)
+    journal.begin_write()
+    journal.deleteEntriesFrom(1)
+    journal.add(b"new", 2, 2)
+    journal.end_write()
+    assert journal.stored_index == 0
+
+    may_sync.set()
+    assert select.select([journal.writer.descriptor], [], [], 60)[0]
+    journal.end_write()
+    assert journal.stored_index == 1
+    journal.commit()
+    assert journal.stored_index == 2
+    assert read_journal(tmp_path / "journal").entries == [(b"old", 1, 1), (b"new", 2, 2)]
+
+
+def test_a_failed_write_never_counts(journal, monkeypatch):
+    def fail(_descriptor):
+        raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(files, "sync_data", fail)
+    journal.add(b"entry", 1, 1)
+    for _ in range(2):
+        with pytest.raises(NotWritten):
+            journal.commit()
+    assert (journal.stored_index, journal.writes_done) == (0, 0)
