@@ -33,8 +33,8 @@ _DIGESTS: Final = {
 }
 _RESULTS: Final = {
     "equal": ("all members hold the same state", Exit.DONE),
-    "differ": ("the members' states DIFFER", Exit.REFUSED),
-    "incomplete": ("no states differ, but some members did not report; try again", Exit.UNAVAILABLE),
+    "differ": ("the members' states DIFFER; a member that differs from a majority now stops serving", Exit.REFUSED),
+    "incomplete": ("no states differ, but some members did not report; see `cqueue cluster status`", Exit.UNAVAILABLE),
 }
 """For each result of `cqueue cluster verify`: the sentence to print, and the exit code."""
 _WARNING: Final = """\
@@ -43,7 +43,8 @@ This makes {members} the whole cluster, whatever other nodes there were.
  - What {node} has and was never acknowledged may become part of the queue.
  - Nodes that are added keep a backup of what they had, in their data directory.
 {log}
-Of all nodes that still have data, use the one whose log goes furthest: the highest term, then the highest index."""
+Of all nodes that still have data, use the one whose log goes furthest: the highest term, then the highest index.
+An earlier forced bootstrap has raised the term by millions; if that one was a mistake, compare only the indexes."""
 _LOG: Final = "The log of {} goes up to index {}, of term {}."
 
 
@@ -252,7 +253,7 @@ def rejoin(data_dir: str) -> None:
 
     request(Path(data_dir))
     output.words(
-        f"now restart the node: it will set its data aside, and get that of the other members. "
+        "restart the node if the other members are ready: it will set its data aside, and get theirs. "
         f"To cancel, delete the file {Path(data_dir) / 'rejoin'}"
     )
 
@@ -271,6 +272,7 @@ def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
     wanted = members or [found.node]
     if not is_address(wanted[0]):
         raise click.UsageError(f"{directory} belongs to no member of a cluster: name its --raft-addr with --members")
+    output.words("If the other members have a leader, this splits the cluster: use `cqueue cluster rejoin` instead.")
     _confirm(found.node, wanted, _LOG.format(found.node, found.last_index, found.last_term), yes=yes)
     return Members(tuple(forced_bootstrap.force(directory, wanted).members), None)
 
@@ -285,6 +287,11 @@ def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
         if view.leader is not None and len(nodes.urls) > 1:
             raise Refused(f"{view.leader} leads {view.node}: add and remove members instead")
         found[view.node] = view, alone
+    origins = {view.origin for view, _ in found.values() if "cluster-" in view.origin}
+    if len(origins) > 1:
+        raise Refused(
+            f"the data of these nodes has different origins ({', '.join(sorted(origins))}): name nodes of one"
+        )
     first, *others = sorted(found, key=lambda node: (found[node][0].last_term, found[node][0].last_index), reverse=True)
     log = "\n".join(_LOG.format(node, found[node][0].last_index, found[node][0].last_term) for node in (first, *others))
     _confirm(first, members or [first, *others], log, yes=yes)

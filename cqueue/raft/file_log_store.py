@@ -41,6 +41,10 @@ log = logs.of(__name__)
 
 ANY_NODE: Final = ""
 """As a stored node id: the next node that starts on the store becomes its owner. As an argument: accept any owner."""
+SINGLE: Final = "single"
+"""The stored id of a node without a `--raft-addr`."""
+_FOR_SINGLE: Final = "To turn a single node into a new cluster, follow docs/how-to/add-or-remove-a-node.md"
+_FOR_MEMBER: Final = "If the address has really changed, follow docs/how-to/recover-a-cluster.md"
 SEGMENT_BYTES: Final = 4 * 1024 * 1024
 """The file size at which a new segment begins. Space is returned to the file system in pieces of this size.
 
@@ -133,9 +137,8 @@ class FileStore(Store):
             self.meta, self._first_index = contents.meta, contents.meta.first
         if ANY_NODE not in {node_id, self.meta.node} and node_id != self.meta.node:
             raise Unusable(
-                f"{self._directory}: belongs to node {self.meta.node!r}, this is {node_id!r}. Correct --data-dir or "
-                "--raft-addr. If an address has changed, follow docs/how-to/recover-a-cluster.md. To turn a single "
-                "node into a cluster, follow docs/how-to/add-or-remove-a-node.md",
+                f"{self._directory}: belongs to node {self.meta.node!r}, this is {node_id!r}. Correct --data-dir, "
+                f"or --raft-addr and --peers. {_FOR_SINGLE if self.meta.node == SINGLE else _FOR_MEMBER}",
                 exit_code=data_directory.EXIT_DATA,
             )
         if earlier is not None:

@@ -175,7 +175,8 @@ class Histories(Elections):
             if not self._journal.may_forget:
                 raise damaged(
                     f"the log differs from that of {node.id} at index {index}, which is committed: one of the two "
-                    "nodes holds the data of another cluster, or has lost some"
+                    "nodes holds the data of another cluster, or has lost some. So keep this node's data, which may "
+                    "have confirmed jobs that the others lack"
                 )
             if not self._needs_replacement:
                 log.error("entries_lost", index=index, leader=node.id)

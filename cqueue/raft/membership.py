@@ -568,7 +568,7 @@ class Membership(LogReplication):
         else:
             why = (
                 f"{node} did not respond within {seconds}: it has to run with --raft-addr {node}, with the "
-                "members as its --peers, and with the cluster's secret"
+                "members as its --peers, with the cluster's secret, and without the data of another cluster"
             )
         return Failure("not_caught_up", f"{why}; it was not added")
 

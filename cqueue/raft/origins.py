@@ -211,7 +211,7 @@ class Origins(Outages):
         failure = super()._why_not_forced(members)
         for peer, (term, index) in sorted(self._log_ends.items(), key=itemgetter(1), reverse=True):
             # Terms of different origins cannot be compared.
-            own_term = self.last_term if peer in self._connected else term
+            own_term = term if peer.id in self.other_origins else self.last_term
             if failure is None and (term, index) > (own_term, self.last_index):
                 failure = Failure(
                     "more_data_elsewhere",

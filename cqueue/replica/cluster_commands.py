@@ -39,6 +39,8 @@ DIGEST_WANTED: Final = "digest_wanted"
 """Type of the message that asks a node for the digest of its state, by the number of the comparison."""
 DIGEST: Final = "digest"
 """Type of the message with a node's state digest: number, index, and digest (empty if it could not be computed)."""
+DIGEST_DIFFERS: Final = "digest_differs"
+"""Type of the message that tells a node that a majority has another digest in the comparison with this number."""
 _KEPT_MAX: Final = 16
 """How many digests of its state a node keeps; comparisons that need older digests have timed out."""
 
@@ -124,7 +126,7 @@ def _why_origins_differ(consensus: Consensus) -> str | None:
         others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
         return (
             f"no leader is known, and the data of the members has different origins: this node has "
-            f"{consensus.origin_name}, and {others}. Start the members that are down. If that does not help, see "
+            f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them run, see "
             "docs/how-to/recover-a-cluster.md#a-member-has-other-data"
         )
     return None
@@ -342,6 +344,7 @@ class ConsistencyCheck:
         self._kept: dict[int, tuple[int, bytes]] = {}
         consensus.on_message(DIGEST_WANTED, self._on_wanted)
         consensus.on_message(DIGEST, self._on_digest)
+        consensus.on_message(DIGEST_DIFFERS, self._on_differs)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:
         """Start a comparison, unless another one is running or the members run different versions."""
@@ -390,9 +393,23 @@ class ConsistencyCheck:
         if comparison.index:
             verdict = compare_digests(comparison.index, self._consensus.members, comparison.digests)
             comparison.request.answer(ipc.RESULT, index, ipc.encode(verdict))
+            has_majority = any(member.state == "equal" for member in verdict.members)
+            for member in verdict.members:
+                if has_majority and member.state == "differs":
+                    self._exclude(member.id, comparison.number)
         else:
             nothing = Failure("no_leader", "the log entry at which to compare was not committed in time", 1)
             comparison.request.answer(ipc.UNAVAILABLE, index, ipc.encode(nothing))
+
+    def _exclude(self, node_id: str, number: int) -> None:
+        if node_id == self._consensus.node_id:
+            self._consensus.diverge()
+        else:
+            self._consensus.send_message(node_id, DIGEST_DIFFERS, number=number)
+
+    def _on_differs(self, _node_id: str, message: dict[str, Any]) -> None:
+        if message["number"] in self._kept:  # otherwise this node has restarted since, and may have been repaired
+            self._consensus.diverge()
 
     def _on_digest(self, node_id: str, message: dict[str, Any]) -> None:
         comparison = self.open

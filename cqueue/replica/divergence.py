@@ -2,7 +2,7 @@
 
 Members send each other a few numbers of their state, with the log entry after which these numbers held. That needs no
 scan of the jobs and no log entry, and does not depend on how a version encodes its state. It misses a difference that
-changes none of the numbers, such as another payload; `cqueue cluster verify` compares everything.
+changes none of the numbers, such as one changed byte; `cqueue cluster verify` compares everything.
 """
 
 from __future__ import annotations
@@ -37,6 +37,9 @@ def summary_of(state: State) -> Summary:
         "jobs": len(state.jobs),
         "unfinished_jobs": state.live,
         "queues": len(state.queues),
+        "bytes": state.bytes,
+        "time_ms": state.now_ms,
+        "oldest_job_ms": next((job.created_ms for job in state.jobs), 0),
     }
 
 

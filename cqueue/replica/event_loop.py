@@ -29,7 +29,7 @@ from cqueue.processes import freeze_long_lived_objects, spare_the_collector
 from cqueue.raft import rejoin
 from cqueue.raft.clock import Clock, SystemClock
 from cqueue.raft.data_directory import EXIT_DATA, Damaged, rejoin_advice, why_not_written
-from cqueue.raft.file_log_store import FileStore
+from cqueue.raft.file_log_store import SINGLE, FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import READ, LoopPoller, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Journal, NotWritten, Store
@@ -176,7 +176,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         repair = rejoin_advice(directory)
         rejoin.carry_out(directory, clock, is_cluster=settings.is_cluster)
         store = FileStore(
-            directory, settings.raft_addr or "single", settings.fsync, clock, replica.metrics.journal_synced
+            directory, settings.raft_addr or SINGLE, settings.fsync, clock, replica.metrics.journal_synced
         )
         snapshots = FileSnapshots(directory, on_made=replica.metrics.snapshot_made)
         snapshots.load()

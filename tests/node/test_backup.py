@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,9 @@ from cqueue.core.operations import Enqueue, NewJob
 from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.state_machine import StateMachine
 from cqueue.ipc import encode
+from cqueue.raft.clock import SystemClock
+from cqueue.raft.configuration import Origin
+from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from tests.harness import preloaded
 from tests.harness.client import Unreachable
 from tests.harness.fixtures import StartCluster, StartNode
@@ -234,19 +237,20 @@ def test_verify_names_a_node_that_is_down(start_cluster: StartCluster) -> None:
 
 
 def test_verify_names_a_node_with_a_different_state(start_cluster: StartCluster, tmp_path: Path) -> None:
-    """Exit code 1. One node was restored from a backup with another payload."""
+    """Exit code 1. One node has another payload, which neither its origin nor its numbers show."""
     for number, payload in enumerate((b'"right"', b'"right"', b'"wrong"'), 1):
         machine = StateMachine()
         machine.apply(5, log_entry.encode(1, 1, 1, [encode(Enqueue([NewJob("A", payload)]))]))
         (tmp_path / "b").write_bytes(images.encode(5, 1, machine.snapshot()))
         done("restore", tmp_path / "b", "--data-dir", tmp_path / f"node{number}")
+        with closing(FileStore(tmp_path / f"node{number}", ANY_NODE, "always", SystemClock())) as store:
+            store.meta.origin = Origin("the same")
+            store.commit()
     cluster = start_cluster(durable=True)
 
-    code, verdict = verdict_of(cluster.nodes[2])
+    told = run("cluster", "verify", "--node", url_of(cluster.leader()))
 
-    assert (code, verdict["result"]) == (1, "differ")
-    wrong = [member["id"] for member in verdict["members"] if member["state"] == "differs"]
-    assert wrong == [cluster.nodes[2].settings["raft_addr"]]
-    told = run("cluster", "verify", "--node", url_of(cluster.nodes[0]))
     assert told.returncode == 1
-    assert "DIFFERS" in told.stdout
+    wrong = [line.split()[0] for line in told.stdout.splitlines() if "DIFFERS" in line]
+    assert wrong == [cluster.nodes[2].settings["raft_addr"]]
+    eventually(lambda: "node_excluded" in cluster.nodes[2].log)

@@ -93,6 +93,7 @@ def test_a_different_state_is_detected(cluster: Cluster) -> None:
     verdict = verdict_of(asked)
     assert verdict.result == "differ"
     assert [member.id for member in verdict.members if member.state == "differs"] == [wrong]
+    until(cluster, lambda: replica_of(cluster, wrong).status().is_excluded, 0.05)
 
 
 def test_any_node_knows_who_waits_at_all_of_them(cluster: Cluster) -> None:
