@@ -37,13 +37,13 @@ from gevent.pool import Pool
 from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
-from cqueue import ipc
 from cqueue.client.job_fields import Job, Step
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.sync_client import Client
 from cqueue.client.values import encode
-from cqueue.config import Settings
 from cqueue.errors import Unavailable
+from cqueue.node import ipc
+from cqueue.node.config import Settings
 from cqueue.raft.clock import SystemClock
 from cqueue.replica import event_loop
 from cqueue.system.files import raise_low_limit_of_open_files

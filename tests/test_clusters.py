@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from cqueue import clusters
-from cqueue.clusters import Clusters
-from cqueue.config import EXIT_CONFIG, load
-from cqueue.core.id_ranges import first_id
+from cqueue.core.types.id_ranges import first_id
 from cqueue.errors import Unusable
+from cqueue.node import clusters
+from cqueue.node.clusters import Clusters
+from cqueue.node.config import EXIT_CONFIG, load
 from cqueue.worker.lease_keeper import by_cluster
 
 TEXT = """

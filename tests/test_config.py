@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, SETTINGS_ORIGINAL, Settings, flag_of, load, variable_of
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG, EXIT_NOT_YET, SETTINGS_ORIGINAL, Settings, flag_of, load, variable_of
 
 SECRET: Final = "0123456789abcdef" * 3
 MEMBER: Final[Mapping[str, Any]] = {"raft_addr": "node1:4000", "peers": "node2:4000", "cluster_secret": SECRET}

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue import cron as timetable
-from cqueue.core.operations import Rule
+from cqueue.core.types.operations import Rule
+from cqueue.node import cron as timetable
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 BERLIN = "Europe/Berlin"

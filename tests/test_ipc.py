@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from cqueue import ipc
+from cqueue.node import ipc
 
 HEADERS = [ipc.REQUEST, ipc.REPLY]
 LONG = b"x" * 1_000

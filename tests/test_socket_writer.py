@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from cqueue.socket_writer import SocketWriter
+from cqueue.node.socket_writer import SocketWriter
 
 
 class SlowSocket:

@@ -14,8 +14,9 @@ from flask import Flask, Response
 from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
 
-from cqueue import logs, supervisor
-from cqueue.config import Settings, load
+from cqueue import logs
+from cqueue.node import supervisor
+from cqueue.node.config import Settings, load
 from cqueue.web.server.gunicorn import gunicorn_options
 
 PATH = "/bare"

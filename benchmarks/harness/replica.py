@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue import ipc
-from cqueue.config import Settings
-from cqueue.core.operations import Operation
-from cqueue.core.queries import Query
-from cqueue.core.results import Result
+from cqueue.core.types.operations import Operation
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Result
+from cqueue.node import ipc
+from cqueue.node.config import Settings
 from cqueue.processes import spare_the_collector
 from cqueue.replica import event_loop
 from cqueue.testing import MovableClock

@@ -18,12 +18,12 @@ import msgspec
 
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import DependsOn, GroupKeys, Unique
-from cqueue.core.operations import Enqueue, NewJob, Options
-from cqueue.core.results import Enqueued
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import Enqueue, NewJob, Options
+from cqueue.core.types.results import Enqueued
 
 BATCH: Final = 500
 OWN_TYPE: Final = "a type of its own"

@@ -20,22 +20,22 @@ import click
 from benchmarks.harness.replica import Node
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
-from cqueue.config import Settings
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.jobs import GroupKeys, Job, Unique
-from cqueue.core.operations import SetQueue
-from cqueue.core.queries import GetChildren, GetGraph, GetStats, ListJobs, ListQueues
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import GroupKeys, Job, Unique
+from cqueue.core.types.operations import SetQueue
+from cqueue.core.types.queries import GetChildren, GetGraph, GetStats, ListJobs, ListQueues
+from cqueue.node.config import Settings
 
 ROUND_MS_MAX: Final = 100.0
 FEW: Final = 10_000
 QUEUES: Final = 1_000
 """Queues of the jobs that wait all the time."""
 
-_MOST: Final = limits.SETTLE_JOBS_MAX
+_MOST: Final = constants.SETTLE_JOBS_MAX
 _BODY_BYTES: Final = Settings().body_bytes_max
-_TAGS: Final = {f"tag{number}": "value" for number in range(limits.TAGS_MAX)}
-_OTHER_TAGS: Final = {f"other{number}": "value" for number in range(limits.TAGS_MAX)}
+_TAGS: Final = {f"tag{number}": "value" for number in range(constants.TAGS_MAX)}
+_OTHER_TAGS: Final = {f"other{number}": "value" for number in range(constants.TAGS_MAX)}
 _OPTIONS: Final[dict[str, Callable[[int], ops.Options | None]]] = {
     "without options": lambda _: None,
     "with unique keys": lambda number: ops.Options(unique=Unique(f"key {number}")),
@@ -89,7 +89,7 @@ def _measure(jobs: int) -> list[Figure]:
 
 def _of_children(node: Node) -> list[Figure]:
     """The longest iteration in the life of a parent with as many children as it may have, and how its cost grows."""
-    few_ms, most_ms = (_life_of_a_parent(node, count) for count in (limits.SPAWN_JOBS_MAX, limits.CHILDREN_MAX))
+    few_ms, most_ms = (_life_of_a_parent(node, count) for count in (constants.SPAWN_JOBS_MAX, constants.CHILDREN_MAX))
     return [
         scale.at_most("a parent with 10,000 children, longest iteration", max(most_ms), "ms", ROUND_MS_MAX),
         Figure("a parent with 1,000 children, in all", sum(few_ms), "ms"),
@@ -109,16 +109,16 @@ def _life_of_a_parent(node: Node, count: int) -> list[float]:
     node.rounds_ms.clear()
     node.ask(ops.Enqueue([ops.NewJob("parent", b"1", "parents")]))
     [parent] = take("parents")
-    part = [ops.NewJob("child", b"1", "children")] * limits.SPAWN_JOBS_MAX
+    part = [ops.NewJob("child", b"1", "children")] * constants.SPAWN_JOBS_MAX
     for offset in range(0, count, len(part)):
         node.ask(ops.Spawn([ops.Spawning(parent.id, parent.lease_token, part, "all", offset)]))
-    node.ask(ops.Release([ops.Held(parent.id, None, limits.DELAY_MS_MAX, "all")]))
+    node.ask(ops.Release([ops.Held(parent.id, None, constants.DELAY_MS_MAX, "all")]))
     for request in (GetGraph(parent.id), ops.Cancel([parent.id]), ops.Redrive([parent.id])):
         node.ask(request)
     concluded = 0
     while concluded < count:
         # Children that the cancel has not reached yet would be asked to stop.
-        jobs = [] if node.machine.state.is_behind else take("children", limits.DEQUEUE_JOBS_MAX)
+        jobs = [] if node.machine.state.is_behind else take("children", constants.DEQUEUE_JOBS_MAX)
         node.ask(ops.Conclude([ops.Conclusion(job.id, job.lease_token, b"1") for job in jobs]))
         concluded += len(jobs)
     take("parents")
@@ -170,7 +170,7 @@ def _requests(node: Node) -> Iterator[tuple[str, Any]]:
         )
         held: list[tuple[int, int]] = []
         while len(held) < _MOST:
-            take = ops.Dequeue(limits.DEQUEUE_JOBS_MAX, 60_000, None, ("own",))
+            take = ops.Dequeue(constants.DEQUEUE_JOBS_MAX, 60_000, None, ("own",))
             if held or verb != "conclude":
                 node.ask(take)
             else:
@@ -179,7 +179,7 @@ def _requests(node: Node) -> Iterator[tuple[str, Any]]:
         yield f"{verb} 10,000", end(held)
         node.ask(ops.Purge([job_id for job_id, _ in held], force=True))
     yield "statistics of all queues", GetStats()
-    yield "list 1,000 queues", ListQueues(count=limits.PAGE_JOBS_MAX)
+    yield "list 1,000 queues", ListQueues(count=constants.PAGE_JOBS_MAX)
     yield "search for a tag", ListJobs(tags={"no": "job"})
 
 

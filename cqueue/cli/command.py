@@ -131,7 +131,7 @@ _INSTALL: Final = f"pip install cqueue-server=={__version__}"
 
 def has_server() -> bool:
     """Whether the server is installed. Looks for a module, because pip may leave folders of a removed package."""
-    return find_spec("cqueue.config") is not None
+    return all(map(find_spec, ("cqueue.node", "cqueue.node.config")))
 
 
 def needs_server(what: str) -> Unusable:

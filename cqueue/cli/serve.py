@@ -12,7 +12,7 @@ import click
 from cqueue import __version__
 from cqueue.cli import output
 from cqueue.cli.command import Command, Exit, check_version
-from cqueue.config import ENV_PREFIX, Settings, flag_of, load, variable_of
+from cqueue.node.config import ENV_PREFIX, Settings, flag_of, load, variable_of
 
 
 def _settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -47,7 +47,7 @@ def _settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def serve(**flags: Any) -> None:
     """Run a node, alone or as a member of a cluster with --peers."""
     check_version()
-    from cqueue import supervisor  # noqa: PLC0415 - only server commands import it
+    from cqueue.node import supervisor  # noqa: PLC0415 - only server commands import it
 
     settings = load(flags)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from cqueue.core import limits
-from cqueue.core.idempotency import weight_max
+from cqueue.core.handlers.idempotency import weight_max
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants
 
 
 def capacity_of(machine: StateMachine, now_ms: int) -> dict[str, tuple[int, int]]:
@@ -13,9 +13,9 @@ def capacity_of(machine: StateMachine, now_ms: int) -> dict[str, tuple[int, int]
     return {
         "jobs": (state.live, state.max_jobs),
         "bytes": (max(state.taken_bytes - state.deletable_bytes, 0), state.max_bytes),
-        "queues": (len(state.queues), limits.QUEUES_MAX),
-        "schedules": (len(state.schedules), limits.SCHEDULES_MAX),
-        "shared_limits": (len(state.shared_limits.defined), limits.SHARED_LIMITS_MAX),
-        "unique_keys": (len(state.uniques), limits.UNIQUE_KEYS_MAX),
+        "queues": (len(state.queues), constants.QUEUES_MAX),
+        "schedules": (len(state.schedules), constants.SCHEDULES_MAX),
+        "shared_limits": (len(state.shared_limits.defined), constants.SHARED_LIMITS_MAX),
+        "unique_keys": (len(state.uniques), constants.UNIQUE_KEYS_MAX),
         "idempotency_keys": (machine.keys.weight_at(now_ms), weight_max(state)),
     }

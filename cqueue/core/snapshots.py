@@ -16,25 +16,26 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import astuple
 
-from cqueue.core import expiry, id_ranges, queue_limits
-from cqueue.core.children import Sweep
-from cqueue.core.deduplication import Delivered, Deliveries, Sessions, SessionState
-from cqueue.core.feature_level import V0_4, V0_5
-from cqueue.core.idempotency import ClientSession, IdempotencyStore, Remembered
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
-from cqueue.core.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
-from cqueue.core.outages import Grace
-from cqueue.core.output import Output
-from cqueue.core.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.queues import Queue, QueueRecord
-from cqueue.core.relations import Ended, Taken
-from cqueue.core.retention import load_finished
-from cqueue.core.schedules import Schedule
-from cqueue.core.state import State
-from cqueue.core.statistics import Statistics
+from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Remembered
+from cqueue.core.lifecycle import expiry, queue_limits
+from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
+from cqueue.core.lifecycle.retention import load_finished
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
+from cqueue.core.state.children import Sweep
+from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
+from cqueue.core.state.outages import Grace
+from cqueue.core.state.output import Output
+from cqueue.core.state.queues import Queue, QueueRecord
+from cqueue.core.state.relations import Ended, Taken
+from cqueue.core.state.state import State
+from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
+from cqueue.core.types import id_ranges
+from cqueue.core.types.feature_level import V0_4, V0_5
+from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
+from cqueue.core.types.schedules import Schedule
 
 SNAPSHOT_FORMAT: Final = 3
 RESTORE_SKIPS: Final = 10**12

@@ -15,16 +15,13 @@ from typing import Any, Final, get_args
 
 from msgspec import Struct
 
-from cqueue.core import expiry, job_output, limits, log_entry, retention, room, snapshots, switches
-from cqueue.core import operations as ops
-from cqueue.core.change_feed import Feed
-from cqueue.core.deduplication import Sessions
-from cqueue.core.feature_level import V0_6
+from cqueue.core import snapshots
 from cqueue.core.handlers import queries
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.children import sweep_children, wake_parents
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
+from cqueue.core.handlers.idempotency import IdempotencyStore
 from cqueue.core.handlers.queue_settings import (
     drop_limit,
     drop_queue,
@@ -37,18 +34,23 @@ from cqueue.core.handlers.queue_settings import (
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, run_out, settle
-from cqueue.core.idempotency import IdempotencyStore
-from cqueue.core.job_changes import change_rules
-from cqueue.core.jobs import IN_PROGRESS, SCHEDULED
-from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
-from cqueue.core.queries import Query
-from cqueue.core.queue_limits import refill, refresh_key, update_limit
-from cqueue.core.results import Accepted, Result
-from cqueue.core.schedules import Outcome
-from cqueue.core.state import State
+from cqueue.core.lifecycle import eviction, expiry, job_output, retention, rollouts
+from cqueue.core.lifecycle.job_changes import change_rules
+from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
+from cqueue.core.lifecycle.transitions import finish, requeue
+from cqueue.core.state.change_feed import Feed
+from cqueue.core.state.deduplication import Sessions
+from cqueue.core.state.state import State
 from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.transitions import finish, requeue
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.jobs import IN_PROGRESS, SCHEDULED
+from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Accepted, Result
+from cqueue.core.types.schedules import Outcome
 
 
 class Applied(Struct, frozen=True):
@@ -214,7 +216,7 @@ class StateMachine:
             state.grace.begin(operations[0], state.now_ms)
         state.begin(index, stamp_ms)
         if state.rules >= V0_6:
-            room.trim_results(state)
+            eviction.trim_results(state)
         if self.due_from_ms() <= state.now_ms:
             run_due(state)
             _follow_up(state)
@@ -282,7 +284,7 @@ def run_due(state: State) -> None:
     """Process the leases, delays, expiries and other timers that are due, at most `State.due_max` of each kind."""
     now_ms, count_max = state.now_ms, state.due_max
     if state.switching:
-        switches.go_on(state)
+        rollouts.go_on(state)
     for job_id in state.due.take_due(now_ms, count_max):
         job = state.jobs[job_id]
         if job.status == IN_PROGRESS:
@@ -307,7 +309,7 @@ def _refill_limits(state: State, count_max: int) -> None:
         refill(state, state.queues[name])
     for name, key in state.key_refills.take_due(now_ms, count_max):
         refresh_key(state, state.queues[name], key)
-    for name in state.shared_limits.refills.take_due(now_ms, limits.SHARED_LIMITS_MAX):
+    for name in state.shared_limits.refills.take_due(now_ms, constants.SHARED_LIMITS_MAX):
         update_limit(state, state.shared_limits[name])
 
 

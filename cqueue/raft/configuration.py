@@ -30,8 +30,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from cqueue.core.feature_level import LEVEL_FIRST
-from cqueue.core.log_entry import UnreadableEntry
+from cqueue.core.types.feature_level import LEVEL_FIRST
+from cqueue.core.types.log_entry import UnreadableEntry
 
 MEMBERS: Final = b"\x10"
 """First byte of an entry that holds a configuration. PySyncObj's own membership entries, which are pickled, use 2."""
@@ -47,7 +47,7 @@ class Configuration(Struct, frozen=True, array_like=True, forbid_unknown_fields=
     members: {node id: incarnation}, sorted by id. A positive value is the incarnation with which the node was added;
         the node may vote as soon as it learns that. A negative value is an incarnation that a member reported later;
         the member must recover before it votes. 0 means that the incarnation is unknown.
-    level: the feature level that all members can decode (cqueue.core.feature_level).
+    level: the feature level that all members can decode (cqueue.core.types.feature_level).
     """
 
     number: int

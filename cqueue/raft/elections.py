@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from cqueue import logs
-from cqueue.core import log_entry
+from cqueue.core.types import log_entry
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.configuration import Configuration, history_of
 from cqueue.raft.pysyncobj_base import FOLLOWER, REGULAR, Message, Peer, Raft

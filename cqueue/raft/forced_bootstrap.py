@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cqueue import logs
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members, forced_term, history_of

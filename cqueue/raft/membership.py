@@ -26,10 +26,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from cqueue import logs
-from cqueue.core.feature_level import LEVEL, level_of
-from cqueue.core.log_entry import UnreadableEntry
-from cqueue.core.operations import Operation
-from cqueue.ipc import ADD, TRANSFER, Change, Failure, Order
+from cqueue.core.types.feature_level import LEVEL, level_of
+from cqueue.core.types.log_entry import UnreadableEntry
+from cqueue.core.types.operations import Operation
+from cqueue.node.ipc import ADD, TRANSFER, Change, Failure, Order
 from cqueue.raft.configuration import (
     MEMBERS,
     CatchUp,
@@ -84,7 +84,7 @@ class _Change:
 class Membership(LogReplication):
     """Tracks the cluster's members, and on the leader carries out operators' orders to change them, one at a time.
 
-    level_max: the highest feature level this node can decode (cqueue.core.feature_level).
+    level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
     _first: the members according to the settings, used while the log has no configuration.
     _newer: a newer configuration received from another member, or None.
     _linked: the nodes that the transport connects to.

@@ -18,9 +18,9 @@ import pysyncobj
 import pysyncobj.syncobj as pysyncobj_module
 from pysyncobj import SyncObjConf
 
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
 from cqueue.core.snapshots import Piece
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.configuration import MEMBERS, Configuration
@@ -52,7 +52,7 @@ class Consensus(Outages):
         state_bytes: memory used by the state; shows when the state has shrunk and a snapshot pays off.
         transport: factory, called with (this object, own node, other nodes); see `HoldingTransport`.
         restored: the snapshot the present state was restored from, if any.
-        level_max: the highest feature level this node can decode (cqueue.core.feature_level).
+        level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
 
     Raises:
         Unusable: another version of PySyncObj is installed.

@@ -1,6 +1,6 @@
 """Notices the times in which the cluster could serve no requests, so that the leader can write them into the log.
 
-`cqueue.core.outages` has what follows from an outage. There are two kinds:
+`cqueue.core.state.outages` has what follows from an outage. There are two kinds:
 
 - A node becomes leader. The outage began when it last knew of a working leader.
 - A leader goes on after a silence: it was suspended or blocked, or no majority answered it.
@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
-from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import V0_7
-from cqueue.core.operations import Outage
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import V0_7
+from cqueue.core.types.operations import Outage
 from cqueue.raft.membership import Membership
 from cqueue.raft.pysyncobj_base import REGULAR, Message
 
@@ -63,7 +63,7 @@ class Outages(Membership):
 
     def _end_outage(self) -> None:
         now_ms = self._leader_clock.now_ms()
-        length_ms = min(max(now_ms - self._served_ms, 0), limits.GRACE_MS_MAX)
+        length_ms = min(max(now_ms - self._served_ms, 0), constants.GRACE_MS_MAX)
         self._outage = Outage(now_ms, length_ms)
         self._served_ms, self._grace_ends_ms = now_ms - length_ms, now_ms + length_ms
 

@@ -17,11 +17,11 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cqueue import logs
-from cqueue.certificates import check, is_for, is_issued_by
 from cqueue.errors import Unusable
+from cqueue.node.certificates import check, is_for, is_issued_by
+from cqueue.node.tls import CERT, TlsFiles, reason_of
 from cqueue.raft.clock import Clock
 from cqueue.raft.secure_channel import TLS_RECORDS, LinkRefused
-from cqueue.tls import CERT, TlsFiles, reason_of
 
 log = logs.of(__name__)
 

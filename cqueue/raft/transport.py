@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 
 from cqueue import logs
-from cqueue.config import EXIT_PORT_TAKEN
 from cqueue.errors import Unusable
 from cqueue.logs import Refusals
+from cqueue.node.config import EXIT_PORT_TAKEN
 from cqueue.raft.clock import Clock
 from cqueue.raft.pysyncobj_base import READ, WRITE, HoldingTransport
 from cqueue.raft.secure_channel import Link, LinkRefused, Message

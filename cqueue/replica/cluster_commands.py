@@ -9,10 +9,22 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final
 
-from cqueue import ipc, logs
-from cqueue.core import log_entry
+from cqueue import logs
 from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import BOOTSTRAP, REMOVE, TRANSFER, Failure, Member, MemberDigest, NodeStatus, Order, Ordered, Verdict
+from cqueue.core.types import log_entry
+from cqueue.node import ipc
+from cqueue.node.ipc import (
+    BOOTSTRAP,
+    REMOVE,
+    TRANSFER,
+    Failure,
+    Member,
+    MemberDigest,
+    NodeStatus,
+    Order,
+    Ordered,
+    Verdict,
+)
 from cqueue.processes import Failed, Start, Work
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus

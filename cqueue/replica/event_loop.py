@@ -20,11 +20,13 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
-from cqueue import clusters, logs
-from cqueue.config import Settings
-from cqueue.core.log_entry import UnreadableEntry
+from cqueue import logs
 from cqueue.core.snapshots import UnreadableSnapshot
+from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
+from cqueue.node import clusters
+from cqueue.node.config import Settings
+from cqueue.node.tls import TlsFiles
 from cqueue.processes import freeze_long_lived_objects, spare_the_collector
 from cqueue.raft.clock import Clock, SystemClock
 from cqueue.raft.data_directory import EXIT_DATA, Damaged, why_not_written
@@ -38,7 +40,6 @@ from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.memory import MemoryWatch, warn_of_unknown_memory
 from cqueue.replica.replica import Replica
-from cqueue.tls import TlsFiles
 
 if TYPE_CHECKING:
     from cqueue.raft.tls import Certificates

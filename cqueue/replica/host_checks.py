@@ -12,18 +12,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue import ipc, logs
-from cqueue.core import limits, log_entry
+from cqueue import logs
 from cqueue.core.capacity import capacity_of
-from cqueue.core.feature_level import V0_6
-from cqueue.core.id_ranges import TIMED_TOKENS, first_id, number_of
-from cqueue.core.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule, Spawn
-from cqueue.core.results import Refusal, Result
 from cqueue.core.snapshots import Piece
-from cqueue.core.state import State
+from cqueue.core.state.state import State
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.id_ranges import TIMED_TOKENS, first_id, number_of
+from cqueue.core.types.operations import ChangeSchedule, Enqueue, Operation, SetBounds, SetSchedule, Spawn
+from cqueue.core.types.results import Refusal, Result
 from cqueue.errors import Unusable
-from cqueue.ipc import Failure
+from cqueue.node import ipc
+from cqueue.node.ipc import Failure
 from cqueue.raft.clock import Clock
 from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.node import Consensus
@@ -362,7 +363,7 @@ class DiskReserve:
         free_bytes += self._ballast_bytes
         reserve_bytes = self._reserve_bytes or default_reserve_bytes(total_bytes)
         state = machine.state
-        snapshot_bytes = state.bytes - len(state.jobs) * (limits.JOB_BYTES - SNAPSHOT_JOB_BYTES)  # an estimate
+        snapshot_bytes = state.bytes - len(state.jobs) * (constants.JOB_BYTES - SNAPSHOT_JOB_BYTES)  # an estimate
         self.required_bytes, self.free_bytes = reserve_bytes + snapshot_bytes, free_bytes
         self._update_is_low(free_bytes, reserve_bytes)
         if free_bytes < self.required_bytes + reserve_bytes:

@@ -13,12 +13,13 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from cqueue import ipc, logs
-from cqueue.core.results import Outcome, Refusal
+from cqueue import logs
+from cqueue.core.types.results import Outcome, Refusal
+from cqueue.node import ipc
+from cqueue.node.socket_writer import SocketWriter
 from cqueue.raft.pysyncobj_base import READ, WRITE
 from cqueue.replica.replica import Replica, decode_settled
 from cqueue.replica.requests import InvalidRequest, ReplyCallback, Request, decode_request
-from cqueue.socket_writer import SocketWriter
 
 log = logs.of(__name__)
 
@@ -206,7 +207,7 @@ def submit_next(replica: Replica, body: bytes, wait_ms: int, reply: ReplyCallbac
 
 
 class _PartReply(Struct, gc=False):
-    """The reply to one of the two operations of a NEXT request: outcome (see `cqueue.ipc`), log index and result."""
+    """The reply to one of the two operations of a NEXT request: outcome (see `node.ipc`), log index and result."""
 
     outcome: int
     index: int

@@ -18,12 +18,13 @@ import resource
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from cqueue import cgroups, logs
-from cqueue.core import limits
-from cqueue.core.log_entry import inner_of
-from cqueue.core.operations import Conclude, Fail, Operation, Progress
-from cqueue.core.state import State
-from cqueue.ipc import Failure
+from cqueue import logs
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.log_entry import inner_of
+from cqueue.core.types.operations import Conclude, Fail, Operation, Progress
+from cqueue.node import cgroups
+from cqueue.node.ipc import Failure
 from cqueue.processes import return_freed_memory
 from cqueue.raft.node import Consensus
 from cqueue.system.processes import machine_memory, own_memory
@@ -200,14 +201,14 @@ class MemoryWatch:
     @property
     def limiting_bytes(self) -> int:
         """The smallest member's memory, if it is small enough to limit the space for idempotency keys; otherwise 0."""
-        is_little = self._smallest_bytes // limits.KEYS_MEMORY_SHARE < limits.KEYS_BYTES_MAX
+        is_little = self._smallest_bytes // constants.KEYS_MEMORY_SHARE < constants.KEYS_BYTES_MAX
         return self._smallest_bytes if is_little else 0
 
     def max_bytes(self, state: State) -> int:
         """On the leader: compute the limit for the total size of the jobs, which is to be written to the log."""
         if not self._consensus.is_current:  # what is stored is not known yet
             return self._given_bytes or state.max_bytes
-        fitting_bytes = min([limits.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in self._of_members)])
+        fitting_bytes = min([constants.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in self._of_members)])
         stored_bytes = min(-(-state.taken_bytes // STEP_BYTES) * STEP_BYTES, state.max_bytes)
         wanted_bytes = self._given_bytes or max(fitting_bytes, stored_bytes)
         if any(memory.free_bytes < memory.reserve_bytes for memory in self._running.values()):

@@ -11,15 +11,16 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 from typing import Final
 
-from cqueue import ipc, metrics
-from cqueue.core.jobs import CONCLUDED, Job
-from cqueue.core.log_entry import inner_of
-from cqueue.core.operations import EndLease
-from cqueue.core.results import Dequeued, Enqueued, Refusal, Result, Settled
-from cqueue.core.schedules import Outcome, Schedules
+from cqueue.core.state.schedules import Schedules
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.containers import grouped
-from cqueue.metrics import LABELS_MAX_DEFAULT, OTHER, Histogram, Series, Tally
+from cqueue.core.types.jobs import CONCLUDED, Job
+from cqueue.core.types.log_entry import inner_of
+from cqueue.core.types.operations import EndLease
+from cqueue.core.types.results import Dequeued, Enqueued, Refusal, Result, Settled
+from cqueue.core.types.schedules import Outcome
+from cqueue.node import ipc, metrics
+from cqueue.node.metrics import LABELS_MAX_DEFAULT, OTHER, Histogram, Series, Tally
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.proposals import Batch
 from cqueue.replica.requests import decode_request

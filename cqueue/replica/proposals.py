@@ -1,7 +1,7 @@
 """Batches this node's requests into log entries, and proposes each entry until it is applied.
 
 A batch is proposed again until it is applied here; PySyncObj's own results are not used. That is safe, since the
-log applies each number of a session once (cqueue.core.deduplication).
+log applies each number of a session once (cqueue.core.state.deduplication).
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.deduplication import Sessions
-from cqueue.core.log_entry import rank
-from cqueue.core.operations import Operation
+from cqueue.core.state.deduplication import Sessions
+from cqueue.core.types import log_entry
+from cqueue.core.types.log_entry import rank
+from cqueue.core.types.operations import Operation
+from cqueue.node import ipc
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.requests import Request

@@ -6,7 +6,7 @@ simulator can run the same code.
 
 Everything that arrived since the last iteration becomes one log entry (`advance`), which is proposed until this
 replica has applied it. Queries wait for that commit too, and are answered from the state right after it.
-Sources: docs/architecture.md; sessions: cqueue.core.deduplication; reads: Raft (Ongaro 2014) 6.4.
+Sources: docs/architecture.md; sessions: cqueue.core.state.deduplication; reads: Raft (Ongaro 2014) 6.4.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
-from cqueue import ipc
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, without_ignorable
-from cqueue.core.jobs import FINISHED
-from cqueue.core.log_entry import count_of, is_long, part_of
-from cqueue.core.operations import Dequeue, Idempotent, Operation, Release
-from cqueue.core.queries import GetJob, GetOutput, Query, ScopedQuery
-from cqueue.core.results import Dequeued, Found, OutputFound, Refusal, Result
 from cqueue.core.snapshots import Piece
 from cqueue.core.state_machine import Applied, StateMachine
-from cqueue.ipc import Failure, NodeStatus
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, without_ignorable
+from cqueue.core.types.jobs import FINISHED
+from cqueue.core.types.log_entry import count_of, is_long, part_of
+from cqueue.core.types.operations import Dequeue, Idempotent, Operation, Release
+from cqueue.core.types.queries import GetJob, GetOutput, Query, ScopedQuery
+from cqueue.core.types.results import Dequeued, Found, OutputFound, Refusal, Result
+from cqueue.node import ipc
+from cqueue.node.ipc import Failure, NodeStatus
 from cqueue.processes import Child, Start, return_freed_memory
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
@@ -77,7 +77,7 @@ class Replica:
         clock: Clock,
         mode: str,
         request_timeout_s: float,
-        bounds: tuple[int, int] = (limits.JOBS_MAX_DEFAULT, limits.BYTES_MAX_DEFAULT),
+        bounds: tuple[int, int] = (constants.JOBS_MAX_DEFAULT, constants.BYTES_MAX_DEFAULT),
         cluster_number: int | None = None,
         events_max: int = 0,
         waiting_max: int = 10_000,

@@ -12,15 +12,15 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 from msgspec import Struct
 
-from cqueue import ipc, metrics
 from cqueue.addresses import is_address
-from cqueue.core.change_feed import decode_wanted
-from cqueue.core.operations import Operation
-from cqueue.core.queries import Query
-from cqueue.ipc import Failure
+from cqueue.core.state.change_feed import decode_wanted
+from cqueue.core.types.operations import Operation
+from cqueue.core.types.queries import Query
+from cqueue.node import ipc, metrics
+from cqueue.node.ipc import Failure
 
 ReplyCallback = Callable[[int, int, bytes], None]
-"""Called once with (outcome, log index, body), see cqueue.ipc."""
+"""Called once with (outcome, log index, body), see cqueue.node.ipc."""
 
 _VERBS: Final = frozenset((ipc.ADD, ipc.REMOVE, ipc.TRANSFER, ipc.BOOTSTRAP))
 _decode_query: Final = msgspec.msgpack.Decoder(Query).decode
@@ -130,7 +130,7 @@ _DECODERS: Final[Mapping[int, Callable[[bytes], Any]]] = {
 
 
 def decode_request(kind: int, body: bytes) -> Any:
-    """Decode the body of a request; its type depends on the kind, see `cqueue.ipc`.
+    """Decode the body of a request; its type depends on the kind, see `cqueue.node.ipc`.
 
     An entry that cannot be decoded would stop every node that applies it, again at each restart. So operations are
     decoded too, although the log takes their original bytes. Only the structure is checked here: the web workers check

@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from cqueue import ipc
-from cqueue.core.change_feed import Changed, ChangeFilter, Feed, Followed, Place
-from cqueue.core.settings import QueueSettings
-from cqueue.ipc import Failure, Pushed, Target
+from cqueue.core.state.change_feed import Changed, ChangeFilter, Feed, Followed, Place
+from cqueue.core.types.settings import QueueSettings
+from cqueue.node import ipc
+from cqueue.node.ipc import Failure, Pushed, Target
 from cqueue.raft.clock import Clock
 from cqueue.replica.requests import Request
 

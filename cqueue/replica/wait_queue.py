@@ -14,15 +14,15 @@ from heapq import merge
 from itertools import chain, islice, product
 from typing import Any, Final
 
-from cqueue import ipc
-from cqueue.core.jobs import QUEUED
-from cqueue.core.log_entry import inner_of
-from cqueue.core.operations import Conclude, Dequeue, Enqueue, Fail, Idempotent, Operation, Release
-from cqueue.core.results import Dequeued
-from cqueue.core.state import Ready, State
+from cqueue.core.state.state import Ready, State
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.limiters import ROOM_MAX
-from cqueue.ipc import Failure
+from cqueue.core.types.jobs import QUEUED
+from cqueue.core.types.log_entry import inner_of
+from cqueue.core.types.operations import Conclude, Dequeue, Enqueue, Fail, Idempotent, Operation, Release
+from cqueue.core.types.results import Dequeued
+from cqueue.node import ipc
+from cqueue.node.ipc import Failure
 from cqueue.replica.requests import ReplyCallback, Request
 
 NOTHING: Final = ipc.encode(Dequeued([]))
@@ -59,7 +59,7 @@ def with_default_wait(reply: ReplyCallback, operation: Operation, machine: State
     """Wrap `reply` so that a dequeue that finds no job is answered with how long it should wait by default.
 
     The default is the setting `wait_ms` of the dequeue's first queue. Only the replica knows the settings, and only the
-    web worker can watch a waiting client. So the web worker sends the dequeue again with that wait, see `cqueue.ipc`.
+    web worker can watch a waiting client. So the web worker sends the dequeue again with that wait, see `node.ipc`.
     """
     if isinstance(operation, Idempotent):
         operation = operation.operation

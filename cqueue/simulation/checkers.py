@@ -29,14 +29,14 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import IN_PROGRESS
-from cqueue.core.limits import KEY_MS
-from cqueue.core.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
-from cqueue.core.queries import Query
-from cqueue.core.results import (
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.constants import KEY_MS
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import IN_PROGRESS
+from cqueue.core.types.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import (
     Dequeued,
     Done,
     Enqueued,
@@ -48,7 +48,7 @@ from cqueue.core.results import (
     ScheduleFound,
     Settled,
 )
-from cqueue.core.state_machine import StateMachine
+from cqueue.node import ipc
 from cqueue.simulation import invariants
 from cqueue.simulation.forks import ForkedLog
 from cqueue.simulation.model import Model, show

@@ -17,12 +17,12 @@ from zlib import crc32
 import pysyncobj.syncobj as pysyncobj_module
 from msgspec import Struct
 
-from cqueue.core import limits, log_entry
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.feature_level import LEVEL, level_of
-from cqueue.core.log_entry import UnreadableEntry
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import LEVEL, level_of
+from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
-from cqueue.ipc import ADD, encode
+from cqueue.node.ipc import ADD, encode
 from cqueue.raft.clock import SLEW
 from cqueue.raft.configuration import MEMBERS, decode_members, history_of
 from cqueue.raft.file_log_store import FileStore
@@ -56,7 +56,7 @@ class Setup(Struct, frozen=True):
 
     durable: nodes keep a journal; otherwise they work in memory. fsync: their `--fsync` setting. spares: nodes that are
     running but not members at first. bounds: limits for jobs and bytes. level_max: the feature level that the nodes
-    support at first (cqueue.core.feature_level). number: the cluster's range of job ids (cqueue.core.id_ranges).
+    support at first (types.feature_level). number: the cluster's range of job ids (types.id_ranges).
     """
 
     nodes: int
@@ -64,7 +64,7 @@ class Setup(Struct, frozen=True):
     durable: bool = True
     compact_bytes: int = 1 << 40
     trailing_entries: int = TRAILING_ENTRIES
-    bounds: tuple[int, int] = limits.JOBS_MAX_DEFAULT, limits.BYTES_MAX_DEFAULT
+    bounds: tuple[int, int] = constants.JOBS_MAX_DEFAULT, constants.BYTES_MAX_DEFAULT
     level_max: int = LEVEL
     fsync: str = "always"
     number: int | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue.core.feature_level import V0_3
+from cqueue.core.types.feature_level import V0_3
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.scenario_steps import Stage, is_kind, scenario
 

@@ -13,8 +13,8 @@ from functools import partial
 from itertools import permutations, product
 from typing import Final
 
-from cqueue import ipc
-from cqueue.ipc import ADD, REMOVE, TRANSFER, Order
+from cqueue.node import ipc
+from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.configuration import LIVES_LEVEL
 from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica import event_loop

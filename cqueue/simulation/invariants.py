@@ -11,13 +11,28 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, pairwise
 from typing import Any, Final
 
-from cqueue.core import cleanups, job_history, limits
-from cqueue.core.accounts import LINES, Account, Usage
-from cqueue.core.children import groups_of, ids_in
-from cqueue.core.feature_level import V0_6
-from cqueue.core.idempotency import SESSION_BYTES, weight_max
-from cqueue.core.job_history import carried, carried_by_ready, size
-from cqueue.core.jobs import (
+from cqueue.core.handlers.idempotency import SESSION_BYTES, weight_max
+from cqueue.core.handlers.receipts import listed_bytes
+from cqueue.core.lifecycle import cleanups
+from cqueue.core.lifecycle.steps import awaited_names
+from cqueue.core.memory import job_memory
+from cqueue.core.memory.accounts import LINES, Account, Usage
+from cqueue.core.memory.job_memory import carried, carried_by_ready, size
+from cqueue.core.state.children import groups_of, ids_in
+from cqueue.core.state.queues import DEFAULTS, Queue
+from cqueue.core.state.relations import name_of
+from cqueue.core.state.state import State
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.structures import containers
+from cqueue.core.structures.containers import NEVER_MS, Sharded, each_of, ids_of
+from cqueue.core.structures.demand import Demand
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
+from cqueue.core.structures.limiters import KeyLimiter
+from cqueue.core.structures.ready_queue import Lines, Rank, ReadyJobs, Tag, tags_of
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.jobs import (
     BLOCKED,
     CANCELLED,
     CONCLUDED,
@@ -33,20 +48,7 @@ from cqueue.core.jobs import (
     Status,
     has_failed,
 )
-from cqueue.core.operations import reaches
-from cqueue.core.queues import DEFAULTS, Queue
-from cqueue.core.receipts import listed_bytes
-from cqueue.core.relations import name_of
-from cqueue.core.state import State
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.steps import awaited_names
-from cqueue.core.structures import containers
-from cqueue.core.structures.containers import NEVER_MS, Sharded, each_of, ids_of
-from cqueue.core.structures.demand import Demand
-from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
-from cqueue.core.structures.limiters import KeyLimiter
-from cqueue.core.structures.ready_queue import Lines, Rank, ReadyJobs, Tag, tags_of
+from cqueue.core.types.operations import reaches
 
 
 def check(machine: StateMachine) -> list[str]:
@@ -97,27 +99,27 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
     counted = Usage()
     ready = [job for job in machine.state.jobs if job.status == QUEUED]
     for job in machine.state.jobs:
-        counted.bytes += job_history.BEYOND_SIZE_BYTES
-        job_history.book(Account(counted), job)
-    counted.bytes += len(machine.state.uniques) * job_history.UNIQUE_KEY_BYTES
-    counted.bytes -= sum(job.group_keys is not None for job in ready) * job_history.GROUP_KEYS_BYTES
+        counted.bytes += job_memory.BEYOND_SIZE_BYTES
+        job_memory.book(Account(counted), job)
+    counted.bytes += len(machine.state.uniques) * job_memory.UNIQUE_KEY_BYTES
+    counted.bytes -= sum(job.group_keys is not None for job in ready) * job_memory.GROUP_KEYS_BYTES
     expiring = [q for q in machine.state.queues.values() if q.first_waits is not None]
     waits = {job.id for q in expiring for job in ready if job.queue == q.name and q.expiry_applies_to(job)}
-    counted.bytes += len(waits) * job_history.TIME_BYTES
+    counted.bytes += len(waits) * job_memory.TIME_BYTES
     tags = Counter((job.queue, job.group_keys is None, tag) for job in ready for tag in job.tags.items())
-    counted.bytes += len(tags) * job_history.TAG_KEY_BYTES
+    counted.bytes += len(tags) * job_memory.TAG_KEY_BYTES
     fairness = {(job.queue, job.fairness_key) for job in ready if job.fairness_key}
-    counted.bytes += len(fairness) * job_history.FAIRNESS_KEY_BYTES
+    counted.bytes += len(fairness) * job_memory.FAIRNESS_KEY_BYTES
     limited = [job for job in machine.state.jobs if job.status in {QUEUED, IN_PROGRESS} and job.group_keys]
-    counted.bytes += len({(job.queue, job.limit_key) for job in limited if job.limit_key}) * job_history.LIMIT_KEY_BYTES
+    counted.bytes += len({(job.queue, job.limit_key) for job in limited if job.limit_key}) * job_memory.LIMIT_KEY_BYTES
     shared = {(job.queue, job.limiter_key) for job in limited if job.group_keys and job.group_keys.shared}
-    counted.bytes += len(shared) * job_history.SHARED_LIMIT_BYTES
+    counted.bytes += len(shared) * job_memory.SHARED_LIMIT_BYTES
     rows = {(job.queue, job.group_keys, tag) for job in ready if job.group_keys for tag in job.tags.items()}
     counted.bytes += (
-        sum(tags[name, False, tag] > containers.FEW_MAX for name, _, tag in rows) * job_history.TAG_ROW_BYTES
+        sum(tags[name, False, tag] > containers.FEW_MAX for name, _, tag in rows) * job_memory.TAG_ROW_BYTES
     )
-    counted.bytes += len(list(order_lines(machine.state))) * job_history.ORDER_KEY_BYTES
-    counted.later_bytes += sum([job_history.labels_bytes(q.settings.labels) for q in machine.state.queues.values()])
+    counted.bytes += len(list(order_lines(machine.state))) * job_memory.ORDER_KEY_BYTES
+    counted.later_bytes += sum([job_memory.labels_bytes(q.settings.labels) for q in machine.state.queues.values()])
     for name in ("bytes", "histories", "later_bytes"):
         taken, said = getattr(counted, name), getattr(machine.state.usage, name)
         if taken != said:
@@ -222,7 +224,7 @@ def _grace_is_for_leased_jobs(machine: StateMachine) -> Iterator[str]:
         job = state.jobs.get(job_id)
         if job is None or job.status != IN_PROGRESS or allowed_ms < 0:
             yield f"outages may prolong the lease of job {job_id} by {allowed_ms} ms, but it has no such lease"
-    if state.grace.ends_ms > state.now_ms + limits.GRACE_MS_MAX:
+    if state.grace.ends_ms > state.now_ms + constants.GRACE_MS_MAX:
         yield f"the grace period ends at {state.grace.ends_ms}, too long after {state.now_ms}"
 
 
@@ -237,8 +239,8 @@ def _histories_are_bounded(machine: StateMachine) -> Iterator[str]:
     """The stored changes of a job are in log order, and within the limit."""
     for job in machine.state.jobs:
         changes = job.details.changes if job.details is not None else ()
-        if len(changes) > limits.CHANGES_KEPT_MAX:
-            yield f"job {job.id} has {len(changes)} changes, the limit is {limits.CHANGES_KEPT_MAX}"
+        if len(changes) > constants.CHANGES_KEPT_MAX:
+            yield f"job {job.id} has {len(changes)} changes, the limit is {constants.CHANGES_KEPT_MAX}"
         for before, after in pairwise(changes):
             if before.index > after.index or before.at_ms > after.at_ms:
                 yield f"job {job.id} has {before.event} of {before.index} before {after.event} of {after.index}"
@@ -357,7 +359,7 @@ def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
     """The memory counted for the finished jobs that may be deleted equals a recount."""
     state = machine.state
     listed = state.jobs.find([job_id for queue in state.queues.values() for job_id in queue.finished_ids()])
-    taken = job_history.memory_of([job for job in listed if job is not None])
+    taken = job_memory.memory_of([job for job in listed if job is not None])
     if taken != state.deletable_bytes:
         yield f"deletable jobs take {taken} bytes, their number says {state.deletable_bytes}"
 
@@ -371,13 +373,13 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
         yield f"the queues take {taken} bytes, the cluster says {state.taken_bytes}"
     for name, account in accounts.items():
         lines = state.queues[name].lines if name in state.queues else [()] * LINES
-        listed = [job_history.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
+        listed = [job_memory.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
         if listed != account.finished_bytes or not (account.bytes or name in state.queues):
             yield f"the account of queue {name} has {account.finished_bytes} bytes of finished jobs, not {listed}"
     for pattern, quota in state.accounts.quotas.items():
         own = [account for name, account in accounts.items() if reaches((pattern,), name)]
         taken = sum(account.bytes for account in own)
-        taken += sum(job_history.reserved(job) for job in state.jobs if reaches((pattern,), job.queue))
+        taken += sum(job_memory.reserved(job) for job in state.jobs if reaches((pattern,), job.queue))
         taken += sum(size for name, size in state.schedules.memory() if reaches((pattern,), name))
         finished = [sum(account.finished_bytes[line] for account in own) for line in range(LINES)]
         if (taken, finished, len(own)) != (quota.bytes, quota.finished_bytes, len(quota.queues)):
@@ -418,7 +420,7 @@ def _balances_are_bounded(machine: StateMachine) -> Iterator[str]:
     state = machine.state
     for owner in (*state.queues.values(), *state.shared_limits, *(limiter for _, limiter in limiters(state))):
         budget = owner.budget
-        if budget is not None and (budget.spent < 0 or budget.opens_ms > state.now_ms + limits.DEBT_MS_MAX):
+        if budget is not None and (budget.spent < 0 or budget.opens_ms > state.now_ms + constants.DEBT_MS_MAX):
             yield f"{budget} is out of bounds"
 
 
@@ -483,7 +485,7 @@ def _labels_are_bounded(machine: StateMachine) -> Iterator[str]:
     for queue in machine.state.queues.values():
         labels = queue.settings.labels
         chars = sum(len(name) + len(value) for name, value in labels.items())
-        if len(labels) > limits.LABELS_MAX or chars > limits.LABELS_CHARS_MAX:
+        if len(labels) > constants.LABELS_MAX or chars > constants.LABELS_CHARS_MAX:
             yield f"queue {queue.name} has {len(labels)} labels with {chars} characters"
 
 
@@ -493,10 +495,10 @@ def _labels_are_bounded(machine: StateMachine) -> Iterator[str]:
 def _limits_hold(machine: StateMachine) -> Iterator[str]:
     """Queues, schedules and sessions are within their limits."""
     for n, n_max, what in (
-        (len(machine.state.queues), limits.QUEUES_MAX, "queues are kept"),
-        (len(machine.state.schedules), limits.SCHEDULES_MAX, "schedules are kept"),
-        (len(machine.state.shared_limits.defined), limits.SHARED_LIMITS_MAX, "shared limits are kept"),
-        (len(machine.sessions.dump()), limits.SESSIONS_MAX, "sessions are remembered"),
+        (len(machine.state.queues), constants.QUEUES_MAX, "queues are kept"),
+        (len(machine.state.schedules), constants.SCHEDULES_MAX, "schedules are kept"),
+        (len(machine.state.shared_limits.defined), constants.SHARED_LIMITS_MAX, "shared limits are kept"),
+        (len(machine.sessions.dump()), constants.SESSIONS_MAX, "sessions are remembered"),
     ):
         if n > n_max:
             yield f"{n} {what}, the limit is {n_max}"
@@ -531,7 +533,7 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     if weight != machine.keys.weight:
         yield f"keys weigh {weight}, but are counted as {machine.keys.weight}"
     unknown = max([listed_bytes(each.receipt) for each in remembered], default=0) + SESSION_BYTES * bool(sessions)
-    most = limits.KEYS_BYTES_MAX if machine.state.rules >= V0_6 else weight_max(machine.state)
+    most = constants.KEYS_BYTES_MAX if machine.state.rules >= V0_6 else weight_max(machine.state)
     if weight - unknown > most:
         yield f"keys weigh {weight}, more than {most}"
 

@@ -14,15 +14,16 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any, Final
 
-from cqueue.core import expiry, job_history, retention, transitions
-from cqueue.core.deduplication import Sessions
-from cqueue.core.feature_level import LEVEL
 from cqueue.core.handlers import enqueue, queue_settings, schedules, settle, update
 from cqueue.core.handlers import update as moves
-from cqueue.core.jobs import DEAD, Job
-from cqueue.core.outages import Grace
-from cqueue.core.relations import UniqueKeys
+from cqueue.core.lifecycle import expiry, retention, transitions
+from cqueue.core.memory import job_memory
+from cqueue.core.state.deduplication import Sessions
+from cqueue.core.state.outages import Grace
+from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import DEAD, Job
 from cqueue.raft import log_replication, membership, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.configuration import Configuration, decode_members, majority
@@ -322,7 +323,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "expired-before-taken": (Job, "awaits_first_consumer", property(lambda job: not job.with_details().expires_in_ms)),
     "forgotten-keys-are-freed": (UniqueKeys, "left_by", _always(())),
     "found-anywhere": (ReadyJobs, "found_by", _find_among_first),
-    "errors-stay": (job_history, "_least_important", _always(0)),
+    "errors-stay": (job_memory, "_least_important", _always(0)),
     "letters-return": (settle, "_returns_to_source", _always(False)),
     "moves-are-counted": (moves, "V0_5", LEVEL + 1),
     "newest-request-counts": (transitions, "_is_superseded", _always(False)),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from shutil import rmtree
 
-from cqueue import ipc
-from cqueue.core.feature_level import V0_3
-from cqueue.ipc import ADD, REMOVE, Order
+from cqueue.core.types.feature_level import V0_3
+from cqueue.node import ipc
+from cqueue.node.ipc import ADD, REMOVE, Order
 from cqueue.raft.configuration import MEMBERS, decode_members
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.pysyncobj_base import Message

@@ -8,11 +8,11 @@ from copy import copy
 from itertools import groupby, takewhile
 from operator import itemgetter
 
-from cqueue import cron
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_5, V0_6
-from cqueue.core.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
-from cqueue.core.operations import (
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_5, V0_6
+from cqueue.core.types.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
+from cqueue.core.types.operations import (
     Conclude,
     Dequeue,
     DropLimit,
@@ -29,9 +29,9 @@ from cqueue.core.operations import (
     Spawn,
     Update,
 )
-from cqueue.core.results import Dequeued, Result
-from cqueue.core.settings import QueueSettings
-from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.results import Dequeued, Result
+from cqueue.core.types.settings import QueueSettings
+from cqueue.node import cron
 
 TAG = "schedule"
 """The tag of jobs from schedules; its value is the schedule's name."""
@@ -82,7 +82,7 @@ def _left_out(machine: StateMachine, planned: Planned) -> Iterator[str]:
     for slot_ms in sorted(set(of_rule) - set(planned.slots)):
         row_ms = schedule.came_up_ms if slot_ms > schedule.came_up_ms else 0
         made_up_for = schedule.missed_before(slot_ms) + sum(row_ms < each < slot_ms for each in planned.slots)
-        if slot_ms + limits.SLOT_LATE_MS >= machine.now_ms or made_up_for < settings.missed_max:
+        if slot_ms + constants.SLOT_LATE_MS >= machine.now_ms or made_up_for < settings.missed_max:
             yield f"schedule {planned.name} leaves out its slot {slot_ms}: {planned}"
 
 
@@ -190,7 +190,7 @@ def _could_move(machine: StateMachine, job: Job) -> bool:
     while (following := next_of.get(passed[-1], "")) not in passed:
         passed.append(following)
     comes_back = job.queue in passed and machine.state.rules >= V0_5
-    return name not in {"", job.queue} and not comes_back and (name in queues or len(queues) < limits.QUEUES_MAX)
+    return name not in {"", job.queue} and not comes_back and (name in queues or len(queues) < constants.QUEUES_MAX)
 
 
 class SharedLimits:

@@ -12,9 +12,9 @@ from typing import Final
 
 import pysyncobj.syncobj as pysyncobj_module
 
-from cqueue import ipc
-from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.node import ipc
 from cqueue.simulation import (  # noqa: F401 - the scenarios are registered
     checkers,
     disk,
@@ -60,7 +60,7 @@ LIMITS: Final = {
     "SWEEP_JOBS_MAX": 3,
     "SWEEP_SLOTS_MAX": 2,
 }
-"""Overrides for `cqueue.core.limits`, small enough to be reached in a run and for the slow model to keep up."""
+"""Overrides for `types.constants`, small enough to be reached in a run and for the slow model to keep up."""
 LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, LEVEL, LEVEL, V0_4, V0_5, V0_6)
 """The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
@@ -153,7 +153,7 @@ def simulated(without: str | None) -> Iterator[None]:
     sources = {name: getattr(pysyncobj_module, name) for name in ("random", "monotonicTime")}  # nodes replace them
     logging.disable(logging.CRITICAL)
     try:
-        with mutations.without(without), replaced(limits, **LIMITS), replaced(pysyncobj_module, **sources):
+        with mutations.without(without), replaced(constants, **LIMITS), replaced(pysyncobj_module, **sources):
             yield
     finally:
         disk.remove_all()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from cqueue.ipc import ADD, Order
+from cqueue.node.ipc import ADD, Order
 from cqueue.raft.configuration import LIVES_LEVEL
 from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.simulation import forks

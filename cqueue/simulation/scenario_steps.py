@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Final
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.operations import Enqueue, NewJob
-from cqueue.ipc import Order
+from cqueue.core.types import log_entry
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.node import ipc
+from cqueue.node.ipc import Order
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Message
 from cqueue.simulation import forks

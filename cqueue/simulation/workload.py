@@ -11,10 +11,9 @@ from typing import Any, Final, Literal, cast
 import msgspec
 from msgspec.structs import replace
 
-from cqueue import ipc
-from cqueue.core import operations as ops
-from cqueue.core import queries
-from cqueue.core.jobs import (
+from cqueue.core.types import operations as ops
+from cqueue.core.types import queries
+from cqueue.core.types.jobs import (
     CANCELLED,
     DEAD,
     DEFAULT_QUEUE,
@@ -30,10 +29,20 @@ from cqueue.core.jobs import (
     Status,
     Unique,
 )
-from cqueue.core.operations import Dequeue, DropLimit, DropQueue, Idempotent, NewJob, Operation, SetLimit, SetQueue
-from cqueue.core.queries import Query
-from cqueue.core.results import Dequeued, Done, Enqueued, Page, Result, Settled
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.operations import (
+    Dequeue,
+    DropLimit,
+    DropQueue,
+    Idempotent,
+    NewJob,
+    Operation,
+    SetLimit,
+    SetQueue,
+)
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Dequeued, Done, Enqueued, Page, Result, Settled
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster
 from cqueue.simulation.rule_checkers import TAG
 from cqueue.simulation.virtual_time import World
@@ -51,7 +60,7 @@ decode: Callable[[bytes], Result] = msgspec.msgpack.Decoder(Result).decode
 class Request:
     """One request. A retry under the same key is another `Request` with the same number.
 
-    Times are in simulated seconds. `outcome`, `index` and `body` come from the reply, see `cqueue.ipc`. Without a
+    Times are in simulated seconds. `outcome`, `index` and `body` come from the reply, see `cqueue.node.ipc`. Without a
     reply, `answered_s` and `outcome` are None.
     """
 

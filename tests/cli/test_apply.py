@@ -8,7 +8,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.cli.command import Exit
-from cqueue.config import Settings
+from cqueue.node.config import Settings
 from tests.cli.running import run
 
 SECRET, NEW_SECRET = "whsec_" + "B" * 32, "whsec_" + "C" * 32

@@ -12,13 +12,13 @@ from threading import Thread
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.jobs import STATUSES
-from cqueue.core.operations import Dequeue, Enqueue, NewJob
 from cqueue.core.snapshots import skip_given_numbers
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.jobs import STATUSES
+from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.errors import Unusable
-from cqueue.ipc import encode
+from cqueue.node.ipc import encode
 from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import FileStore

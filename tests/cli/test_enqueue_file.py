@@ -15,7 +15,7 @@ import pytest
 
 from cqueue.cli import enqueue_file
 from cqueue.cli.command import Exit
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.cli.running import Said, run
 from tests.harness.fixtures import StartNode
@@ -202,7 +202,7 @@ def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
     q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes remember a limited number of keys, for ten minutes."""
-    monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 500)
+    monkeypatch.setattr(constants, "KEYS_BYTES_MAX", 500)
     q.enqueue_many([{"payload": "before"}] * 4, key="before")
     process = started(q, given_file(tmp_path, {"payload": 1}))
     try:

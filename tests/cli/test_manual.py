@@ -22,7 +22,7 @@ SERVER_PARTS = {
     "gevent",
     "gunicorn",
     "pysyncobj",
-    "cqueue.supervisor",
+    "cqueue.node.supervisor",
     "cqueue.raft",
     "cqueue.simulation",
     "cqueue.web.server.app",

@@ -11,7 +11,7 @@ import pytest
 from cqueue import Client
 from cqueue.client.job_fields import Attribute
 from cqueue.client.models import Swept
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.error_lines import failure_id
 from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
@@ -103,7 +103,7 @@ def test_waiting_jobs_are_changed(client: Client) -> None:
 
 def test_an_update_of_many_jobs_goes_on_where_the_node_stopped(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that reaches its time limit returns the id up to which it got."""
-    monkeypatch.setattr(limits, "PAGE_JOBS_MAX", 2)
+    monkeypatch.setattr(constants, "PAGE_JOBS_MAX", 2)
     monkeypatch.setattr(jobs, "TIME_S_MAX", 0)  # so each request gets to one page
     client.enqueue_many([{}] * 7)
     assert client.update_where({"queue": "default"}, priority=1) == Swept(7, done=True)
@@ -232,7 +232,7 @@ def test_jobs_are_counted_with_as_many_requests_as_it_takes(client: Client, monk
     """A node may stop after a second, and continue with the next request."""
     client.enqueue_many([{"type": "mail"}] * 5)
     assert (client.count_jobs(), client.count_jobs(type="sms")) == (5, 0)
-    monkeypatch.setattr(limits, "LOOK_JOBS_MAX", 2)
+    monkeypatch.setattr(constants, "LOOK_JOBS_MAX", 2)
     monkeypatch.setattr(job_queries, "LIST_TIME_S_MAX", 0)
     assert client.count_jobs(type="mail") == 5
 
@@ -240,7 +240,7 @@ def test_jobs_are_counted_with_as_many_requests_as_it_takes(client: Client, monk
 def test_a_change_of_a_queue_goes_on_until_it_finds_a_job(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that did nothing would be repeated for ever."""
     client.enqueue_many([{"queue": "older"}] * 7 + [{"queue": "newer"}] * 2)
-    monkeypatch.setattr(limits, "LOOK_JOBS_MAX", 2)
+    monkeypatch.setattr(constants, "LOOK_JOBS_MAX", 2)
     monkeypatch.setattr(jobs, "TIME_S_MAX", 0)
     assert client.purge_queue("newer").matched == 2
 

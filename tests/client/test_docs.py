@@ -11,7 +11,7 @@ import pytest
 import cqueue
 from cqueue.addresses import NODE_VARIABLE
 from cqueue.client import batching, blocking_http, connections, retry, wire
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated
@@ -36,7 +36,7 @@ def test_every_operation_with_a_span_is_in_the_table_of_spans() -> None:
         assert told[verb] == ("producer" if verb == "enqueue" else "client", f"`{kind}`"), verb
     place = "reference/tracing.md#what-a-job-carries"
     assert not unstated([(place, "tags", TAGS_MAX), (place, "`tracestate`", TAG_CHARS_MAX)])
-    assert (TAGS_MAX, TAG_CHARS_MAX) == (limits.TAGS_MAX, limits.TAG_CHARS_MAX)
+    assert (TAGS_MAX, TAG_CHARS_MAX) == (constants.TAGS_MAX, constants.TAG_CHARS_MAX)
 
 
 def test_every_method_and_argument_is_documented() -> None:

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 
 import cqueue
-from cqueue import ipc
 from cqueue.client import cluster, job_fields, jobs, models, options, queries, queue_settings, queues
 from cqueue.client import queues as limits
 from cqueue.client.request import Request
+from cqueue.node import ipc
 from cqueue.web.routes import cluster as web_cluster
 from cqueue.web.routes import events
 from cqueue.web.schemas import dequeue, enqueue, fields, filters

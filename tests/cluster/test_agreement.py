@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.jobs import STATUSES
+from cqueue.core.types.jobs import STATUSES
 from tests.harness.fixtures import StartCluster
 from tests.harness.load import told_by_all
 from tests.harness.processes import Node

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import Client, CqueueError, Worker
-from cqueue.core.id_ranges import number_of
+from cqueue.core.types.id_ranges import number_of
 from tests.harness.processes import Cluster, Ports
 from tests.support import eventually
 

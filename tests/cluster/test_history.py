@@ -15,8 +15,8 @@ from typing import Final
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.operations import Enqueue
+from cqueue.core.types.operations import Enqueue
+from cqueue.node import ipc
 from cqueue.simulation import checkers
 from cqueue.simulation.workload import Request as Asked
 from tests.harness.fixtures import StartCluster

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from msgspec.structs import FieldInfo, fields
 
-from cqueue.core.operations import SetQueue
-from cqueue.core.settings import QueueSettings
+from cqueue.core.types.operations import SetQueue
+from cqueue.core.types.settings import QueueSettings
 from cqueue.web.schemas.queues import SETTINGS, SettingsAnswer
 
 CLIENT: Final = Path(__file__).parents[2] / "cqueue" / "client"

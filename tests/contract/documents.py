@@ -11,8 +11,8 @@ import msgspec
 
 from cqueue.cli.field_options import docstrings
 from cqueue.client import job_fields
-from cqueue.config import Settings
-from cqueue.core.jobs import TEXTS
+from cqueue.core.types.jobs import TEXTS
+from cqueue.node.config import Settings
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.schemas.enqueue import EnqueueBody
 from cqueue.web.server.app import create_app

@@ -19,8 +19,8 @@ from cqueue.cli import main
 from cqueue.cli.tables import Reading, Row, Table
 from cqueue.client.job_fields import Job, JobOptions, RunOptions
 from cqueue.client.job_reader import read_job, read_schedule
-from cqueue.core.operations import ChangeSchedule
-from cqueue.core.queries import GetJob
+from cqueue.core.types.operations import ChangeSchedule
+from cqueue.core.types.queries import GetJob
 from cqueue.web.schemas import enqueue, job, schedules
 from tests.core.driver import Driver
 

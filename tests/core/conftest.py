@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.simulation import invariants
 from tests.core.driver import Driver
 
@@ -23,7 +23,7 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
     def set_limits(**limits_by_name: int) -> None:
         for name, value in limits_by_name.items():
-            monkeypatch.setattr(limits, name, value)
+            monkeypatch.setattr(constants, name, value)
 
     return set_limits
 

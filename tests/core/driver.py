@@ -6,10 +6,11 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import DEFAULT_QUEUE, Change, DependsOn, Details, Job, Status
-from cqueue.core.operations import (
+from cqueue.core.state_machine import Applied, StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import DEFAULT_QUEUE, Change, DependsOn, Details, Job, Status
+from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
     Changes,
@@ -36,8 +37,8 @@ from cqueue.core.operations import (
     SetQueue,
     Update,
 )
-from cqueue.core.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs
-from cqueue.core.results import (
+from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs
+from cqueue.core.types.results import (
     Dequeued,
     Enqueued,
     Explanation,
@@ -50,7 +51,6 @@ from cqueue.core.results import (
     Settled,
     Stats,
 )
-from cqueue.core.state_machine import Applied, StateMachine
 
 SESSION: Final = 7
 START_MS: Final = 1_000_000

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.jobs import GroupKeys
 from cqueue.core.structures import containers
+from cqueue.core.types.jobs import GroupKeys
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cqueue.core.feature_level import level_of
-from cqueue.core.jobs import Attribute
-from cqueue.core.operations import Enqueue, NewJob, Options, SetBounds
-from cqueue.core.results import Refusal
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.jobs import Attribute
+from cqueue.core.types.operations import Enqueue, NewJob, Options, SetBounds
+from cqueue.core.types.results import Refusal
 from cqueue.simulation import invariants
 from tests.core.driver import Driver
 

@@ -7,12 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
 
 KINDS = st.sampled_from(["fixed", "linear", "exponential"])
-MS = st.integers(0, limits.DELAY_MS_MAX)
-ATTEMPTS = st.integers(1, limits.ATTEMPTS_MAX_MAX)
+MS = st.integers(0, constants.DELAY_MS_MAX)
+ATTEMPTS = st.integers(1, constants.ATTEMPTS_MAX_MAX)
 IDS = st.integers(1, 2**63 - 1)
 
 

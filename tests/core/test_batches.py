@@ -9,10 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cqueue.core import log_entry, state_machine
-from cqueue.core.job_history import TIME_BYTES
-from cqueue.core.jobs import IN_PROGRESS, DependsOn, GroupKeys, Unique
-from cqueue.core.operations import (
+from cqueue.core import state_machine
+from cqueue.core.memory.job_memory import TIME_BYTES
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.jobs import IN_PROGRESS, DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -24,7 +26,6 @@ from cqueue.core.operations import (
     SetBounds,
     SetQueue,
 )
-from cqueue.core.state_machine import StateMachine
 from cqueue.simulation.invariants import check
 from tests.core.driver import START_MS, Driver, batch, encode, word
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import Status
-from cqueue.core.operations import Cancel
-from cqueue.core.results import Done
+from cqueue.core.types.jobs import Status
+from cqueue.core.types.operations import Cancel
+from cqueue.core.types.results import Done
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_job
 
 

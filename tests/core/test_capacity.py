@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cqueue.core import limits
 from cqueue.core.capacity import capacity_of
-from cqueue.core.feature_level import V0_5
-from cqueue.core.job_history import BASE_BYTES
-from cqueue.core.jobs import DependsOn
-from cqueue.core.operations import SetBounds
+from cqueue.core.memory.job_memory import BASE_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_5
+from cqueue.core.types.jobs import DependsOn
+from cqueue.core.types.operations import SetBounds
 from tests.core.driver import Driver
 from tests.core.test_client_sessions import request
 from tests.core.test_idempotency import ONE_JOB, under
@@ -35,7 +35,7 @@ def test_expired_keys_do_not_count_although_they_are_still_stored(queue: Driver)
     """An alert ends by itself in a cluster that gets no more keys."""
     queue.perform(under("k", ONE_JOB), request(1))
     assert used(queue, "idempotency_keys") == queue.machine.keys.weight
-    assert used(queue, "idempotency_keys", limits.KEY_MS + 1_000) == 0
+    assert used(queue, "idempotency_keys", constants.KEY_MS + 1_000) == 0
 
 
 def test_the_steps_that_a_redrive_forgets_no_longer_count_as_deletable(queue: Driver) -> None:
@@ -66,7 +66,7 @@ def test_without_room_only_the_end_of_an_error_is_kept(queue: Driver) -> None:
     for job in queue.dequeue(2):
         queue.fail(job.id, error=error, retryable=False)
     first, second = (queue.changes(job_id)[-1].error for job_id in (1, 2))
-    assert (first, second) == (error, "…" + error[1 - limits.SHORT_ERROR_CHARS_MAX :])
+    assert (first, second) == (error, "…" + error[1 - constants.SHORT_ERROR_CHARS_MAX :])
 
 
 def test_keys_take_only_a_share_of_the_memory_of_the_smallest_member(queue: Driver) -> None:

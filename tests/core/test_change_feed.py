@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from cqueue.core import change_feed
-from cqueue.core.change_feed import Changed, ChangeFilter, Feed
-from cqueue.core.operations import (
+from cqueue.core.state import change_feed
+from cqueue.core.state.change_feed import Changed, ChangeFilter, Feed
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -26,7 +27,6 @@ from cqueue.core.operations import (
     Report,
     SetQueue,
 )
-from cqueue.core.state_machine import StateMachine
 from tests.core.driver import Driver, batch
 
 if TYPE_CHECKING:

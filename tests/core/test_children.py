@@ -9,18 +9,18 @@ from typing import Any
 import msgspec
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_5, V0_6, V0_7, fingerprint, level_of
-from cqueue.core.jobs import DependsOn, GroupKeys, Options, Origin, Unique
-from cqueue.core.queries import GetChildren, GetGraph, ListJobs
-from cqueue.core.results import Refusal, Tally
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_5, V0_6, V0_7, fingerprint, level_of
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Options, Origin, Unique
+from cqueue.core.types.queries import GetChildren, GetGraph, ListJobs
+from cqueue.core.types.results import Refusal, Tally
 from cqueue.simulation import invariants
 from tests.core.driver import word
 from tests.simulation.compared import Compared
 
 PARENT = 1
-YEAR_MS = limits.DELAY_MS_MAX
+YEAR_MS = constants.DELAY_MS_MAX
 
 
 class Family(Compared):
@@ -185,7 +185,7 @@ def test_children_that_end_while_their_parent_runs_end_its_wait(family: Family) 
 
 def test_children_come_in_parts_and_each_part_once(family: Family, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if a later attempt repeats a part."""
-    monkeypatch.setattr(limits, "CHILDREN_MAX", 7)
+    monkeypatch.setattr(constants, "CHILDREN_MAX", 7)
     assert family.bring(2, then="go on") == [2, 3]
     assert family.bring(2, then="go on", offset=2) == [4, 5]
     family.end_lease(PARENT)
@@ -200,7 +200,7 @@ def test_children_come_in_parts_and_each_part_once(family: Family, monkeypatch: 
 
 def test_children_need_a_free_step_and_room_for_the_wait(family: Family, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise they would be added, and the release would be refused."""
-    monkeypatch.setattr(limits, "STEPS_MAX", 2)
+    monkeypatch.setattr(constants, "STEPS_MAX", 2)
     family.progress(PARENT, taken=b"1")
     assert [family.bring(step="taken"), family.bring(), family.has_queue("parts")] == [
         "step_exists",
@@ -248,7 +248,7 @@ def test_children_are_cancelled_when_their_parent_no_longer_waits_for_them(
     family: Family, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     """At all levels, and over several entries. A running child is asked to stop."""
-    monkeypatch.setattr(limits, "DUE_JOBS_MAX", 2)
+    monkeypatch.setattr(constants, "DUE_JOBS_MAX", 2)
     family.bring(4)
     family.work(count=1)
     family.dequeue(2, queues=("parts",))
@@ -264,7 +264,7 @@ def test_children_are_cancelled_when_their_parent_no_longer_waits_for_them(
 
 def test_a_redrive_runs_the_failed_children_again(family: Family, monkeypatch: pytest.MonkeyPatch) -> None:
     """The parent waits for them, also for those that the redrive has not reached yet."""
-    monkeypatch.setattr(limits, "DUE_JOBS_MAX", 1)
+    monkeypatch.setattr(constants, "DUE_JOBS_MAX", 1)
     family.bring(5)
     family.work(5, 6)
     family.dequeue()
@@ -282,7 +282,7 @@ def test_a_redrive_runs_the_failed_children_again(family: Family, monkeypatch: p
 
 def test_a_second_redrive_waits_for_the_first(family: Family, monkeypatch: pytest.MonkeyPatch) -> None:
     """Children follow a redrive, a cancel and another redrive in this order. A purged child is left out."""
-    monkeypatch.setattr(limits, "DUE_JOBS_MAX", 1)
+    monkeypatch.setattr(constants, "DUE_JOBS_MAX", 1)
     family.bring(5)
     family.purge(3)
     for verb in (family.cancel, family.redrive) * 2:

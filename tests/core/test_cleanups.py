@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_6, V0_7, level_of
-from cqueue.core.jobs import Attribute, DependsOn, Options, Unique
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_6, V0_7, level_of
+from cqueue.core.types.jobs import Attribute, DependsOn, Options, Unique
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, Driver
 from tests.simulation.compared import Compared

@@ -7,10 +7,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL, V0_5
-from cqueue.core.operations import Idempotent, SetBounds
-from cqueue.core.results import Enqueued, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL, V0_5
+from cqueue.core.types.operations import Idempotent, SetBounds
+from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 from tests.core.test_idempotency import ONE_JOB, under
@@ -87,9 +87,9 @@ def test_a_session_is_kept_for_a_fixed_time_after_its_last_use(queue: Driver) ->
     """Its keys are kept as long, and then all of its memory is free."""
     outcomes(queue, request(1))
     for _ in range(2):
-        queue.pass_time(limits.KEY_MS - 1)
+        queue.pass_time(constants.KEY_MS - 1)
         assert outcomes(queue, request(1)) == [1]
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     queue.machine.keys.forget_expired(queue.now_ms)
     assert queue.machine.keys.weight == 0
 
@@ -98,7 +98,7 @@ def test_an_expired_session_that_is_still_stored_begins_anew(queue: Driver, limi
     """Expired sessions are deleted a few at a time."""
     limit(KEYS_FORGOTTEN_MAX=0)
     outcomes(queue, request(2))
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     assert outcomes(queue, request(1), request(2)) == [2, 3]
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.jobs import Job
-from cqueue.core.operations import Conclude, Conclusion
-from cqueue.core.results import Done
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Conclude, Conclusion
+from cqueue.core.types.results import Done
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
 

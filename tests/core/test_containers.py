@@ -11,10 +11,15 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
-from cqueue.core import log_entry, state
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import IN_PROGRESS, QUEUED, DependsOn, GroupKeys, Job
-from cqueue.core.operations import (
+from cqueue.core.state import state
+from cqueue.core.state_machine import Applied, StateMachine
+from cqueue.core.structures import containers
+from cqueue.core.structures import containers as shards
+from cqueue.core.structures.containers import NEVER_MS, Jobs, Sharded, SortedList, TimerWheel
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, DependsOn, GroupKeys, Job
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -28,12 +33,8 @@ from cqueue.core.operations import (
     Release,
     SetQueue,
 )
-from cqueue.core.queries import Explain, GetGraph, GetStats
-from cqueue.core.results import QueueState
-from cqueue.core.state_machine import Applied, StateMachine
-from cqueue.core.structures import containers
-from cqueue.core.structures import containers as shards
-from cqueue.core.structures.containers import NEVER_MS, Jobs, Sharded, SortedList, TimerWheel
+from cqueue.core.types.queries import Explain, GetGraph, GetStats
+from cqueue.core.types.results import QueueState
 from cqueue.simulation.invariants import check
 from tests.core.driver import START_MS, Driver, batch, encode
 

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_7, level_of
-from cqueue.core.jobs import GroupKeys, Job, Options
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_7, level_of
+from cqueue.core.types.jobs import GroupKeys, Job, Options
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
@@ -77,7 +77,7 @@ REPORTS: Final[dict[str, Callable[[Job, int], ops.PerJob]]] = {
 
 
 @pytest.mark.parametrize("report", REPORTS)
-@pytest.mark.parametrize(("used", "expected_ms"), [(200, 1_000), (900, 8_000), (limits.COST_MAX, 3_599_000)])
+@pytest.mark.parametrize(("used", "expected_ms"), [(200, 1_000), (900, 8_000), (constants.COST_MAX, 3_599_000)])
 @pytest.mark.usefixtures("owner")
 def test_a_report_corrects_the_estimate_once(queue: Compared, report: str, used: int, expected_ms: int) -> None:
     """No job counts for more than the rate of an hour."""
@@ -99,11 +99,11 @@ def test_a_job_that_has_not_begun_pays_nothing_and_a_lost_lease_keeps_its_charge
 
 def test_a_throttled_job_keeps_its_place_and_pauses_its_limit(queue: Compared, owner: str) -> None:
     """It has used no attempt and no cost. The pause lasts an hour at most, and a change of the settings keeps it."""
-    assert throttle(queue, queue.dequeue()[0], 2 * limits.PAUSE_MS_MAX) == "QUEUED"
+    assert throttle(queue, queue.dequeue()[0], 2 * constants.PAUSE_MS_MAX) == "QUEUED"
     queue.perform(OWNERS[owner][0])
     queue.restart()
     assert (queue.explain(1).reasons, queue.dequeue_ids()) == (["next", f"{owner}throttled"], [])
-    queue.pass_time(limits.PAUSE_MS_MAX)
+    queue.pass_time(constants.PAUSE_MS_MAX)
     assert [(job.id, job.attempt) for job in queue.dequeue(3)] == [(1, 1)]
 
 

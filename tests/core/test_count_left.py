@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import DependsOn, GroupKeys
-from cqueue.core.operations import Dequeue
-from cqueue.core.queries import CountLeft
-from cqueue.core.results import Left
+from cqueue.core.types.jobs import DependsOn, GroupKeys
+from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.queries import CountLeft
+from cqueue.core.types.results import Left
 from tests.core.driver import LEASE_MS, Driver
 
 

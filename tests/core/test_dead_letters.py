@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.jobs import DependsOn, GroupKeys, Unique
-from cqueue.core.operations import (
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import (
     Cancel,
     ChangeSchedule,
     Conclude,
@@ -27,7 +27,7 @@ from cqueue.core.operations import (
     SetQueue,
     SetSchedule,
 )
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
 from tests.core.test_update import is_sound

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import Attribute, Backoff, DependsOn, GroupKeys, Status, Unique
-from cqueue.core.operations import Changes, Enqueue, Idempotent, NewJob, Options, Scoped, SetBounds, Update
-from cqueue.core.results import Enqueued
+from cqueue.core.types.jobs import Attribute, Backoff, DependsOn, GroupKeys, Status, Unique
+from cqueue.core.types.operations import Changes, Enqueue, Idempotent, NewJob, Options, Scoped, SetBounds, Update
+from cqueue.core.types.results import Enqueued
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, encode
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.jobs import DependsOn, OnParentFailure, Unique
-from cqueue.core.operations import Conclude, Conclusion, DropQueue, Enqueue, NewJob, Options, Purge, Scoped
-from cqueue.core.queries import GetGraph, GetParents, ScopedQuery
-from cqueue.core.results import Enqueued, Graph, Page, Refusal
 from cqueue.core.structures.containers import FEW_MAX
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DependsOn, OnParentFailure, Unique
+from cqueue.core.types.operations import Conclude, Conclusion, DropQueue, Enqueue, NewJob, Options, Purge, Scoped
+from cqueue.core.types.queries import GetGraph, GetParents, ScopedQuery
+from cqueue.core.types.results import Enqueued, Graph, Page, Refusal
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job
 
@@ -486,7 +486,7 @@ def test_each_dependency_counts_as_bytes(queue: Driver) -> None:
     ids = queue.enqueue("mail", "mail")
     before = queue.machine.state.bytes
     child = queue.job(given_a_child(queue, *ids, payload=b""))
-    assert queue.machine.state.bytes == before + limits.JOB_BYTES + 2 * limits.PARENT_BYTES
+    assert queue.machine.state.bytes == before + constants.JOB_BYTES + 2 * constants.PARENT_BYTES
     queue.purge(child.id)
     assert queue.machine.state.bytes == before
 

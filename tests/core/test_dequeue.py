@@ -8,8 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core.handlers.dequeue import shares
-from cqueue.core.jobs import STATUSES, Details, GroupKeys, Job
-from cqueue.core.operations import (
+from cqueue.core.state.queues import COUNTED
+from cqueue.core.types.jobs import STATUSES, Details, GroupKeys, Job
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -25,9 +26,8 @@ from cqueue.core.operations import (
     Release,
     Report,
 )
-from cqueue.core.queries import GetStats
-from cqueue.core.queues import COUNTED
-from cqueue.core.results import Dequeued, Enqueued, Stats
+from cqueue.core.types.queries import GetStats
+from cqueue.core.types.results import Dequeued, Enqueued, Stats
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.jobs import Status
-from cqueue.core.operations import Dequeue, EarlyEnd, EndLease, Scoped
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.jobs import Status
+from cqueue.core.types.operations import Dequeue, EarlyEnd, EndLease, Scoped
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_job, word
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.job_history import tail
-from cqueue.core.jobs import JobLog, LogLine
-from cqueue.core.operations import Progress, Report, SetBounds
+from cqueue.core.memory.job_memory import tail
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import JobLog, LogLine
+from cqueue.core.types.operations import Progress, Report, SetBounds
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
@@ -39,14 +39,14 @@ def test_the_end_of_a_long_text_is_kept(text: str, kept: str) -> None:
 
 def test_earlier_errors_are_shortened_when_an_attempt_fails_with_another(queue: Driver) -> None:
     """The last one is kept as it was reported. The counted memory follows."""
-    longest = "x" * limits.ERROR_CHARS_MAX
+    longest = "x" * constants.ERROR_CHARS_MAX
     queue.enqueue("mail", max_attempts=9)
     fail(queue, f"{longest[1:]}1")
     assert errors(queue) == [f"{longest[1:]}1"]
     before_bytes = queue.machine.state.bytes
     fail(queue, "short")
-    assert errors(queue) == ["…" + "x" * (limits.OLD_ERROR_CHARS_MAX - 2) + "1", "short"]
-    assert queue.machine.state.bytes == before_bytes - limits.ERROR_CHARS_MAX + limits.OLD_ERROR_CHARS_MAX + 5
+    assert errors(queue) == ["…" + "x" * (constants.OLD_ERROR_CHARS_MAX - 2) + "1", "short"]
+    assert queue.machine.state.bytes == before_bytes - constants.ERROR_CHARS_MAX + constants.OLD_ERROR_CHARS_MAX + 5
     first = errors(queue)[0]
     fail(queue, longest)
     assert errors(queue) == [first, "short", longest]
@@ -54,7 +54,7 @@ def test_earlier_errors_are_shortened_when_an_attempt_fails_with_another(queue: 
 
 def test_the_last_error_stays_while_attempts_fail_without_one(queue: Driver) -> None:
     """Or while leases expire. Then it still tells most about the job."""
-    error = "x" * 2 * limits.OLD_ERROR_CHARS_MAX
+    error = "x" * 2 * constants.OLD_ERROR_CHARS_MAX
     queue.enqueue("mail", max_attempts=9)
     fail(queue, error)
     fail(queue, None)
@@ -126,12 +126,12 @@ def test_the_log_stays_when_the_job_has_finished(queue: Driver) -> None:
     """Until the job is deleted, which frees its memory."""
     queue.enqueue("mail")
     queue.dequeue()
-    queue.progress(1, log=("x" * limits.LOG_LINE_CHARS_MAX,) * limits.LOG_REPORT_LINES_MAX)
+    queue.progress(1, log=("x" * constants.LOG_LINE_CHARS_MAX,) * constants.LOG_REPORT_LINES_MAX)
     queue.conclude(1)
     log = queue.details(1).log
     assert log is not None
-    assert len(log.lines) == limits.LOG_REPORT_LINES_MAX
-    assert queue.machine.state.taken_bytes > limits.LOG_LINE_CHARS_MAX * limits.LOG_REPORT_LINES_MAX
+    assert len(log.lines) == constants.LOG_REPORT_LINES_MAX
+    assert queue.machine.state.taken_bytes > constants.LOG_LINE_CHARS_MAX * constants.LOG_REPORT_LINES_MAX
     queue.purge(1)
     assert queue.machine.state.taken_bytes == 0
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import Change, DependsOn, Status
-from cqueue.core.queries import Explain, GetHistory
-from cqueue.core.results import History, Refusal
+from cqueue.core.types.jobs import Change, DependsOn, Status
+from cqueue.core.types.queries import Explain, GetHistory
+from cqueue.core.types.results import History, Refusal
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_job
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.jobs import Backoff, Status
-from cqueue.core.operations import Fail, FailedAttempt
-from cqueue.core.results import Done, Refusal
+from cqueue.core.types.jobs import Backoff, Status
+from cqueue.core.types.operations import Fail, FailedAttempt
+from cqueue.core.types.results import Done, Refusal
 from tests.core.driver import START_MS, Driver, given_a_job
 
 FIXED = Backoff("fixed", 5_000, 5_000)

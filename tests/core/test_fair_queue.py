@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import GroupKeys
-from cqueue.core.operations import Dequeue
+from cqueue.core.types.jobs import GroupKeys
+from cqueue.core.types.operations import Dequeue
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 

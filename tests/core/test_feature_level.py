@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, fingerprint, level_of, without_ignorable
-from cqueue.core.jobs import Backoff, DependsOn, GroupKeys, Unique
-from cqueue.core.operations import (
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, fingerprint, level_of, without_ignorable
+from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
     Changes,

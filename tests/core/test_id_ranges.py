@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.feature_level import level_of
-from cqueue.core.id_ranges import IDS_EACH, NUMBER_MAX, TIMED_TOKENS, first_id, number_of
-from cqueue.core.operations import Dequeue, SetBounds
 from cqueue.core.snapshots import skip_given_numbers
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.id_ranges import IDS_EACH, NUMBER_MAX, TIMED_TOKENS, first_id, number_of
+from cqueue.core.types.operations import Dequeue, SetBounds
 from tests.core.driver import Driver
 
 NOW_MS = 1_800_000_000_000

@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL, V0_5
-from cqueue.core.idempotency import KEY_BYTES, weight_max
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import (
+from cqueue.core.handlers.idempotency import KEY_BYTES, weight_max
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL, V0_5
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -29,9 +30,8 @@ from cqueue.core.operations import (
     SetBounds,
     SetQueue,
 )
-from cqueue.core.results import Accepted, Dequeued, Done, Enqueued, QueueState, Refusal, Settled
-from cqueue.core.settings import QueueSettings
-from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.results import Accepted, Dequeued, Done, Enqueued, QueueState, Refusal, Settled
+from cqueue.core.types.settings import QueueSettings
 from cqueue.web.schemas.job import jobs_json
 from tests.core.driver import LEASE_MS, Driver, encode, given_a_dead_job, word
 
@@ -95,7 +95,7 @@ def test_up_to_level_2_callers_share_their_keys() -> None:
     queue.level = LEVEL
 
     assert queue.perform(under("k", ONE_JOB, "ann")) == [Enqueued([1])]
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     assert queue.perform(under("k", ONE_JOB, "ann"), under("k", ONE_JOB, "bob")) == [Enqueued([2]), Enqueued([3])]
 
 
@@ -233,7 +233,7 @@ def test_a_refused_request_can_be_repeated_with_its_key(queue: Driver) -> None:
 def test_a_key_is_forgotten_after_a_fixed_time(queue: Driver) -> None:
     """Exact to the millisecond, in log time."""
     queue.perform(under("k", ONE_JOB))
-    queue.pass_time(limits.KEY_MS - 1)
+    queue.pass_time(constants.KEY_MS - 1)
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([1])]
     queue.pass_time(1)
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([2])]
@@ -250,7 +250,7 @@ def test_new_keys_are_refused_at_the_limit_on_stored_keys(
     [refusal] = queue.perform(under("c", ONE_JOB))
     assert refusal.code == "keys_full"
     assert queue.perform(under("a", ONE_JOB)) == [Enqueued([1])]
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     assert queue.perform(under("c", ONE_JOB)) == [Enqueued([3])]
 
 
@@ -270,7 +270,7 @@ def test_a_caller_with_many_keys_leaves_some_to_others(queue: Driver, limit: Cal
     assert queue.perform(under("l", ONE_JOB, "ann"))[0].code == "keys_full"
     assert isinstance(queue.perform(under("k", ONE_JOB))[0], Enqueued)
     queue.restart()
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     assert isinstance(queue.perform(under("l", ONE_JOB, "bob"))[0], Enqueued)
 
 
@@ -295,7 +295,7 @@ def test_an_expired_key_that_is_still_stored_can_be_used_again(queue: Driver, li
     """Expired keys are deleted a few at a time."""
     limit(KEYS_FORGOTTEN_MAX=0)
     queue.perform(under("k", ONE_JOB))
-    queue.pass_time(limits.KEY_MS)
+    queue.pass_time(constants.KEY_MS)
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([2])]
     assert len(queue.machine.keys) == 1
     limit(KEYS_FORGOTTEN_MAX=64)

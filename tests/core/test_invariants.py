@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.idempotency import ClientSession, Remembered
-from cqueue.core.jobs import Change, DependsOn, Job, Parents, Unique
-from cqueue.core.queues import Queue
-from cqueue.core.receipts import Added
-from cqueue.core.relations import Taken
+from cqueue.core.handlers.idempotency import ClientSession, Remembered
+from cqueue.core.handlers.receipts import Added
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.relations import Taken
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.containers import few_of
 from cqueue.core.structures.ready_queue import Lines, Search, Tag
+from cqueue.core.types.jobs import Change, DependsOn, Job, Parents, Unique
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.job_changes import renew
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import Dequeue, Idempotent
+from cqueue.core.lifecycle.job_changes import renew
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import Dequeue, Idempotent
 from tests.core.driver import LEASE_MS, START_MS, Driver
 from tests.core.test_update import is_sound
 

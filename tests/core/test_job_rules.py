@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.jobs import DependsOn, GroupKeys, Unique
-from cqueue.core.log_entry import TICK
-from cqueue.core.operations import (
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
+from cqueue.core.types.log_entry import TICK
+from cqueue.core.types.operations import (
     Cancel,
     ChangeSchedule,
     Dequeue,
@@ -77,13 +77,13 @@ def test_an_extension_without_a_time_takes_the_corrected_lease(queue: Driver) ->
 @pytest.mark.parametrize("name", ["default", "others"])
 def test_a_value_that_equals_that_of_the_queue_is_the_jobs_own(queue: Driver, name: str) -> None:
     """Also after a move."""
-    queue.enqueue("mail", max_attempts=5, lease_ms=limits.LEASE_MS_DEFAULT)
+    queue.enqueue("mail", max_attempts=5, lease_ms=constants.LEASE_MS_DEFAULT)
     for each in ("default", "others"):
         queue.set_queue(each, max_attempts=1, lease_ms=SECOND_MS)
     if name != "default":
         queue.update(1, queue=name)
     [job] = queue.dequeue(lease_ms=0, queues=(name,))
-    assert job.due_ms == START_MS + limits.LEASE_MS_DEFAULT
+    assert job.due_ms == START_MS + constants.LEASE_MS_DEFAULT
     assert queue.fail(1) == "SCHEDULED"
 
 
@@ -485,7 +485,7 @@ def test_routine_changes_do_not_push_out_an_error(queue: Driver, verb: str) -> N
     queue.enqueue("mail")
     take(queue)
     queue.fail(1, error="broken", retry_in_ms=0)
-    for number in range(limits.CHANGES_KEPT_MAX + 1):
+    for number in range(constants.CHANGES_KEPT_MAX + 1):
         if verb == "release":
             take(queue)
             queue.release(1)
@@ -500,12 +500,12 @@ def test_many_errors_keep_the_first_and_the_newest(queue: Driver) -> None:
     """Of a job that always fails."""
     queue.set_queue(max_attempts=1_000)
     queue.enqueue("mail")
-    for number in range(limits.CHANGES_KEPT_MAX):
+    for number in range(constants.CHANGES_KEPT_MAX):
         take(queue)
         queue.fail(1, error=f"{number}", retry_in_ms=0)
     errors = [int(change.error) for change in queue.changes(1) if change.error]
-    newest = limits.CHANGES_KEPT_MAX // 2 - 1
-    assert errors == [0, *range(limits.CHANGES_KEPT_MAX - newest, limits.CHANGES_KEPT_MAX)]
+    newest = constants.CHANGES_KEPT_MAX // 2 - 1
+    assert errors == [0, *range(constants.CHANGES_KEPT_MAX - newest, constants.CHANGES_KEPT_MAX)]
 
 
 def test_a_needed_parent_is_kept_beyond_all_limits(queue: Driver) -> None:

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.feature_level import level_of
-from cqueue.core.operations import DropQueue, SetBounds, SetQueue
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.operations import DropQueue, SetBounds, SetQueue
 from cqueue.simulation import invariants
 from tests.core.driver import Driver
 

@@ -7,9 +7,19 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import V0_4, V0_5
-from cqueue.core.jobs import DependsOn, Unique
-from cqueue.core.operations import Changes, Conclude, Conclusion, Dequeue, Enqueue, NewJob, Options, Scoped, Update
+from cqueue.core.types.feature_level import V0_4, V0_5
+from cqueue.core.types.jobs import DependsOn, Unique
+from cqueue.core.types.operations import (
+    Changes,
+    Conclude,
+    Conclusion,
+    Dequeue,
+    Enqueue,
+    NewJob,
+    Options,
+    Scoped,
+    Update,
+)
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.jobs import Job
+from cqueue.core.types import log_entry
+from cqueue.core.types.jobs import Job
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 

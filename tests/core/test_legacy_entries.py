@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import DependsOn, Unique
-from cqueue.core.operations import NewJob, Options
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import DependsOn, Unique
+from cqueue.core.types.operations import NewJob, Options
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
 from tests.core.test_schedules import MINUTE_MS, change, given_slots

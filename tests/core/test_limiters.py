@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import GroupKeys
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, DropQueue
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.limiters import KeyLimiter
+from cqueue.core.types.jobs import GroupKeys
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, DropQueue
 from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, Driver
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import Attribute, DependsOn
-from cqueue.core.operations import Cancel, Purge
-from cqueue.core.queries import ListJobs, ScopedQuery
-from cqueue.core.results import Page
+from cqueue.core.types.jobs import Attribute, DependsOn
+from cqueue.core.types.operations import Cancel, Purge
+from cqueue.core.types.queries import ListJobs, ScopedQuery
+from cqueue.core.types.results import Page
 from cqueue.error_lines import failure_id
 from tests.core.driver import START_MS, Driver, given_a_dead_job
 

@@ -12,11 +12,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.jobs import Attribute, Backoff, GroupKeys, Unique
-from cqueue.core.log_entry import FORMAT, JOBS_MAX, TICK, UnreadableEntry, count_of, is_long, part_of, rank
-from cqueue.core.operations import (
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.jobs import Attribute, Backoff, GroupKeys, Unique
+from cqueue.core.types.log_entry import FORMAT, JOBS_MAX, TICK, UnreadableEntry, count_of, is_long, part_of, rank
+from cqueue.core.types.operations import (
     Cancel,
     Changes,
     Conclude,
@@ -46,8 +46,8 @@ from cqueue.core.operations import (
     SetQueue,
     Update,
 )
-from cqueue.core.queries import Query
-from cqueue.core.results import Result
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Result
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver, batch, encode
 
@@ -348,7 +348,7 @@ def test_short_and_indivisible_operations_stay_whole(operation: Operation) -> No
 def test_every_operation_on_jobs_can_be_divided() -> None:
     """None may do 10,000 in one log entry."""
     assert set(JOBS_MAX) == set(get_args(PerJob))
-    assert max(JOBS_MAX.values()) * 10 <= limits.SETTLE_JOBS_MAX
+    assert max(JOBS_MAX.values()) * 10 <= constants.SETTLE_JOBS_MAX
 
 
 @pytest.mark.parametrize("options", [{"group_keys": GroupKeys("ann")}, {"group_keys": GroupKeys("", "smtp")}])

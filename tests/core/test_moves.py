@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import level_of
-from cqueue.core.jobs import WAITING, Backoff, DependsOn, GroupKeys, Job, Status, Unique
-from cqueue.core.operations import Changes, Dequeue, Idempotent, Scoped, SetBounds, SetLimit, Update
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.jobs import WAITING, Backoff, DependsOn, GroupKeys, Job, Status, Unique
+from cqueue.core.types.operations import Changes, Dequeue, Idempotent, Scoped, SetBounds, SetLimit, Update
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver, encode, given_a_job, word
 from tests.core.test_update import is_sound

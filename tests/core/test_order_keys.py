@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import DependsOn, GroupKeys, Unique
-from cqueue.core.operations import (
+from cqueue.core.structures import containers
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import (
     Cancel,
     Changes,
     Conclude,
@@ -21,7 +22,6 @@ from cqueue.core.operations import (
     Redrive,
     Update,
 )
-from cqueue.core.structures import containers
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
 from tests.core.test_schedules import MINUTE_MS, given_slots

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.feature_level import V0_6, V0_7, level_of
-from cqueue.core.operations import Outage
+from cqueue.core.types.feature_level import V0_6, V0_7, level_of
+from cqueue.core.types.operations import Outage
 from tests.core.driver import Driver
 
 

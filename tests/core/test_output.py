@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_6, V0_7, level_of
-from cqueue.core.queries import GetOutput, Position
-from cqueue.core.results import OutputFound, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_6, V0_7, level_of
+from cqueue.core.types.queries import GetOutput, Position
+from cqueue.core.types.results import OutputFound, Refusal
 from cqueue.simulation import invariants
 from cqueue.simulation.model import output as model
 from tests.core.driver import LEASE_MS, Driver
@@ -175,11 +175,11 @@ def test_output_counts_for_a_quota_and_goes_after_its_time(queue: Compared) -> N
     assert (Reader(queue).text(), queue.queue_state().bytes - before) == ("1" * 500, 2_150)
     queue.fail(1, retryable=False)
     queue.redrive(1)
-    queue.pass_time(limits.OUTPUT_RETENTION_MS_DEFAULT)
+    queue.pass_time(constants.OUTPUT_RETENTION_MS_DEFAULT)
     queue.cancel(1)
     queue.restart()
     assert Reader(queue).text() == "1" * 500
-    queue.pass_time(limits.OUTPUT_RETENTION_MS_DEFAULT)
+    queue.pass_time(constants.OUTPUT_RETENTION_MS_DEFAULT)
     assert queue.machine.query(GetOutput(1)) == Refusal("gone", "the output of job 1 is no longer kept")
     assert isinstance(queue.machine.query(GetOutput(1, created_ms=1)), Refusal)
     queue.purge(1)

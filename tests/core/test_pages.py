@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.operations import NewJob, Rule, ScheduleSettings, SetLimit, SetSchedule
-from cqueue.core.queries import ListFailures, ListJobs, ListLimits, ListQueues, ListSchedules, Query
-from cqueue.core.settings import LimitSettings
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.operations import NewJob, Rule, ScheduleSettings, SetLimit, SetSchedule
+from cqueue.core.types.queries import ListFailures, ListJobs, ListLimits, ListQueues, ListSchedules, Query
+from cqueue.core.types.settings import LimitSettings
 from tests.core.driver import Driver
 
 PAGE_BYTES = 4_000

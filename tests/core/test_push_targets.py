@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.operations import DropQueue, NotePush, SetQueue
-from cqueue.core.results import Accepted
-from cqueue.core.settings import PushNote
+from cqueue.core.types.operations import DropQueue, NotePush, SetQueue
+from cqueue.core.types.results import Accepted
+from cqueue.core.types.settings import PushNote
 from tests.core.driver import START_MS, Driver
 
 URL = "https://hooks.example/jobs"

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import Dequeue, DropQueue, Enqueue, Held, NewJob, Options, Release, Scoped
-from cqueue.core.results import Enqueued
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import Dequeue, DropQueue, Enqueue, Held, NewJob, Options, Release, Scoped
+from cqueue.core.types.results import Enqueued
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
 from tests.core.test_schedules import MINUTE_MS, change, given_schedule, given_slots

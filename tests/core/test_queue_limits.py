@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Held, Release
-from cqueue.core.queries import Explain
-from cqueue.core.results import Explanation
 from cqueue.core.structures.limiters import TokenBucket
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Held, Release
+from cqueue.core.types.queries import Explain
+from cqueue.core.types.results import Explanation
 from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, Driver
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core.operations import (
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -27,8 +27,8 @@ from cqueue.core.operations import (
     Scoped,
     reaches,
 )
-from cqueue.core.queries import Explain, GetHistory, GetJob, GetStats, ListJobs, ListQueues, ScopedQuery
-from cqueue.core.results import Found, Page, Queues, Refusal, Settled, Stats
+from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetStats, ListJobs, ListQueues, ScopedQuery
+from cqueue.core.types.results import Found, Page, Queues, Refusal, Settled, Stats
 from tests.core.driver import Driver, word
 
 MAIL = ("mail-*",)

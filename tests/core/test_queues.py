@@ -9,9 +9,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from cqueue.core import queues
-from cqueue.core.jobs import BACKOFF_DEFAULT, Backoff
-from cqueue.core.operations import (
+from cqueue.core.state import queues
+from cqueue.core.state.queues import Finished
+from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff
+from cqueue.core.types.operations import (
     DropQueue,
     Enqueue,
     NewJob,
@@ -22,9 +23,8 @@ from cqueue.core.operations import (
     SetQueue,
     SetSchedule,
 )
-from cqueue.core.queries import GetQueue, ListNamesInUse, ListQueues
-from cqueue.core.queues import Finished
-from cqueue.core.results import Accepted, NamesInUse, Queues, QueueState, Refusal
+from cqueue.core.types.queries import GetQueue, ListNamesInUse, ListQueues
+from cqueue.core.types.results import Accepted, NamesInUse, Queues, QueueState, Refusal
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 # Queues: their settings and statistics, and when they are created and deleted.

@@ -7,14 +7,14 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_7, level_of
-from cqueue.core.job_history import BASE_BYTES, RESERVED_FOR_NEW_BYTES
-from cqueue.core.jobs import DependsOn, Options, Unique
-from cqueue.core.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
-from cqueue.core.queries import ListQuotas
-from cqueue.core.results import Accepted, Quotas, QuotaState
+from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_7, level_of
+from cqueue.core.types.jobs import DependsOn, Options, Unique
+from cqueue.core.types.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
+from cqueue.core.types.queries import ListQuotas
+from cqueue.core.types.results import Accepted, Quotas, QuotaState
 from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
 
@@ -160,7 +160,7 @@ def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: C
     """So parents that fill the quota themselves get out."""
     spawn = ops.Spawn([ops.Spawning(*held(team, 7_000), [new(1)], "parts")])
     assert team.settle(spawn) == "queue_full"
-    team.pass_time(limits.PARENT_WAIT_MS)
+    team.pass_time(constants.PARENT_WAIT_MS)
     assert team.settle(spawn) == "IN_PROGRESS"
 
 
@@ -168,7 +168,7 @@ def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) 
     """Its grandchildren count as the same family, also after a restart. Then the next family goes on."""
     first, second, _ = held(team), held(team), held(team, 50_000, "b")
     team.perform(SetQuota("*", 53_000), DropQuota("a*"))
-    team.pass_time(limits.PARENT_WAIT_MS)
+    team.pass_time(constants.PARENT_WAIT_MS)
 
     def start_child(parent: tuple[int, int]) -> str:
         return team.settle(ops.Spawn([ops.Spawning(*parent, [new(1)], "parts")]))
@@ -187,7 +187,7 @@ def test_a_family_that_waits_for_an_answer_leaves_the_margin_to_the_next(team: C
     """Otherwise one approval would stop all parents of the team."""
     first, second, _ = held(team), held(team), held(team, 50_000, "b")
     team.perform(SetQuota("*", 54_000), DropQuota("a*"))
-    team.pass_time(limits.PARENT_WAIT_MS)
+    team.pass_time(constants.PARENT_WAIT_MS)
     spawns = [ops.Spawn([ops.Spawning(*parent, [new(1)], "parts")]) for parent in (first, second)]
     assert [team.settle(spawn) for spawn in spawns] == ["IN_PROGRESS", "queue_full"]
     [child] = team.dequeue(queues=("a",))
@@ -200,7 +200,7 @@ def test_a_redrive_stays_within_the_extra_room(team: Compared) -> None:
     ids = [dead(team, 1) for _ in range(QUOTA // 2_000)]
     outcomes = [team.settle(ops.Redrive([job_id])) for job_id in ids]
     assert (outcomes[0], outcomes[-1]) == ("QUEUED", "queue_full")
-    assert QUOTA < quotas(team)[0].bytes <= QUOTA * limits.QUOTA_PARENTS_PERCENT // 100
+    assert QUOTA < quotas(team)[0].bytes <= QUOTA * constants.QUOTA_PARENTS_PERCENT // 100
 
 
 def test_tiny_jobs_stay_within_their_quota_when_they_store_steps_and_fail(team: Compared) -> None:
@@ -226,7 +226,7 @@ def test_histories_stop_growing_while_the_quota_is_exceeded(team: Compared) -> N
     for _ in range(9):
         team.dequeue(queues=("a",))
         team.release(job_id)
-    assert len(team.details(job_id).changes) == limits.QUOTA_CHANGES_KEPT_MAX
+    assert len(team.details(job_id).changes) == constants.QUOTA_CHANGES_KEPT_MAX
 
 
 def test_whatever_else_adds_to_a_full_quota_is_refused(team: Compared) -> None:

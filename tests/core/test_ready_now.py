@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.jobs import DependsOn
-from cqueue.core.operations import Dequeue, Options, Purge
+from cqueue.core.types.jobs import DependsOn
+from cqueue.core.types.operations import Dequeue, Options, Purge
 from tests.core.driver import LEASE_MS, Driver, given_a_job
 
 READY = {("default", "mail"), ("default", ("mail", ("to", "ann")))}

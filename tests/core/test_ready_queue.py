@@ -7,12 +7,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from cqueue.core.accounts import Account
-from cqueue.core.job_history import TAG_KEY_BYTES
-from cqueue.core.jobs import Details, Job
+from cqueue.core.memory.accounts import Account
+from cqueue.core.memory.job_memory import TAG_KEY_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Jobs
 from cqueue.core.structures.ready_queue import Lines, ReadyJobs, Search, Tag, tags_of
+from cqueue.core.types.jobs import Details, Job
 from cqueue.simulation.invariants import places_in
 
 KINDS = st.sampled_from(["mail", "scan", "fax"])

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5
-from cqueue.core.jobs import Job
-from cqueue.core.operations import Dequeue, DequeueKey
-from cqueue.core.results import Dequeued, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Dequeue, DequeueKey
+from cqueue.core.types.results import Dequeued, Refusal
 from tests.core.driver import LEASE_MS, Driver
 
 
@@ -118,8 +118,8 @@ def test_jobs_that_another_client_holds_by_now_are_not_released(queue: Driver) -
 def test_a_client_that_is_silent_for_long_is_forgotten(queue: Driver, *, is_forgotten: bool) -> None:
     """After ten minutes, as an idempotency key."""
     queue.enqueue("mail")
-    queue.perform(Dequeue(1, 2 * limits.KEY_MS, key=DequeueKey("b7", 2, 0)))
-    queue.pass_time(limits.KEY_MS - (not is_forgotten))
+    queue.perform(Dequeue(1, 2 * constants.KEY_MS, key=DequeueKey("b7", 2, 0)))
+    queue.pass_time(constants.KEY_MS - (not is_forgotten))
 
     [answer] = queue.perform(Dequeue(1, key=DequeueKey("b7", 1, 0)))
 
@@ -128,7 +128,7 @@ def test_a_client_that_is_silent_for_long_is_forgotten(queue: Driver, *, is_forg
 
 def test_a_limited_number_of_answers_is_remembered(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """For each client, the last ones."""
-    monkeypatch.setattr(limits, "UNSEEN_ANSWERS_MAX", 2)
+    monkeypatch.setattr(constants, "UNSEEN_ANSWERS_MAX", 2)
     queue.enqueue(*["mail"] * 3)
     for _ in range(3):
         take(queue, 1)
@@ -153,7 +153,7 @@ def test_fewer_answers_were_remembered_up_to_level_4(level: int, released: list[
 
 def test_a_limited_number_of_jobs_is_remembered(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client that was silent for longest is forgotten first."""
-    monkeypatch.setattr(limits, "DELIVERED_JOBS_MAX", 8)
+    monkeypatch.setattr(constants, "DELIVERED_JOBS_MAX", 8)
     queue.enqueue(*["mail"] * 6)
     for name in ("a", "b", "c"):
         take(queue, 1, name=name, count=2)

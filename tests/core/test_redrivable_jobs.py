@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.feature_level import V0_6
-from cqueue.core.jobs import DependsOn, Unique
-from cqueue.core.operations import DropQueue, SetBounds
-from cqueue.core.queries import GetParents
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.jobs import DependsOn, Unique
+from cqueue.core.types.operations import DropQueue, SetBounds
+from cqueue.core.types.queries import GetParents
 from tests.core.driver import Driver, given_a_dead_job
 
 MINUTE_MS = 60_000

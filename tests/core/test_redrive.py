@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.jobs import DependsOn, GroupKeys, Status, Unique
-from cqueue.core.operations import Conclude, Conclusion, Purge, Redrive, Scoped, SetLimit
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Status, Unique
+from cqueue.core.types.operations import Conclude, Conclusion, Purge, Redrive, Scoped, SetLimit
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job, given_a_job, word
 

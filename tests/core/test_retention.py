@@ -6,12 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core import job_history, limits
-from cqueue.core.feature_level import V0_6
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import Conclude, Conclusion, Enqueue, NewJob, Options, SetBounds
-from cqueue.core.queries import GetHistory, GetJob, ScopedQuery
-from cqueue.core.results import Accepted, Refusal
+from cqueue.core.memory import job_memory
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import Conclude, Conclusion, Enqueue, NewJob, Options, SetBounds
+from cqueue.core.types.queries import GetHistory, GetJob, ScopedQuery
+from cqueue.core.types.results import Accepted, Refusal
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, given_a_job
 
@@ -152,7 +153,7 @@ def test_the_id_of_a_deleted_job_is_not_assigned_again(queue: Driver) -> None:
 def test_a_queue_is_deleted_with_its_last_job(queue: Driver) -> None:
     """If it has the default settings."""
     queue.cancel(queue.enqueue("mail", queue="a")[0])
-    queue.pass_time(limits.RETENTION_MS_DEFAULT)
+    queue.pass_time(constants.RETENTION_MS_DEFAULT)
     assert not queue.has_queue("a")
     assert queue.machine.next_due_ms() is None
 
@@ -172,7 +173,9 @@ def refusal(queue: Driver, *jobs: NewJob) -> str:
     return result.code
 
 
-def set_bounds(queue: Driver, jobs: int = limits.JOBS_MAX_DEFAULT, bytes_: int = limits.BYTES_MAX_DEFAULT) -> None:
+def set_bounds(
+    queue: Driver, jobs: int = constants.JOBS_MAX_DEFAULT, bytes_: int = constants.BYTES_MAX_DEFAULT
+) -> None:
     """Set the limits of the cluster, as the leader does."""
     assert queue.perform(SetBounds(jobs, bytes_)) == [Accepted()]
     assert (queue.machine.state.max_jobs, queue.machine.state.max_bytes) == (jobs, bytes_)
@@ -239,7 +242,7 @@ def test_a_job_returns_to_its_queue_even_if_that_is_full(queue: Driver) -> None:
 
 def test_payloads_count_for_the_limit_on_bytes(queue: Driver) -> None:
     """So does a fixed number of bytes for each job."""
-    set_bounds(queue, bytes_=2 * job_history.BASE_BYTES + 100)
+    set_bounds(queue, bytes_=2 * job_memory.BASE_BYTES + 100)
     assert refusal(queue, NewJob("mail", b"1" * 101), JOB) == "queue_full"
     assert queue.enqueue("mail", payload=b"1" * 60) == [1]
     assert refusal(queue, NewJob("mail", b"1" * 41)) == "queue_full"
@@ -249,12 +252,12 @@ def test_payloads_count_for_the_limit_on_bytes(queue: Driver) -> None:
 def test_all_data_of_a_job_counts_as_bytes_until_the_job_is_deleted(queue: Driver) -> None:
     """Payload, tags, result and errors."""
     queue.enqueue("mail", "mail", tags={"to": "ann"}, payload=b"12345")
-    assert queue.machine.state.bytes == 2 * (limits.JOB_BYTES + 5 + 5)
+    assert queue.machine.state.bytes == 2 * (constants.JOB_BYTES + 5 + 5)
     queue.dequeue(2)
     queue.conclude(1, result=b"1234567")
     queue.fail(2, error="no such user")
     queue.purge(1)
-    assert queue.machine.state.bytes == limits.JOB_BYTES + 10 + len("no such user")
+    assert queue.machine.state.bytes == constants.JOB_BYTES + 10 + len("no such user")
     queue.purge(2)
     assert queue.machine.state.bytes == 0
 
@@ -265,10 +268,10 @@ def test_the_note_of_a_progress_report_counts_as_bytes_until_it_is_replaced(queu
     queue.dequeue()
     for note in ("fetched", "sent"):
         queue.progress(1, note=note)
-        assert queue.machine.state.bytes == limits.JOB_BYTES + 4 + len(note)
+        assert queue.machine.state.bytes == constants.JOB_BYTES + 4 + len(note)
     queue.release(1)
     queue.dequeue()
-    assert queue.machine.state.bytes == limits.JOB_BYTES + 4
+    assert queue.machine.state.bytes == constants.JOB_BYTES + 4
     assert invariants.check(queue.machine) == []
 
 
@@ -288,7 +291,7 @@ def test_one_enqueue_deletes_a_limited_number_of_finished_jobs(limit: Callable[.
     for _ in range(5):
         queue.cancel(queue.enqueue("mail", payload=b"")[0])
     set_bounds(queue, bytes_=queue.machine.state.taken_bytes)
-    large = NewJob("mail", b"1" * (queue.machine.state.taken_bytes * 7 // 10 - job_history.BASE_BYTES))
+    large = NewJob("mail", b"1" * (queue.machine.state.taken_bytes * 7 // 10 - job_memory.BASE_BYTES))
     [first, second] = queue.perform(Enqueue([large]), Enqueue([large]))
     assert isinstance(first, Refusal)
     assert first.code == "queue_full"
@@ -318,5 +321,5 @@ def test_a_snapshot_contains_the_limits_of_the_cluster(queue: Driver) -> None:
     set_bounds(queue, jobs=1)
     queue.enqueue("mail")
     queue.restart()
-    assert (queue.machine.state.max_jobs, queue.machine.state.max_bytes) == (1, limits.BYTES_MAX_DEFAULT)
+    assert (queue.machine.state.max_jobs, queue.machine.state.max_bytes) == (1, constants.BYTES_MAX_DEFAULT)
     assert refusal(queue, JOB) == "queue_full"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_6, fingerprint, level_of
-from cqueue.core.figures import Figures, add_time
-from cqueue.core.operations import Conclude, Conclusion, Fail, FailedAttempt
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_6, fingerprint, level_of
+from cqueue.core.types.histograms import Figures, add_time
+from cqueue.core.types.operations import Conclude, Conclusion, Fail, FailedAttempt
 from tests.core.driver import Driver
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.jobs import GroupKeys
-from cqueue.core.queries import GetQueue
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import GroupKeys
+from cqueue.core.types.queries import GetQueue
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
 
@@ -126,7 +126,7 @@ def test_a_debt_that_a_running_job_may_give_back_leaves_one_job_in_the_count(que
 
 
 def test_too_many_shared_limits_are_ignored(queue, monkeypatch):
-    monkeypatch.setattr(limits, "RUNNABLE_LIMITS_MAX", 1)
+    monkeypatch.setattr(constants, "RUNNABLE_LIMITS_MAX", 1)
     queue.perform(ops.SetLimit("api", LimitSettings(max_in_progress=1)))
     queue.enqueue(*JOBS, group_keys=API)
     queue.enqueue("mail", group_keys=GroupKeys(shared="another"))

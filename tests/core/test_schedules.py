@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import (
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import (
     ChangeSchedule,
     Idempotent,
     NewJob,
@@ -22,9 +22,9 @@ from cqueue.core.operations import (
     ScheduleSettings,
     SetSchedule,
 )
-from cqueue.core.queries import GetSchedule, ListSchedules
-from cqueue.core.results import Accepted, Enqueued, Refusal, ScheduleFound, SchedulesFound
-from cqueue.core.schedules import Schedule
+from cqueue.core.types.queries import GetSchedule, ListSchedules
+from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound, SchedulesFound
+from cqueue.core.types.schedules import Schedule
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
 
@@ -124,7 +124,7 @@ def test_missed_slots_enqueue_their_jobs_later_up_to_missed_max(
 ) -> None:
     """The first ones. Slots that are only slightly late do not count as missed."""
     given_slots(queue, 7, missed_max=missed_max)
-    queue.pass_time(6 * MINUTE_MS + limits.SLOT_LATE_MS + 1 - MINUTE_MS)
+    queue.pass_time(6 * MINUTE_MS + constants.SLOT_LATE_MS + 1 - MINUTE_MS)
     for _ in range(8):
         queue.pass_time(0)
     assert slots_of(queue) == [*made_up_for, 5]
@@ -233,9 +233,9 @@ def test_a_slot_is_retried_while_its_queue_is_full(queue: Driver) -> None:
     queue.enqueue("mail", queue="reports")
     queue.pass_time(MINUTE_MS)
     assert slots_of(queue) == [-1]
-    assert queue.machine.next_due_ms() == queue.now_ms + limits.SLOT_AGAIN_MS
+    assert queue.machine.next_due_ms() == queue.now_ms + constants.SLOT_AGAIN_MS
     queue.cancel(1)
-    queue.pass_time(limits.SLOT_AGAIN_MS)
+    queue.pass_time(constants.SLOT_AGAIN_MS)
     assert slots_of(queue) == [-1, 0]
 
 

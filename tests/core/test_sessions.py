@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cqueue.core.deduplication import Sessions
-from cqueue.core.operations import Enqueue, NewJob
+from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.operations import Enqueue, NewJob
 from tests.core.driver import Driver, batch
 
 ONE_JOB = Enqueue([NewJob("mail", b"null")])

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import level_of
-from cqueue.core.jobs import GroupKeys
-from cqueue.core.operations import (
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.jobs import GroupKeys
+from cqueue.core.types.operations import (
     Changes,
     Conclude,
     Conclusion,
@@ -27,10 +28,9 @@ from cqueue.core.operations import (
     SetSchedule,
     Update,
 )
-from cqueue.core.queries import GetLimit, ListLimits
-from cqueue.core.results import Accepted, Limits, LimitState, Refusal
-from cqueue.core.settings import LimitSettings
-from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.queries import GetLimit, ListLimits
+from cqueue.core.types.results import Accepted, Limits, LimitState, Refusal
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, START_MS, Driver
 

@@ -13,9 +13,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core import log_entry
-from cqueue.core.jobs import STATUSES, DependsOn, Unique
-from cqueue.core.operations import (
+from cqueue.core.snapshots import (
+    BLOCK_BYTES_MAX,
+    RESTORE_SKIPS,
+    SNAPSHOT_FORMAT,
+    Snapshot,
+    UnreadableSnapshot,
+    skip_given_numbers,
+)
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.jobs import STATUSES, DependsOn, Unique
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -31,16 +40,7 @@ from cqueue.core.operations import (
     SetBounds,
     SetQueue,
 )
-from cqueue.core.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
-from cqueue.core.snapshots import (
-    BLOCK_BYTES_MAX,
-    RESTORE_SKIPS,
-    SNAPSHOT_FORMAT,
-    Snapshot,
-    UnreadableSnapshot,
-    skip_given_numbers,
-)
-from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, batch, encode
 

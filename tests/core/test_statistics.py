@@ -7,13 +7,22 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL_FIRST
-from cqueue.core.figures import Figures, FiguresFound, Report, add_time, cell_of, condensed, percentile, range_of
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Fail, FailedAttempt, Purge, Reach
-from cqueue.core.queries import GetFigures, ListConsumers, ListFailures
-from cqueue.core.results import ConsumersFound, ConsumerState, Dequeued, FailureGroup, FailuresFound
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.feature_level import LEVEL_FIRST
+from cqueue.core.types.histograms import (
+    Figures,
+    FiguresFound,
+    Report,
+    add_time,
+    cell_of,
+    condensed,
+    percentile,
+    range_of,
+)
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Fail, FailedAttempt, Purge, Reach
+from cqueue.core.types.queries import GetFigures, ListConsumers, ListFailures
+from cqueue.core.types.results import ConsumersFound, ConsumerState, Dequeued, FailureGroup, FailuresFound
 from cqueue.error_lines import failure_id
 from tests.core.driver import START_MS, Driver
 

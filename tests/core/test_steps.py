@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_5
-from cqueue.core.jobs import Backoff, GroupKeys, Step, Unique
-from cqueue.core.operations import Changes, Held, NewWait, Progress, Release, Report, SetBounds, StepError, Update
-from cqueue.core.queries import ListJobs
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_5
+from cqueue.core.types.jobs import Backoff, GroupKeys, Step, Unique
+from cqueue.core.types.operations import Changes, Held, NewWait, Progress, Release, Report, SetBounds, StepError, Update
+from cqueue.core.types.queries import ListJobs
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 DAY_MS = 86_400_000
@@ -195,8 +195,8 @@ def test_a_sleeping_job_goes_on_sleeping_behind_others() -> None:
 
 def test_a_job_has_a_limited_number_of_steps(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """And of bytes in them. To wait for another one is refused, too."""
-    monkeypatch.setattr(limits, "STEPS_MAX", 2)
-    monkeypatch.setattr(limits, "STEPS_BYTES_MAX", 6)
+    monkeypatch.setattr(constants, "STEPS_MAX", 2)
+    monkeypatch.setattr(constants, "STEPS_BYTES_MAX", 6)
     assert queue.progress(1, a=b"1", b=b"1", c=b"1") == "steps_full"
     assert queue.progress(1, a=b"1234567") == "steps_full"
     assert queue.progress(1, a=b"1", b=b"1") == "IN_PROGRESS"

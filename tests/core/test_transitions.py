@@ -8,8 +8,9 @@ from typing import Any, get_args
 
 import pytest
 
-from cqueue.core import jobs, transitions
-from cqueue.core.jobs import CONCLUDED, FINISHED, STATUSES, TRANSITIONS, WAITING, DependsOn, Event, Status
+from cqueue.core.lifecycle import transitions
+from cqueue.core.types import jobs
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, STATUSES, TRANSITIONS, WAITING, DependsOn, Event, Status
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job, given_a_job
 
 EVENTS: tuple[Event, ...] = get_args(Event)

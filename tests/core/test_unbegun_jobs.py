@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.feature_level import level_of, without_ignorable
-from cqueue.core.jobs import GroupKeys, Job, Unique
-from cqueue.core.operations import Held, Release, SetLimit
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.feature_level import level_of, without_ignorable
+from cqueue.core.types.jobs import GroupKeys, Job, Unique
+from cqueue.core.types.operations import Held, Release, SetLimit
+from cqueue.core.types.settings import LimitSettings
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 SECOND_MS = 1_000

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.jobs import FINISHED, DependsOn, Status, Unique
-from cqueue.core.operations import DropQueue, Enqueue, NewJob, Options, Redrive
-from cqueue.core.results import Accepted, Enqueued, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FINISHED, DependsOn, Status, Unique
+from cqueue.core.types.operations import DropQueue, Enqueue, NewJob, Options, Redrive
+from cqueue.core.types.results import Accepted, Enqueued, Refusal
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
 
@@ -47,10 +47,10 @@ def test_a_key_is_taken_within_one_request(queue: Driver) -> None:
 
 def test_a_request_of_nothing_but_duplicates_adds_nothing(queue: Driver) -> None:
     """Not even a queue. Here the key is taken for longer than its finished job is kept."""
-    unique = Unique("k", "window", limits.RETENTION_MS_DEFAULT + 1)
+    unique = Unique("k", "window", constants.RETENTION_MS_DEFAULT + 1)
     queue.enqueue("mail", queue="a", unique=unique)
     queue.cancel(1)
-    queue.pass_time(limits.RETENTION_MS_DEFAULT)
+    queue.pass_time(constants.RETENTION_MS_DEFAULT)
     assert not queue.has_queue("a")
     assert queue.enqueue("mail", queue="a", unique=unique) == [1]
     assert not queue.has_queue("a")

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.jobs import FINISHED, WAITING, Backoff, DependsOn, GroupKeys, Job, Status
-from cqueue.core.operations import Cancel, Changes, Dequeue, Idempotent, Redrive, Scoped, SetBounds, Update
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.jobs import FINISHED, WAITING, Backoff, DependsOn, GroupKeys, Job, Status
+from cqueue.core.types.operations import Cancel, Changes, Dequeue, Idempotent, Redrive, Scoped, SetBounds, Update
 from cqueue.simulation import invariants
 from cqueue.web.schemas.job import jobs_json
 from tests.core.driver import LEASE_MS, START_MS, Driver, encode, given_a_dead_job, given_a_job, word

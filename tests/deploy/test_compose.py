@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from cqueue import config, supervisor
+from cqueue.node import config, supervisor
 
 ROOT: Final = Path(__file__).parents[2]
 FILES: Final = ("compose.yaml", "compose.cluster.yaml")

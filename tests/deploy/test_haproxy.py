@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue import config
+from cqueue.node import config
 from cqueue.web.schemas import fields
 
 CONFIGURATION: Final = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"

@@ -13,7 +13,8 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from cqueue import __version__, config, supervisor
+from cqueue import __version__
+from cqueue.node import config, supervisor
 from cqueue.web.routes.route_spec import specs_of
 from tests.contract.documents import given_app
 

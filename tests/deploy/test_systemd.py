@@ -12,8 +12,8 @@ from typing import Final
 import click
 import pytest
 
-from cqueue import config, supervisor
 from cqueue.cli import main
+from cqueue.node import config, supervisor
 
 ROOT: Final = Path(__file__).parents[2]
 DEPLOY: Final = ROOT / "deploy" / "systemd"

@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from cqueue import Client, Job
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL
 from tests.docker.compose import Project
 from tests.docker.conftest import BringUp, Build
 from tests.harness.load import Load

@@ -13,9 +13,9 @@ from pathlib import Path
 from posixpath import relpath
 from typing import Any, Final
 
-from cqueue import config
-from cqueue.core.job_changes import PROPERTIES, RULES, Rule
-from cqueue.metrics import METRICS
+from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, Rule
+from cqueue.node import config
+from cqueue.node.metrics import METRICS
 from cqueue.web.http.problems import KINDS
 
 DOCS: Final = Path(__file__).parents[2] / "docs"

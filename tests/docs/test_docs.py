@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cqueue import config, logs
+from cqueue import logs
+from cqueue.node import config
 from cqueue.raft import secure_channel, transport
 from cqueue.replica import event_loop
 from cqueue.web.auth import authenticator, jwt

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.metrics import METRICS
+from cqueue.node.metrics import METRICS
 from tests.docs.pages import ROOT, subsections_of
 
 PROMETHEUS: Final = ROOT / "deploy" / "prometheus"

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import msgspec
 
-from cqueue import ipc
-from cqueue.core import operations, queries
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.operations import DropLimit, SetLimit, SetQueue
-from cqueue.core.settings import LimitSettings
-from cqueue.metrics import Histogram, Tally
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types import operations, queries
+from cqueue.core.types.operations import DropLimit, SetLimit, SetQueue
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
+from cqueue.node.metrics import Histogram, Tally
 from cqueue.raft.secure_channel import MAGIC, Link
 from cqueue.web.schemas.settle import VERBS
 from tests.fuzz.calls import DOCUMENT

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.core.jobs import Job
+from cqueue.core.types.jobs import Job
 from tests.handlers.programs import seeds_for
 from tests.handlers.trial import PROGRAMS, faults_of
 

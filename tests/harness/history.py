@@ -19,11 +19,11 @@ from hashlib import sha256
 from itertools import count
 from typing import Any, Final
 
-from cqueue import ipc
-from cqueue.core.jobs import Job
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, Idempotent, NewJob, Operation
-from cqueue.core.queries import GetJob, GetStats, Query
-from cqueue.core.results import Dequeued, Enqueued, Found, Refusal, Result, Settled, Stats
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, Idempotent, NewJob, Operation
+from cqueue.core.types.queries import GetJob, GetStats, Query
+from cqueue.core.types.results import Dequeued, Enqueued, Found, Refusal, Result, Settled, Stats
+from cqueue.node import ipc
 from cqueue.simulation.workload import Request as Asked
 from cqueue.simulation.workload import encode
 from cqueue.web.schemas import enqueue, job

@@ -6,8 +6,8 @@ import gc
 import gevent.monkey  # noqa: F401
 
 import cqueue.cli.serve
+import cqueue.node.supervisor
 import cqueue.replica.event_loop
-import cqueue.supervisor
 import cqueue.web.server.gunicorn  # noqa: F401
 import tests.harness.preloaded
 import tests.web.serve  # noqa: F401

@@ -12,7 +12,7 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.models import Job
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.handlers import trial
 from tests.harness.fixtures import StartNode
@@ -34,7 +34,7 @@ worker.job(async (job, context) => { HANDLER });
 await worker.run({ untilEmpty: true });
 """
 
-HALF: Final = limits.STEPS_BYTES_MAX // 2
+HALF: Final = constants.STEPS_BYTES_MAX // 2
 Run = Callable[[str], tuple[Job, str]]
 
 

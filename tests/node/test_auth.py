@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from cqueue import Client
-from cqueue.config import EXIT_CONFIG, EXIT_NOT_YET, load
 from cqueue.errors import Unusable
-from cqueue.supervisor import bind
+from cqueue.node.config import EXIT_CONFIG, EXIT_NOT_YET, load
+from cqueue.node.supervisor import bind
 from cqueue.web.auth import api_tokens
 from tests.harness import preloaded
 from tests.harness.fixtures import StartCluster, StartNode

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.operations import Enqueue, NewJob
 from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import encode
+from cqueue.core.types import log_entry
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.node.ipc import encode
 from tests.harness import preloaded
 from tests.harness.client import Unreachable
 from tests.harness.fixtures import StartCluster, StartNode

@@ -15,7 +15,7 @@ import pytest
 from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
-from cqueue.core.id_ranges import first_id
+from cqueue.core.types.id_ranges import first_id
 from cqueue.web.auth import api_tokens
 from tests.harness import preloaded
 from tests.harness.client import NotSent

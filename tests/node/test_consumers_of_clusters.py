@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import AsyncClient, Client, Context, Job, Worker
-from cqueue.core.id_ranges import number_of
+from cqueue.core.types.id_ranges import number_of
 from tests.client.wire import Wire, in_loop
 from tests.harness.processes import Ports
 from tests.node.https import request

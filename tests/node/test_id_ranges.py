@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.core.id_ranges import first_id
+from cqueue.core.types.id_ranges import first_id
 from tests.harness.fixtures import StartCluster, StartNode
 
 pytestmark = pytest.mark.cluster

@@ -15,7 +15,7 @@ import pytest
 import urllib3
 
 from cqueue import Client, Refused
-from cqueue.core.id_ranges import first_id, number_of
+from cqueue.core.types.id_ranges import first_id, number_of
 from tests.harness.processes import Ports
 from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually

@@ -12,7 +12,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from cqueue import Client, Refused
-from cqueue.config import Settings
+from cqueue.node.config import Settings
 from cqueue.web.auth import output_tickets
 from cqueue.web.auth.authenticator import Access
 from tests.harness.fixtures import StartNode

@@ -109,7 +109,9 @@ def test_consumers_of_a_dead_worker_get_no_job(start_node: StartNode) -> None:
     assert (handed.status, handed.body["id"], handed.body["attempt"]) == (200, job_id, 1)
 
 
-@pytest.mark.parametrize("module", ["cqueue.supervisor", "cqueue.web.server.gunicorn", "cqueue.replica.event_loop"])
+@pytest.mark.parametrize(
+    "module", ["cqueue.node.supervisor", "cqueue.web.server.gunicorn", "cqueue.replica.event_loop"]
+)
 def test_no_process_imports_optional_modules_at_start(module: str) -> None:
     """Those for certificates, tokens and tables would take a third of the start time."""
     loaded = subprocess.run(

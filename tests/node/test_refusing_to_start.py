@@ -17,12 +17,12 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cqueue.core.state_machine import StateMachine
+from cqueue.node.tls import TlsFiles
 from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal
-from cqueue.tls import TlsFiles
 from tests.harness import preloaded
 from tests.harness.client import NotSent
 from tests.harness.fixtures import StartNode

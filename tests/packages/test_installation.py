@@ -35,7 +35,7 @@ with Client(sys.argv[1]) as client:
     print(client.conclude(job, result="sent").status)
 """
 BOTH_RUN: Final = (
-    "import cqueue.supervisor, cqueue.web.server.app, cqueue.replica.event_loop, cqueue.client.sync_client"
+    "import cqueue.node.supervisor, cqueue.web.server.app, cqueue.replica.event_loop, cqueue.client.sync_client"
 )
 
 each_python = pytest.mark.parametrize("python", INTERPRETERS.values(), ids=INTERPRETERS.keys())

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives import serialization
 
-from cqueue import certificates
-from cqueue.certificates import BOTH_USES
-from cqueue.tls import TlsFiles
+from cqueue.node import certificates
+from cqueue.node.certificates import BOTH_USES
+from cqueue.node.tls import TlsFiles
 
 if TYPE_CHECKING:
     from cryptography import x509

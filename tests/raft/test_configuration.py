@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.log_entry import UnreadableEntry
+from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.raft.configuration import CatchUp, Configuration, decode_members, encode_members, forced_term, history_of
 
 ME = "n1:1"

@@ -15,11 +15,11 @@ from typing import Final
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.operations import SetQueue
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.operations import SetQueue
 from cqueue.errors import Unusable
-from cqueue.ipc import encode
+from cqueue.node.ipc import encode
 from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SQLITE_JOURNAL, cause_of, why_not_written

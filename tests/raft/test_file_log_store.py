@@ -16,8 +16,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.config import FSYNC_MODES
 from cqueue.errors import Unusable
+from cqueue.node.config import FSYNC_MODES
 from cqueue.raft import file_log_store, segment
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
 from cqueue.raft.data_directory import EXIT_DATA

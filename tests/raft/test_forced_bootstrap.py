@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.raft import forced_bootstrap
 from cqueue.raft.clock import SystemClock

@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
-from cqueue.config import FSYNC_MODES
 from cqueue.errors import Unusable
+from cqueue.node.config import FSYNC_MODES
 from cqueue.raft import file_log_store
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.file_log_store import SYNC_AFTER_S, FileStore

@@ -8,8 +8,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.log_entry import UnreadableEntry
-from cqueue.core.operations import Purge
+from cqueue.core.types.log_entry import UnreadableEntry
+from cqueue.core.types.operations import Purge
 from cqueue.raft import file_log_store, raft_log
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members

@@ -12,11 +12,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from cqueue.config import EXIT_CONFIG
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG
+from cqueue.node.tls import TlsFiles
 from cqueue.raft import transport
 from cqueue.raft.tls import Certificates
-from cqueue.tls import TlsFiles
 from tests.raft.authority import Authority, pem_of
 from tests.raft.linked import (
     ATTACKER,

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from hashlib import sha256
 from typing import Any
 
-from cqueue import ipc
-from cqueue.core.operations import Enqueue, Idempotent, NewJob, Operation
-from cqueue.ipc import encode
+from cqueue.core.types.operations import Enqueue, Idempotent, NewJob, Operation
+from cqueue.node import ipc
+from cqueue.node.ipc import encode
 from cqueue.replica.replica import Replica
 from cqueue.simulation.cluster import Cluster
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue import ipc
+from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import (
     Asked,

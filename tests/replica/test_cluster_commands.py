@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.operations import Dequeue
-from cqueue.ipc import Verdict
+from cqueue.core.types.operations import Dequeue
+from cqueue.node import ipc
+from cqueue.node.ipc import Verdict
 from cqueue.replica.cluster_commands import compare_digests
 from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import (

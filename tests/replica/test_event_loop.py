@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cqueue import ipc
-from cqueue.config import Settings
-from cqueue.core.operations import Enqueue, NewJob
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.node import ipc
+from cqueue.node.config import Settings
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.raft_log import NotWritten
 from cqueue.replica import event_loop

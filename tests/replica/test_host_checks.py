@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cqueue import ipc
-from cqueue.core import limits
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.operations import (
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.operations import (
     ChangeSchedule,
     Conclude,
     Conclusion,
@@ -27,7 +26,8 @@ from cqueue.core.operations import (
     SetQueue,
     SetSchedule,
 )
-from cqueue.ipc import encode
+from cqueue.node import ipc
+from cqueue.node.ipc import encode
 from cqueue.replica.host_checks import (
     BALLAST_NAME,
     DISK_FULL,
@@ -215,7 +215,7 @@ def test_a_snapshot_that_would_fill_the_disk_is_not_written(disks: Disks) -> Non
     leader, *_ = leader_and_others(disks.cluster)
     reserve = replica_of(disks.cluster, leader)._host_checks.disk_reserve
     assert reserve.encode_if_it_fits(lambda: [b"state"]) == [b"state"]
-    disks.free_bytes[leader] = limits.JOB_BYTES
+    disks.free_bytes[leader] = constants.JOB_BYTES
     with pytest.raises(OSError, match="nearly full"):
         reserve.encode_if_it_fits(lambda: [b"state"])
 
@@ -293,7 +293,7 @@ def test_the_offset_is_the_median_over_all_members(against_others_ms: list[int],
 def test_the_limits_of_a_leader_hold_from_its_first_job_on(nodes: int, seed: int) -> None:
     """Also for an enqueue that has waited for the election."""
     with simulated(None):
-        cluster = Cluster(World(seed), Setup(nodes, bounds=(2, limits.BYTES_MAX_DEFAULT)))
+        cluster = Cluster(World(seed), Setup(nodes, bounds=(2, constants.BYTES_MAX_DEFAULT)))
         asked = [operate(cluster, node_id, Enqueue([NewJob("A", b"null")] * 3)) for node_id in cluster.ids]
         answered(cluster, *asked)
         assert not any(is_done(each) for each in asked)

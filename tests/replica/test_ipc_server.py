@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cqueue import ipc
-from cqueue.core.jobs import Job
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
-from cqueue.core.results import Dequeued, Refusal, Settled
-from cqueue.ipc import encode
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
+from cqueue.core.types.results import Dequeued, Refusal, Settled
+from cqueue.node import ipc
+from cqueue.node.ipc import encode
 from cqueue.replica import ipc_server
 from cqueue.replica.replica import Replica
 from cqueue.replica.requests import InvalidRequest, Request

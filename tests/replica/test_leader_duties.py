@@ -7,9 +7,10 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from cqueue import cron, testing
-from cqueue.core.operations import NewJob, Rule, ScheduleSettings
-from cqueue.core.schedules import Schedule
+from cqueue import testing
+from cqueue.core.types.operations import NewJob, Rule, ScheduleSettings
+from cqueue.core.types.schedules import Schedule
+from cqueue.node import cron
 from cqueue.testing import LocalQueue
 
 MINUTE = timedelta(minutes=1)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.operations import Cancel, Enqueue, Idempotent, NewJob, Operation
-from cqueue.ipc import encode
+from cqueue.core.types.operations import Cancel, Enqueue, Idempotent, NewJob, Operation
+from cqueue.node import ipc
+from cqueue.node.ipc import encode
 from cqueue.simulation.cluster import Cluster
 from cqueue.web.schemas import outcomes
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until

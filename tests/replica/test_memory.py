@@ -11,11 +11,21 @@ from functools import partial
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import limits
-from cqueue.core.jobs import DependsOn, Options
-from cqueue.core.operations import Conclude, Conclusion, Dequeue, Enqueue, Fail, FailedAttempt, NewJob, Progress, Report
-from cqueue.core.state import State
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DependsOn, Options
+from cqueue.core.types.operations import (
+    Conclude,
+    Conclusion,
+    Dequeue,
+    Enqueue,
+    Fail,
+    FailedAttempt,
+    NewJob,
+    Progress,
+    Report,
+)
+from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
 from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
@@ -66,7 +76,7 @@ def machines() -> Iterator[Machines]:
 
 def test_the_smallest_member_decides_the_limit(machines: Machines) -> None:
     """Up to 8 GiB, and also after it went down."""
-    assert machines.limit_with(LARGE) == limits.BYTES_MAX_DEFAULT
+    assert machines.limit_with(LARGE) == constants.BYTES_MAX_DEFAULT
     assert machines.limit_with(ONE_GIB) == 556 * MIB
     assert {each.machine.state.memory_bytes for each in replicas(machines.cluster)} == {ONE_GIB.limit_bytes}
     machines.cluster.crash(machines.follower, wipe=False)

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from cqueue import ipc, metrics
-from cqueue.core.jobs import DependsOn, Unique
-from cqueue.core.operations import (
+from cqueue.core.state.schedules import Schedules
+from cqueue.core.types.jobs import DependsOn, Unique
+from cqueue.core.types.operations import (
     ChangeSchedule,
     Conclude,
     Conclusion,
@@ -27,9 +27,10 @@ from cqueue.core.operations import (
     Scoped,
     SetSchedule,
 )
-from cqueue.core.schedules import Schedule, Schedules
-from cqueue.ipc import encode
-from cqueue.metrics import Histogram, Series, Tally
+from cqueue.core.types.schedules import Schedule
+from cqueue.node import ipc, metrics
+from cqueue.node.ipc import encode
+from cqueue.node.metrics import Histogram, Series, Tally
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.simulation.cluster import Cluster, Setup

@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING, get_args
 
 import msgspec
 
-from cqueue import ipc
-from cqueue.core import limits, log_entry
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import Backoff, DependsOn, GroupKeys, Unique
-from cqueue.core.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
-from cqueue.core.queries import ListQueues
-from cqueue.core.results import Queues
-from cqueue.core.settings import LimitSettings
 from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import encode
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
+from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+from cqueue.core.types.queries import ListQueues
+from cqueue.core.types.results import Queues
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
+from cqueue.node.ipc import encode
 from cqueue.replica.requests import decode_request
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
@@ -123,8 +123,8 @@ def test_a_dequeue_waits_for_jobs_that_are_about_to_become_ready(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Though it does not want to wait: an enqueue of many jobs with keys has been answered already."""
-    monkeypatch.setattr(limits, "INDEX_JOBS_MAX", 1)
-    monkeypatch.setattr(limits, "SWEEP_JOBS_MAX", 1)
+    monkeypatch.setattr(constants, "INDEX_JOBS_MAX", 1)
+    monkeypatch.setattr(constants, "SWEEP_JOBS_MAX", 1)
     node = leader_and_others(cluster)[0]
     news = [ops.NewJob(kind, b"1", options=ops.Options(group_keys=GroupKeys("ann"))) for kind in "ABCDE"]
     until(cluster, lambda: replica_of(cluster, node).status().level == LEVEL)

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from cqueue import ipc, metrics
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.operations import Conclude, Dequeue, Enqueue, Idempotent, NewJob, Options, SetQueue
-from cqueue.core.queries import GetJob, GetStats, ListJobs
-from cqueue.ipc import Failure, encode
-from cqueue.metrics import Histogram, Tally
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.operations import Conclude, Dequeue, Enqueue, Idempotent, NewJob, Options, SetQueue
+from cqueue.core.types.queries import GetJob, GetStats, ListJobs
+from cqueue.node import ipc, metrics
+from cqueue.node.ipc import Failure, encode
+from cqueue.node.metrics import Histogram, Tally
 from cqueue.replica.requests import InvalidRequest, decode_request
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster
 from tests.replica.simulated import (

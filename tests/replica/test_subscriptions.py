@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue import ipc
-from cqueue.core.queues import DEFAULTS
-from cqueue.core.settings import QueueSettings
-from cqueue.ipc import Pushed, Target
+from cqueue.core.state.queues import DEFAULTS
+from cqueue.core.types.settings import QueueSettings
+from cqueue.node import ipc
+from cqueue.node.ipc import Pushed, Target
 from cqueue.replica.requests import Request
 from cqueue.replica.subscriptions import PushTargets
 

@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.jobs import DependsOn, GroupKeys
-from cqueue.core.operations import (
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.jobs import DependsOn, GroupKeys
+from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -29,9 +29,9 @@ from cqueue.core.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.core.settings import LimitSettings
-from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import OPERATE, QUERY, encode
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
+from cqueue.node.ipc import OPERATE, QUERY, encode
 from cqueue.replica.requests import Request
 from cqueue.replica.wait_queue import NOTHING, WaitQueue
 from cqueue.simulation.cluster import Cluster

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Any
 
-from cqueue.core.queries import Explain, GetHistory, GetJob, ListQueues
 from cqueue.core.state_machine import Applied
+from cqueue.core.types.queries import Explain, GetHistory, GetJob, ListQueues
 from cqueue.simulation.model import Model, show
 from cqueue.simulation.model.responses import answer
 from tests.core.driver import Driver

@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cqueue.core.jobs import STATUSES, Attribute, Backoff, GroupKeys, Unique
-from cqueue.core.operations import (
+from cqueue.core.types.jobs import STATUSES, Attribute, Backoff, GroupKeys, Unique
+from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
     Changes,
@@ -44,8 +44,8 @@ from cqueue.core.operations import (
     SetSchedule,
     StepError,
 )
-from cqueue.core.queries import ListJobs
-from cqueue.core.settings import LimitSettings
+from cqueue.core.types.queries import ListJobs
+from cqueue.core.types.settings import LimitSettings
 from cqueue.error_lines import failure_id
 
 QUEUES = ("default", "a", "b", "c")

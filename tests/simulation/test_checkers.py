@@ -7,13 +7,23 @@ from typing import Final
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.operations import Dequeue, DropLimit, Enqueue, Held, Idempotent, NewJob, Operation, Release, SetLimit
-from cqueue.core.queries import GetStats, Query
-from cqueue.core.results import Dequeued, Result
-from cqueue.core.settings import LimitSettings
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.operations import (
+    Dequeue,
+    DropLimit,
+    Enqueue,
+    Held,
+    Idempotent,
+    NewJob,
+    Operation,
+    Release,
+    SetLimit,
+)
+from cqueue.core.types.queries import GetStats, Query
+from cqueue.core.types.results import Dequeued, Result
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
 from cqueue.simulation.checkers import check, search
 from cqueue.simulation.workload import Request, encode
 

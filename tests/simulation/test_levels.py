@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.operations import Enqueue, NewJob, Options
-from cqueue.ipc import ADD, REMOVE, TRANSFER, Order
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.operations import Enqueue, NewJob, Options
+from cqueue.node import ipc
+from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.membership import REMOVED_GRACE_S, Membership
 from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, Setup
 from cqueue.simulation.virtual_time import World

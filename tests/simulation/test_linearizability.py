@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.jobs import IN_PROGRESS, Job
-from cqueue.core.operations import Dequeue, Enqueue, NewJob, Operation
-from cqueue.core.results import Dequeued, Enqueued, Result
+from cqueue.core.types.jobs import IN_PROGRESS, Job
+from cqueue.core.types.operations import Dequeue, Enqueue, NewJob, Operation
+from cqueue.core.types.results import Dequeued, Enqueued, Result
+from cqueue.node import ipc
 from cqueue.simulation import checkers
 from cqueue.simulation.checkers import Call, Undecided, is_linearizable
 from cqueue.simulation.runner import run

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from cqueue.core import log_entry
+from cqueue.core.types import log_entry
 from cqueue.simulation.cluster import LogTime
 
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from pysyncobj import syncobj
 
-from cqueue import ipc
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.log_entry import UnreadableEntry
-from cqueue.core.operations import Enqueue, NewJob
-from cqueue.ipc import ADD, REMOVE, TRANSFER, Order
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.log_entry import UnreadableEntry
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.node import ipc
+from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.configuration import MEMBERS
 from cqueue.raft.membership import REMOVED_GRACE_S
 from cqueue.raft.pysyncobj_base import FOLLOWER, Message

@@ -23,10 +23,12 @@ from hypothesis.stateful import (
 )
 from msgspec.structs import replace
 
-from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
-from cqueue.core.jobs import DependsOn
-from cqueue.core.operations import (
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.structures import containers
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types.jobs import DependsOn
+from cqueue.core.types.operations import (
     Conclusion,
     Dequeue,
     DequeueKey,
@@ -46,7 +48,7 @@ from cqueue.core.operations import (
     Spawning,
     Update,
 )
-from cqueue.core.queries import (
+from cqueue.core.types.queries import (
     CountLeft,
     Explain,
     GetChildren,
@@ -64,9 +66,7 @@ from cqueue.core.queries import (
     ListSchedules,
     ScopedQuery,
 )
-from cqueue.core.results import Page, QueueState
-from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import containers
+from cqueue.core.types.results import Page, QueueState
 from cqueue.simulation import invariants
 from cqueue.simulation.model import Model, show
 from cqueue.simulation.model.responses import answer, recent_events
@@ -490,7 +490,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
         "UNIQUE_KEYS_MAX": 3,
     }
     for name, value in small.items():
-        monkeypatch.setattr(limits, name, value)
+        monkeypatch.setattr(constants, name, value)
     run_state_machine_as_test(
         QueueAgainstModel, settings=settings(max_examples=settings().max_examples // 4, stateful_step_count=200)
     )

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.jobs import Unique
-from cqueue.core.operations import (
+from cqueue.core.types.jobs import Unique
+from cqueue.core.types.operations import (
     ChangeSchedule,
     Dequeue,
     NewJob,

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.operations import Dequeue, Extend, Extension, Operation
+from cqueue.core.types.operations import Dequeue, Extend, Extension, Operation
 from cqueue.simulation import mutations
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import simulated

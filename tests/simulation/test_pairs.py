@@ -1,6 +1,6 @@
 """Every property of a job meets every change of a job: one job, several in one operation, and all that match a filter.
 
-Both come from the table in `cqueue.core.job_changes`. The naive model, which states the rules in its own way, decides
+Both come from the table in `lifecycle.job_changes`. The naive model, which states the rules in its own way, decides
 what is right, also for what happens to the jobs later.
 """
 
@@ -12,12 +12,13 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core import job_changes
-from cqueue.core.feature_level import LEVEL, V0_3, V0_4
 from cqueue.core.handlers import blocking, settle
-from cqueue.core.job_changes import PROPERTIES, RULES, RULES_OF, JobChange, Property
-from cqueue.core.jobs import WAITING, Attribute, Backoff, DependsOn, GroupKeys, Job, Status, Unique
-from cqueue.core.operations import (
+from cqueue.core.lifecycle import job_changes
+from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, RULES_OF, JobChange, Property
+from cqueue.core.state.relations import UniqueKeys
+from cqueue.core.types.feature_level import LEVEL, V0_3, V0_4
+from cqueue.core.types.jobs import WAITING, Attribute, Backoff, DependsOn, GroupKeys, Job, Status, Unique
+from cqueue.core.types.operations import (
     Changes,
     Conclude,
     Conclusion,
@@ -32,8 +33,7 @@ from cqueue.core.operations import (
     Scoped,
     Update,
 )
-from cqueue.core.queries import GetJob
-from cqueue.core.relations import UniqueKeys
+from cqueue.core.types.queries import GetJob
 from cqueue.simulation.model import show
 from tests.core.driver import word
 from tests.simulation.compared import Compared

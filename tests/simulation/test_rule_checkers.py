@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core import limits, log_entry
 from cqueue.core.handlers import settle
-from cqueue.core.jobs import GroupKeys, OrderKey
-from cqueue.core.operations import (
+from cqueue.core.lifecycle.transitions import finish
+from cqueue.core.state.state import State
+from cqueue.core.state_machine import Applied
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.jobs import GroupKeys, OrderKey
+from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -25,10 +28,7 @@ from cqueue.core.operations import (
     SetQueue,
     StepError,
 )
-from cqueue.core.settings import LimitSettings
-from cqueue.core.state import State
-from cqueue.core.state_machine import Applied
-from cqueue.core.transitions import finish
+from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation.rule_checkers import OrderChecker, Policies, Unfinished
 from tests.core.driver import LEASE_MS, Driver
 
@@ -312,7 +312,7 @@ def test_a_job_that_should_have_moved_is_detected(queue: Checked, monkeypatch: p
     queue.dequeue(2)
     queue.fail(1, retryable=False)
     assert queue.violations == ["job 1 is dead in the queue default, which has a dead-letter queue"]
-    monkeypatch.setattr(limits, "QUEUES_MAX", 1)
+    monkeypatch.setattr(constants, "QUEUES_MAX", 1)
     queue.fail(2, retryable=False)
     assert len(queue.violations) == 1
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cqueue import cron, ipc
-from cqueue.core import limits, log_entry
-from cqueue.core.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
-from cqueue.core.results import Accepted
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
+from cqueue.core.types.results import Accepted
+from cqueue.node import cron, ipc
 from cqueue.simulation.cluster import Cluster
 from cqueue.simulation.rule_checkers import TAG, Slots
 from cqueue.simulation.virtual_time import World
@@ -74,7 +74,7 @@ def test_wrong_plans_and_duplicate_slots_are_detected() -> None:
     odd = Plan([Planned("s", 1, first_ms, (first_ms + 3, first_ms + 1_000))])
     assert "slots that its rule does not have" in " ".join(Slots().check(machine, [odd], []))
     assert next(cron.slots(OFTEN.settings.rule, first_ms)) == first_ms + EVERY_MS
-    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + limits.SLOT_LATE_MS))
+    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + constants.SLOT_LATE_MS))
     seen = Slots()
     assert list(seen.check(machine, [], [])) == []
     seen.first_id = 1

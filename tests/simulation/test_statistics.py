@@ -9,13 +9,13 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import initialize, invariant, run_state_machine_as_test
 
-from cqueue.core import statistics
-from cqueue.core.change_feed import Changed, ChangeFilter
-from cqueue.core.figures import Figures, FiguresFound, Report, add_time
-from cqueue.core.jobs import DEAD, IN_PROGRESS, QUEUED, WAITING
-from cqueue.core.operations import SetBounds
-from cqueue.core.queries import GetFigures, ListConsumers, ListFailures
-from cqueue.core.results import ConsumersFound, FailuresFound
+from cqueue.core.state import statistics
+from cqueue.core.state.change_feed import Changed, ChangeFilter
+from cqueue.core.types.histograms import Figures, FiguresFound, Report, add_time
+from cqueue.core.types.jobs import DEAD, IN_PROGRESS, QUEUED, WAITING
+from cqueue.core.types.operations import SetBounds
+from cqueue.core.types.queries import GetFigures, ListConsumers, ListFailures
+from cqueue.core.types.results import ConsumersFound, FailuresFound
 from cqueue.error_lines import failure_id
 from tests.simulation.test_model import QueueAgainstModel
 

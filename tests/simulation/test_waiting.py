@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.change_feed import ChangeFilter
-from cqueue.core.jobs import GroupKeys
-from cqueue.core.operations import (
+from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types.jobs import GroupKeys
+from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
@@ -25,8 +25,8 @@ from cqueue.core.operations import (
     Release,
     SetQueue,
 )
-from cqueue.core.results import Dequeued, Enqueued
-from cqueue.ipc import FOLLOW, RESULT, encode
+from cqueue.core.types.results import Dequeued, Enqueued
+from cqueue.node.ipc import FOLLOW, RESULT, encode
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.scenario_steps import Stage, is_done
 from cqueue.simulation.workload import Request, decode, submit

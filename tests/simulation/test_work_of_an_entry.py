@@ -13,11 +13,11 @@ from typing import Any, Final, get_args
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core import operations as ops
-from cqueue.core.jobs import Backoff, GroupKeys, Options, Unique
-from cqueue.core.settings import LimitSettings
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import Backoff, GroupKeys, Options, Unique
+from cqueue.core.types.settings import LimitSettings
 from tests.core.driver import START_MS, Driver
 
 SMALL: Final = 50
@@ -118,7 +118,7 @@ def backlogs() -> Iterator[Backlogs]:
     """A small and a large backlog, each with its snapshot."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("SWEEP_JOBS_MAX", "DUE_JOBS_MAX", "ROOM_JOBS_MAX"):
-            patch.setattr(limits, name, STEP_JOBS)
+            patch.setattr(constants, name, STEP_JOBS)
         yield [(queue, queue.machine.snapshot()) for queue in map(given_backlog, (SMALL, LARGE))]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from cqueue import ipc
+from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import BOUNDS, judge
 from cqueue.simulation.virtual_time import World

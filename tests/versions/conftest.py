@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL, V0_5, V0_6
+from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6
 from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.versions.previous import NoHistory, export, previous, variables_of
 

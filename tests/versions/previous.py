@@ -1,6 +1,6 @@
 """Finds the previous version in the Git history: the last commit with a lower feature level.
 
-It runs unchanged, with the current dependencies. cqueue.core.feature_level describes the levels.
+It runs unchanged, with the current dependencies. cqueue.core.types.feature_level describes the levels.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL
 from tests.support import extract
 
 ROOT: Final = Path(__file__).parents[2]
-MODULES: Final = ("cqueue/core/feature_level.py", "cqueue/core/levels.py")
-"""Where the level is declared; the second path is that of earlier versions."""
+MODULES: Final = ("cqueue/core/types/feature_level.py", "cqueue/core/feature_level.py", "cqueue/core/levels.py")
+"""Where the level is declared; the other paths are those of earlier versions."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)
 
 

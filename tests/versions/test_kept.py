@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.queries import GetHistory, GetJob, GetQueue
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.queries import GetHistory, GetJob, GetQueue
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import REGULAR

@@ -13,8 +13,8 @@ import pytest
 from cqueue import Client, Context, Worker
 from cqueue.client.blocking_http import Connection
 from cqueue.client.models import Job
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.id_ranges import TIMED_TOKENS
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
 from tests.harness.processes import HOST, Cluster, Node, Ports

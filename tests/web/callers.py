@@ -10,7 +10,7 @@ from typing import Any
 
 from werkzeug.test import Client, TestResponse
 
-from cqueue.config import Settings
+from cqueue.node.config import Settings
 from cqueue.web.auth import api_tokens
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import Role

@@ -16,13 +16,13 @@ from typing import Any
 
 import msgspec
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.operations import Dequeue, Idempotent, Operation
-from cqueue.core.queries import Query
-from cqueue.core.results import Dequeued, Refusal, Settled
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.operations import Dequeue, Idempotent, Operation
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Dequeued, Refusal, Settled
+from cqueue.node import ipc
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.replica import awaited_job

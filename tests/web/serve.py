@@ -18,7 +18,7 @@ from gunicorn.config import Config
 from gunicorn.http.errors import ParseException
 from gunicorn.http.unreader import IterUnreader
 
-from cqueue.config import load
+from cqueue.node.config import load
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.server import exchange, request_reader
 from cqueue.web.server.gunicorn import serve

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.config import EXIT_CONFIG
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG
 from cqueue.web.auth import api_tokens
 from cqueue.web.auth.principal import EVERYTHING, Principal, identity_of
 

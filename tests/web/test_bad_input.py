@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.web.http.request_body import NESTING_LEVELS_MAX
 from cqueue.web.schemas.settle import VERBS
 from tests.web.web import Reply, Web
@@ -99,7 +99,7 @@ WRONG_FIELDS: list[tuple[tuple[str, str], Any, str]] = [
     (ENQUEUE, 5, ""),
     (ENQUEUE, None, ""),
     (ENQUEUE, [], ""),
-    (ENQUEUE, [{}] * (limits.ENQUEUE_JOBS_MAX + 1), ""),
+    (ENQUEUE, [{}] * (constants.ENQUEUE_JOBS_MAX + 1), ""),
     (ENQUEUE, [{}, 1], "/1"),
     (ENQUEUE, {"type": ""}, "/type"),
     (ENQUEUE, {"type": "x" * 129}, "/type"),
@@ -239,7 +239,7 @@ WRONG_FIELDS: list[tuple[tuple[str, str], Any, str]] = [
     (CONCLUDE_MANY, {"ids": [1], "jobs": [{"id": 1}]}, "/jobs"),
     (CONCLUDE_MANY, {"ids": []}, "/ids"),
     (CONCLUDE_MANY, {"jobs": []}, "/jobs"),
-    (CONCLUDE_MANY, {"ids": list(range(1, limits.SETTLE_JOBS_MAX + 2))}, "/ids"),
+    (CONCLUDE_MANY, {"ids": list(range(1, constants.SETTLE_JOBS_MAX + 2))}, "/ids"),
     (CONCLUDE_MANY, {"ids": [1, 0]}, "/ids/1"),
     (CONCLUDE_MANY, {"ids": [1, "2"]}, "/ids/1"),
     (CONCLUDE_MANY, {"ids": [1, 2**63]}, "/ids/1"),

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 import cqueue
-from cqueue import ipc
-from cqueue.config import Settings
 from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import REFUSED, UNKNOWN, Failure, Order
+from cqueue.node import ipc
+from cqueue.node.config import Settings
+from cqueue.node.ipc import REFUSED, UNKNOWN, Failure, Order
 from cqueue.raft import snapshots
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app

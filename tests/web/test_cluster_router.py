@@ -11,11 +11,9 @@ import gevent
 import msgspec
 import pytest
 
-from cqueue import clusters
-from cqueue.config import load
-from cqueue.core.id_ranges import first_id
-from cqueue.core.jobs import DependsOn
-from cqueue.core.operations import (
+from cqueue.core.types.id_ranges import first_id
+from cqueue.core.types.jobs import DependsOn
+from cqueue.core.types.operations import (
     Cancel,
     Changes,
     Conclude,
@@ -27,8 +25,10 @@ from cqueue.core.operations import (
     SetQueue,
     Update,
 )
-from cqueue.core.queries import GetJob, GetStats, ListJobs
+from cqueue.core.types.queries import GetJob, GetStats, ListJobs
 from cqueue.errors import Refused, Unavailable
+from cqueue.node import clusters
+from cqueue.node.config import load
 from cqueue.web.clusters.dequeues import Receiving, _parts, receive_jobs
 from cqueue.web.clusters.forwarder import HANDED, give_back
 from cqueue.web.clusters.links import CHOSEN, FORWARDED, NodeLink, request_of

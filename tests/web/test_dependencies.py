@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.web.callers import Callers, given_secured_app_with_replica
 from tests.web.replica import StandInReplica
 from tests.web.web import Web
@@ -47,8 +47,8 @@ def test_a_blocked_job_shows_when_its_delay_ends(web: Web) -> None:
         ({"depends_on": ["1"]}, "/depends_on/0"),
         ({"depends_on": [0]}, "/depends_on/0"),
         ({"depends_on": 1}, "/depends_on"),
-        ({"depends_on": [1] * (limits.PARENTS_MAX + 1)}, "/depends_on"),
-        ([{"depends_on": [1] * limits.PARENTS_MAX}] * 51, "/50/depends_on"),
+        ({"depends_on": [1] * (constants.PARENTS_MAX + 1)}, "/depends_on"),
+        ([{"depends_on": [1] * constants.PARENTS_MAX}] * 51, "/50/depends_on"),
         ({"depends_on": [1], "on_parent_failure": "hope"}, "/on_parent_failure"),
         ({"on_parent_failure": "run"}, "/on_parent_failure"),
     ],

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.support import eventually
 from tests.web.replica import StandInReplica
 from tests.web.stream import StreamClient
@@ -42,7 +42,7 @@ def test_dequeue_returns_the_job(web: Web) -> None:
     }
     assert created_at.endswith("Z")
     assert len(created_at) == len("2026-01-02T03:04:05.678Z")
-    assert _ms(expires_at) == web.replica.machine.now_ms + limits.LEASE_MS_DEFAULT
+    assert _ms(expires_at) == web.replica.machine.now_ms + constants.LEASE_MS_DEFAULT
 
 
 def test_a_dequeue_from_an_empty_queue_is_answered_204(web: Web) -> None:
@@ -61,7 +61,7 @@ def test_an_expired_lease_returns_the_job_to_its_queue(web: Web, replica: StandI
     assert (again["id"], again["attempt"], again["lease_token"]) == (1, 2, 2)
 
 
-@pytest.mark.parametrize("name", ["worker-1", "a b", "n" * limits.CONSUMER_CHARS_MAX])
+@pytest.mark.parametrize("name", ["worker-1", "a b", "n" * constants.CONSUMER_CHARS_MAX])
 def test_a_job_shows_the_name_of_its_consumer(web: Web, name: str) -> None:
     """If the consumer sends `Consumer-Id`."""
     web.given_jobs()

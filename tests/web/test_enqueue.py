@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.web.http.request_body import NESTING_LEVELS_MAX
 from tests.web.replica import StandInReplica
 from tests.web.web import Web
@@ -59,9 +59,9 @@ def test_an_array_of_one_job_returns_an_array_of_ids(web: Web) -> None:
 
 def test_the_largest_batch_is_accepted(web: Web) -> None:
     """ENQUEUE_JOBS_MAX jobs in one request."""
-    body = b"[" + b",".join([b"{}"] * limits.ENQUEUE_JOBS_MAX) + b"]"
+    body = b"[" + b",".join([b"{}"] * constants.ENQUEUE_JOBS_MAX) + b"]"
     reply = web.request("PUT", "/jobs/enqueue", body, {"Content-Type": "application/json"})
-    assert reply.json["ids"] == list(range(1, limits.ENQUEUE_JOBS_MAX + 1))
+    assert reply.json["ids"] == list(range(1, constants.ENQUEUE_JOBS_MAX + 1))
 
 
 def test_a_batch_with_an_invalid_job_adds_no_job(web: Web) -> None:
@@ -87,7 +87,7 @@ def test_the_original_spelling_of_type_is_accepted(web: Web) -> None:
     assert "Type" not in job
 
 
-@pytest.mark.parametrize("name", ["x", "é" * limits.TYPE_CHARS_MAX, "with space", "\U0001f4e6"])
+@pytest.mark.parametrize("name", ["x", "é" * constants.TYPE_CHARS_MAX, "with space", "\U0001f4e6"])
 def test_a_type_of_1_to_128_characters_is_accepted(web: Web, name: str) -> None:
     """Characters are counted, not bytes."""
     assert web.send("PUT", "/jobs/enqueue", {"type": name}).status == 201

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue import ipc
+from cqueue.node import ipc
 from cqueue.web.routes import events
 from tests.web.web import Web
 

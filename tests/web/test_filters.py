@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.error_lines import failure_id
+from cqueue.node import ipc
 from tests.web.replica import StandInReplica
 from tests.web.web import Web
 
@@ -132,7 +132,7 @@ def test_a_purge_by_filter_keeps_jobs_in_progress(web: Web, jobs: list[int]) -> 
 
 def test_one_request_changes_more_than_a_page_of_jobs(web: Web) -> None:
     """Each page is a separate operation."""
-    count = 2 * limits.PAGE_JOBS_MAX + 1
+    count = 2 * constants.PAGE_JOBS_MAX + 1
     web.given_jobs(count)
     web.replica.kinds.clear()
     assert web.send("POST", "/jobs/cancel", {"filter": {"queue": "default"}}).json == {"matched": count, "done": True}
@@ -148,7 +148,7 @@ def test_an_idempotency_key_is_refused_with_a_filter(web: Web) -> None:
 
 def test_progress_before_a_failure_is_reported(web: Web, replica: StandInReplica) -> None:
     """503 means that nothing was changed, so after the first page the response is 200 with `done` false."""
-    web.given_jobs(limits.PAGE_JOBS_MAX + 1)
+    web.given_jobs(constants.PAGE_JOBS_MAX + 1)
     replica.failure = (ipc.UNAVAILABLE, ipc.Failure("no_leader", "election"))
     replica.failure_after = 1
     assert web.send("POST", "/jobs/cancel", {"filter": {"queue": "default"}}).status == 503
@@ -156,7 +156,7 @@ def test_progress_before_a_failure_is_reported(web: Web, replica: StandInReplica
     answer = web.send("POST", "/jobs/cancel", {"filter": {"queue": "default"}})
     assert (answer.status, answer.json) == (
         200,
-        {"matched": limits.PAGE_JOBS_MAX, "done": False, "after": limits.PAGE_JOBS_MAX},
+        {"matched": constants.PAGE_JOBS_MAX, "done": False, "after": constants.PAGE_JOBS_MAX},
     )
     replica.failure = None
     assert web.send("POST", "/jobs/cancel", {"filter": {"status": "QUEUED"}}).json == {"matched": 1, "done": True}
@@ -169,12 +169,12 @@ def test_a_change_by_filter_continues_where_it_stopped(
     web: Web, replica: StandInReplica, path: str, body: dict[str, Any]
 ) -> None:
     """Otherwise a repeated request would search the same jobs again."""
-    web.given_jobs(limits.PAGE_JOBS_MAX + 1)
+    web.given_jobs(constants.PAGE_JOBS_MAX + 1)
     replica.failure = (ipc.UNAVAILABLE, ipc.Failure("no_leader", "election"))
     replica.failure_after = 2
     answer = web.send("POST", path, body).json
-    more = {"after": limits.PAGE_JOBS_MAX} if "filter" in body else {}
-    assert answer == {"matched": limits.PAGE_JOBS_MAX, "done": False} | more
+    more = {"after": constants.PAGE_JOBS_MAX} if "filter" in body else {}
+    assert answer == {"matched": constants.PAGE_JOBS_MAX, "done": False} | more
     replica.failure = None
     assert web.send("POST", path, body | more).json == {"matched": 1, "done": True}
 
@@ -205,7 +205,7 @@ def test_an_invalid_condition_is_refused(web: Web, given: dict[str, str], pointe
 
 def test_an_unknown_outcome_is_reported(web: Web, replica: StandInReplica) -> None:
     """504, even if earlier pages were changed."""
-    web.given_jobs(limits.PAGE_JOBS_MAX + 1)
+    web.given_jobs(constants.PAGE_JOBS_MAX + 1)
     replica.failure = (ipc.UNKNOWN, ipc.Failure("outcome_unknown", "time ran out"))
     replica.failure_after = 3
     assert web.send("POST", "/jobs/cancel", {"filter": {"queue": "default"}}).status == 504

@@ -14,8 +14,8 @@ import pytest
 import urllib3
 from gunicorn.config import Config
 
-from cqueue import cgroups
-from cqueue.config import Settings
+from cqueue.node import cgroups
+from cqueue.node.config import Settings
 from cqueue.web.server.gunicorn import QuietLogger, gunicorn_options
 from tests.support import eventually
 from tests.web.replica import StandInReplica

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.web.web import Reply, Web
 
 CALLS = [
@@ -77,7 +77,7 @@ def test_a_key_may_be_quoted(web: Web, one: str, other: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", ["", '""', "a b", "a,b", '"a', 'a"b', r'"a\b"', "é", "k" * (limits.KEY_CHARS_MAX + 1), '"tab\there"']
+    "value", ["", '""', "a b", "a,b", '"a', 'a"b', r'"a\b"', "é", "k" * (constants.KEY_CHARS_MAX + 1), '"tab\there"']
 )
 def test_an_invalid_key_is_refused(web: Web, value: str) -> None:
     """422 with a detail about the header; no job is added."""
@@ -89,7 +89,7 @@ def test_an_invalid_key_is_refused(web: Web, value: str) -> None:
 
 def test_the_longest_key_is_accepted(web: Web) -> None:
     """It has KEY_CHARS_MAX characters."""
-    assert web.send("PUT", "/jobs/enqueue", {}, idempotency_key="k" * limits.KEY_CHARS_MAX).status == 201
+    assert web.send("PUT", "/jobs/enqueue", {}, idempotency_key="k" * constants.KEY_CHARS_MAX).status == 201
 
 
 def test_a_request_that_its_session_no_longer_awaits_is_refused(web: Web) -> None:

@@ -8,9 +8,9 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import limits
-from cqueue.core.jobs import STATUSES
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import STATUSES
+from cqueue.node import ipc
 from cqueue.web.schemas.queues import EVENTS
 from tests.support import eventually
 from tests.web.replica import StandInReplica
@@ -24,7 +24,7 @@ def test_a_job_shows_the_fields_of_its_status(web: Web, replica: StandInReplica)
     """QUEUED, then IN_PROGRESS until each lease expires, and DEAD after the last attempt."""
     web.given_jobs()
     assert web.send("GET", "/jobs/1").json.keys() == ALWAYS
-    for attempt in range(1, limits.ATTEMPTS_MAX_DEFAULT + 1):
+    for attempt in range(1, constants.ATTEMPTS_MAX_DEFAULT + 1):
         web.send("POST", "/jobs/dequeue", {"lease_seconds": 1}, consumer_id="c")
         job = web.send("GET", "/jobs/1").json
         assert job["attempt"] == attempt
@@ -189,12 +189,12 @@ def test_a_history_has_every_change_with_its_index(web: Web, replica: StandInRep
 def test_a_long_history_has_the_number_of_omitted_changes(web: Web) -> None:
     """The newest changes are kept."""
     web.given_jobs(max_attempts=1000)
-    for _ in range(limits.CHANGES_KEPT_MAX):
+    for _ in range(constants.CHANGES_KEPT_MAX):
         web.send("POST", "/jobs/dequeue")
         web.send("POST", "/jobs/1/fail", {"retry_in_seconds": 0})
     history = web.send("GET", "/jobs/1/history").json
-    assert history["forgotten"] == limits.CHANGES_KEPT_MAX
-    assert history["changes"][-1]["attempt"] == limits.CHANGES_KEPT_MAX
+    assert history["forgotten"] == constants.CHANGES_KEPT_MAX
+    assert history["changes"][-1]["attempt"] == constants.CHANGES_KEPT_MAX
 
 
 def test_explain_gives_the_reasons_why_a_job_is_not_running(web: Web, replica: StandInReplica) -> None:
@@ -375,10 +375,10 @@ def test_created_from_is_inclusive_and_created_before_exclusive(web: Web, replic
 def test_a_rare_match_is_found_in_one_request(web: Web) -> None:
     """The node searches until the page is full or no jobs are left."""
     for _ in range(3):
-        web.given_jobs(limits.ENQUEUE_JOBS_MAX)
+        web.given_jobs(constants.ENQUEUE_JOBS_MAX)
     web.given_jobs(queue="rare")
     answer = web.send("GET", "/jobs?queue=rare").json
-    assert _ids(answer) == [3 * limits.ENQUEUE_JOBS_MAX + 1]
+    assert _ids(answer) == [3 * constants.ENQUEUE_JOBS_MAX + 1]
     assert answer["next"] is None
 
 
@@ -389,7 +389,7 @@ def test_the_size_of_the_payloads_in_a_page_is_limited(web: Web) -> None:
         web.send("PUT", "/jobs/enqueue", {"payload": payload})
     answer = web.send("GET", "/jobs?limit=1000").json
     count = len(answer["jobs"])
-    assert count == limits.DEQUEUE_PAYLOAD_BYTES_MAX // (len(payload) + 2)
+    assert count == constants.DEQUEUE_PAYLOAD_BYTES_MAX // (len(payload) + 2)
     assert _ids(web.send("GET", f"/jobs?limit=1000&cursor={answer['next']}").json) == list(range(count + 1, 51))
 
 
@@ -397,13 +397,13 @@ def test_the_size_of_the_errors_in_a_page_is_limited(web: Web) -> None:
     """Also without payloads: the node reads each error to find the line that names it."""
     jobs = web.given_jobs(150)
     held = web.send("POST", "/jobs/dequeue", {"count": 150}).json["jobs"]
-    error = "x" * limits.ERROR_CHARS_MAX
+    error = "x" * constants.ERROR_CHARS_MAX
     for start in range(0, 150, 3):
         failed = [{"id": job["id"], "error": error, "retryable": False} for job in held[start : start + 3]]
         web.send("POST", "/jobs/fail", {"jobs": failed})
     answer = web.send("GET", "/jobs?payload=false&limit=1000").json
     count = len(answer["jobs"])
-    assert count == limits.DEQUEUE_PAYLOAD_BYTES_MAX // (len(error) + len("null"))
+    assert count == constants.DEQUEUE_PAYLOAD_BYTES_MAX // (len(error) + len("null"))
     rest = web.send("GET", f"/jobs?payload=false&limit=1000&cursor={answer['next']}").json
     assert _ids(answer) + _ids(rest) == jobs
 

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
-from cqueue.config import EXIT_CONFIG, Settings
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG, Settings
 from cqueue.web.auth import jwt as jwts
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.jwt import InvalidToken, Jwts

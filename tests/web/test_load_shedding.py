@@ -12,7 +12,7 @@ from typing import Any, BinaryIO
 import gevent
 import pytest
 
-from cqueue import ipc
+from cqueue.node import ipc
 from cqueue.web.replica.link import HELD_FACTOR, OVERLOADED_RETRY_S, REQUESTS_MIN, ReplicaLink
 from tests.contract.documents import given_app
 from tests.support import eventually

@@ -16,10 +16,10 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 import cqueue
-from cqueue import metrics
-from cqueue.core.jobs import STATUSES
-from cqueue.core.schedules import Outcome
-from cqueue.metrics import METRICS, Tally
+from cqueue.core.types.jobs import STATUSES
+from cqueue.core.types.schedules import Outcome
+from cqueue.node import metrics
+from cqueue.node.metrics import METRICS, Tally
 from cqueue.web.routes.metrics import QUEUES_AT_A_TIME, TEXT_CHARS_AT_A_TIME
 from tests.support import eventually
 from tests.web.callers import Callers, given_secured_app_with_replica

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from werkzeug.test import Client
 
-from cqueue import ipc
-from cqueue.ipc import Failure
+from cqueue.node import ipc
+from cqueue.node.ipc import Failure
 from cqueue.web.replica.link import ReplicaLink
 from tests.support import eventually
 from tests.web.conftest import given_app

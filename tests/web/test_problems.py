@@ -9,8 +9,8 @@ import weakref
 import pytest
 from werkzeug.test import EnvironBuilder
 
-from cqueue import ipc
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
+from cqueue.node import ipc
 from cqueue.web.http import problems
 from cqueue.web.http.problems import KINDS, Problem
 from tests.support import eventually

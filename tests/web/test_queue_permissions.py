@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.operations import Enqueue, NewJob, Scoped
+from cqueue.core.types.operations import Enqueue, NewJob, Scoped
 from cqueue.web.auth.principal import QUEUES_BYTES_MAX, QUEUES_MAX, Principal, check_patterns, identity_of
 from cqueue.web.schemas.settle import VERBS
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica

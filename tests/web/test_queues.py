@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import pytest
 
-from cqueue.core import limits
-from cqueue.core.jobs import STATUSES
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import STATUSES
 from cqueue.web.schemas.queues import EVENTS
 from tests.web.callers import Callers, given_secured_app_with_replica
 from tests.web.replica import StandInReplica
@@ -238,13 +238,13 @@ def test_a_queue_may_have_a_maximum_depth(web: Web) -> None:
 
 def test_the_number_of_queues_is_limited(web: Web, monkeypatch: pytest.MonkeyPatch) -> None:
     """409 too_many_queues, both for a new job and for new settings."""
-    monkeypatch.setattr(limits, "QUEUES_MAX", 1)
+    monkeypatch.setattr(constants, "QUEUES_MAX", 1)
     web.given_jobs(queue="one")
     assert _refusal(web.send("PUT", "/jobs/enqueue", {"queue": "two"})) == (409, "too_many_queues")
     assert _refusal(web.send("PATCH", "/queues/two", {"paused": True})) == (409, "too_many_queues")
 
 
-@pytest.mark.parametrize("name", ["a b", "zoë", "x" * limits.QUEUE_CHARS_MAX, "a:b?c#d%", "stats", "\U0001f4e6"])
+@pytest.mark.parametrize("name", ["a b", "zoë", "x" * constants.QUEUE_CHARS_MAX, "a:b?c#d%", "stats", "\U0001f4e6"])
 def test_a_name_in_the_path_is_percent_decoded(web: Web, name: str) -> None:
     """So every queue name can be used."""
     web.given_jobs(queue=name)

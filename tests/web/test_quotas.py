@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.web.web import Web
 
 
@@ -33,7 +33,7 @@ def test_setting_a_quota_warns_of_what_does_not_fit(web: Web) -> None:
     def warnings(pattern: str, max_bytes: int) -> str:
         return " ".join(web.send("PUT", f"/quotas/{pattern}", {"max_bytes": max_bytes}).json.get("warnings", ()))
 
-    half = limits.BYTES_MAX_DEFAULT // 2
+    half = constants.BYTES_MAX_DEFAULT // 2
     web.send("PUT", "/jobs/enqueue", {"queue": "small"})
 
     assert (warnings("a-*", half), warnings("a-mail-*", half)) == ("", "")

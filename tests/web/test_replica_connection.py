@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import gevent
 import pytest
 
-from cqueue import ipc
-from cqueue.core.operations import Enqueue, NewJob
+from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.errors import OutcomeUnknown, Unavailable
+from cqueue.node import ipc
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.schemas import enqueue
 from tests.support import eventually

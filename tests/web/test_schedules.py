@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.web.web import Reply, Web
 
 NIGHTLY = {"cron": "0 3 * * *", "time_zone": "Europe/Berlin"}
 PLAIN = {"queue": "default", "type": "NOT_TIME_CRITICAL", "payload": None, "tags": {"schedule": "nightly"}}
 
-LONG = {"a": {"data_type": "String", "value": "x" * limits.SCHEDULE_PAYLOAD_BYTES_MAX}}
+LONG = {"a": {"data_type": "String", "value": "x" * constants.SCHEDULE_PAYLOAD_BYTES_MAX}}
 
 
 def _refusal(reply: Reply) -> tuple[int, str]:
@@ -87,7 +87,7 @@ def test_a_schedule_keeps_all_fields_of_its_job(web: Web) -> None:
         ({**NIGHTLY, "job": {"tags": {"schedule": "another"}}}, "/job/tags/schedule"),
         ({**NIGHTLY, "job": {"tags": {str(n): "" for n in range(16)}}}, "/job/tags"),
         ({**NIGHTLY, "job": {"attributes": LONG}}, "/job/attributes"),
-        ({**NIGHTLY, "job": {"payload": "x" * limits.SCHEDULE_PAYLOAD_BYTES_MAX}}, "/job/payload"),
+        ({**NIGHTLY, "job": {"payload": "x" * constants.SCHEDULE_PAYLOAD_BYTES_MAX}}, "/job/payload"),
     ],
 )
 def test_an_invalid_schedule_is_refused_with_a_pointer(web: Web, said: Any, pointer: str) -> None:
@@ -135,6 +135,6 @@ def test_schedules_are_listed_by_name_in_pages(web: Web) -> None:
 
 def test_the_number_of_schedules_is_limited(web: Web, monkeypatch: pytest.MonkeyPatch) -> None:
     """409 too_many_schedules. The replica runs in this process, so the changed limit applies to it."""
-    monkeypatch.setattr(limits, "SCHEDULES_MAX", 1)
+    monkeypatch.setattr(constants, "SCHEDULES_MAX", 1)
     web.send("PUT", "/schedules/a", NIGHTLY)
     assert _refusal(web.send("PUT", "/schedules/b", NIGHTLY)) == (409, "too_many_schedules")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.web.schemas.settle import VERBS
 from tests.web.replica import StandInReplica
 from tests.web.web import Reply, Web
@@ -220,13 +220,13 @@ def test_a_lease_can_end_early(web: Web, replica: StandInReplica) -> None:
 def test_of_a_long_error_the_end_is_kept(web: Web) -> None:
     """A traceback names the error in its last line. Errors of earlier attempts are cut further."""
     web.given_job_in_progress()
-    text = "x" * limits.ERROR_CHARS_MAX + "the end"
+    text = "x" * constants.ERROR_CHARS_MAX + "the end"
     [error] = _say(web, "fail", error=text, retry_in_seconds=0).json["errors"]
-    assert len(error["error"]) == limits.ERROR_CHARS_MAX
+    assert len(error["error"]) == constants.ERROR_CHARS_MAX
     assert error["error"].endswith("x" * 1_000 + "the end")
     web.send("POST", "/jobs/dequeue")
     errors = _say(web, "fail", error="no").json["errors"]
-    assert [len(error["error"]) for error in errors] == [limits.OLD_ERROR_CHARS_MAX, 2]
+    assert [len(error["error"]) for error in errors] == [constants.OLD_ERROR_CHARS_MAX, 2]
     assert errors[0]["error"].endswith("the end")
 
 
@@ -235,14 +235,14 @@ def test_a_consumer_can_log_lines(web: Web) -> None:
     assert _refusal(web.send("GET", "/jobs/1/log")) == (404, "not_found")
     web.given_job_in_progress()
     assert web.send("GET", "/jobs/1/log").json == {"lines": [], "forgotten": 0}
-    _say(web, "progress", log=["page 1", "", "é" * (limits.LOG_LINE_CHARS_MAX + 1)])
+    _say(web, "progress", log=["page 1", "", "é" * (constants.LOG_LINE_CHARS_MAX + 1)])
     _say(web, "release")
     web.send("POST", "/jobs/dequeue")
     web.send("POST", "/jobs/progress", {"jobs": [{"id": 1, "log": ["page 2"], "percent": 5}]})
     _say(web, "conclude")
     log = web.send("GET", "/jobs/1/log").json
     assert all(line.pop("at") >= _job(web)["created_at"] for line in log["lines"])
-    texts = ["page 1", "", "é" * limits.LOG_LINE_CHARS_MAX, "page 2"]
+    texts = ["page 1", "", "é" * constants.LOG_LINE_CHARS_MAX, "page 2"]
     assert log == {"lines": [{"attempt": 1, "text": text} for text in texts], "forgotten": 0}
     assert "log" not in _job(web)
 
@@ -251,9 +251,9 @@ def test_a_job_keeps_its_newest_log_lines(web: Web) -> None:
     """`forgotten` counts the others."""
     web.given_job_in_progress()
     for part in range(3):
-        _say(web, "progress", log=[f"{part}.{line}" for line in range(limits.LOG_REPORT_LINES_MAX)])
+        _say(web, "progress", log=[f"{part}.{line}" for line in range(constants.LOG_REPORT_LINES_MAX)])
     log = web.send("GET", "/jobs/1/log").json
-    assert (len(log["lines"]), log["lines"][0]["text"], log["forgotten"]) == (limits.LOG_LINES_MAX, "1.0", 100)
+    assert (len(log["lines"]), log["lines"][0]["text"], log["forgotten"]) == (constants.LOG_LINES_MAX, "1.0", 100)
 
 
 def test_progress_is_shown_until_the_job_is_handed_out_again(web: Web) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 from tests.web.replica import StandInReplica
 from tests.web.web import Reply, Web
 
@@ -91,9 +91,9 @@ def test_another_value_is_refused(web: Web) -> None:
 def test_a_job_has_a_limited_number_of_steps(web: Web) -> None:
     """And of bytes in their values."""
     _given_held_job(web)
-    text = "x" * (limits.STEPS_BYTES_MAX // 4 - 4_000)
+    text = "x" * (constants.STEPS_BYTES_MAX // 4 - 4_000)
     assert [_say(web, "answer", name=f"large {at}", value=text).status for at in range(5)] == [200] * 4 + [409]
-    named = [{"name": str(at), "value": at} for at in range(4, limits.STEPS_MAX)]
+    named = [{"name": str(at), "value": at} for at in range(4, constants.STEPS_MAX)]
     assert _say(web, "progress", steps=named).status == 200
     for reply in (_say(web, "answer", name="more", value=1), _say(web, "release", wait_for="more")):
         assert (reply.status, reply.json["code"]) == (409, "steps_full")

@@ -21,8 +21,8 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import Frame
 from websockets.protocol import CLIENT, Protocol
 
-from cqueue import ipc
-from cqueue.core import limits
+from cqueue.core.types import constants
+from cqueue.node import ipc
 from cqueue.web.schemas.stream import Json
 from cqueue.web.stream.session import OPEN_MESSAGES_MAX
 from cqueue.web.stream.subscription import FRAME_BYTES, SendBuffer
@@ -293,7 +293,7 @@ def test_a_job_that_could_not_be_ended_still_uses_credit(web: Web, verb: str) ->
 def test_a_job_whose_steps_were_refused_still_uses_credit(web: Web) -> None:
     """The client still holds it. One that waits for a step makes room."""
     web.given_jobs(2)
-    parts = [200_000] * 5 + [limits.STEPS_BYTES_MAX - 1_000_000]
+    parts = [200_000] * 5 + [constants.STEPS_BYTES_MAX - 1_000_000]
     with StreamClient(web.port) as client:
         client.ask("subscribe", {"credit": 1})
         (job,) = client.jobs(1)

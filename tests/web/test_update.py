@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import limits
+from cqueue.core.types import constants
+from cqueue.node import ipc
 from tests.web.replica import StandInReplica
 from tests.web.web import Reply, Web
 
@@ -147,11 +147,11 @@ def test_a_filter_selects_waiting_jobs(web: Web) -> None:
 
 def test_an_unfinished_update_tells_where_to_continue(web: Web, replica: StandInReplica) -> None:
     """Changed jobs still match the filter, so a repeated request names the last of them."""
-    web.given_jobs(limits.PAGE_JOBS_MAX + 2)
+    web.given_jobs(constants.PAGE_JOBS_MAX + 2)
     wanted = {"filter": {"queue": "default"}, "changes": {"priority": 5}}
     replica.failure, replica.failure_after = (ipc.UNAVAILABLE, ipc.Failure("no_leader", "election")), 3
     reply = web.send("POST", "/jobs/update", wanted).json
-    assert reply == {"matched": limits.PAGE_JOBS_MAX, "done": False, "after": limits.PAGE_JOBS_MAX}
+    assert reply == {"matched": constants.PAGE_JOBS_MAX, "done": False, "after": constants.PAGE_JOBS_MAX}
     replica.failure = None
     reply = web.send("POST", "/jobs/update", wanted | {"after": reply["after"]}).json
     assert reply == {"matched": 2, "done": True}

@@ -19,12 +19,12 @@ import sys
 from collections import Counter
 from unittest.mock import patch
 
-from cqueue import ipc
 from cqueue.client.retry import Lost, NotSent, Response
-from cqueue.core import log_entry, operations
-from cqueue.core.feature_level import LEVEL
-from cqueue.core.results import Refusal
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry, operations
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.results import Refusal
+from cqueue.node import ipc
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import dequeue, enqueue, job, outcomes, parameters
 from cqueue.web.schemas.settle import VERBS

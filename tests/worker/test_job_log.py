@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cqueue import Context, Worker
 from cqueue.client.models import Job
-from cqueue.core import limits
+from cqueue.core.types import constants as limits
 from cqueue.testing import LocalQueue
 from cqueue.worker import context as constants
 from cqueue.worker.courier import REPORT_BYTES_MAX

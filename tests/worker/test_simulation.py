@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 import cqueue
-from cqueue.core.outages import Grace
+from cqueue.core.state.outages import Grace
 from cqueue.worker import courier
 from cqueue.worker.context import Context
 from cqueue.worker.decisions import decide

@@ -21,7 +21,7 @@ import pytest
 from cqueue import Cancelled, Context, Suspended, Unavailable, Worker
 from cqueue.client.models import Job
 from cqueue.client.request import Request
-from cqueue.core import limits
+from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
 from cqueue.worker import courier, stored_steps
 from cqueue.worker.watched_client import WatchedClient
@@ -487,5 +487,5 @@ def test_a_step_that_ends_while_the_worker_stops_is_stored(
 
 def test_the_limits_are_those_of_the_queue() -> None:
     """The worker imports no part of the server."""
-    assert stored_steps.STEPS_MAX == limits.STEPS_MAX
-    assert stored_steps.NAME_CHARS_MAX == limits.STEP_CHARS_MAX
+    assert stored_steps.STEPS_MAX == constants.STEPS_MAX
+    assert stored_steps.NAME_CHARS_MAX == constants.STEP_CHARS_MAX

@@ -19,16 +19,17 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from cqueue.core import cleanups, limits
-from cqueue.core.feature_level import V0_4, V0_5
 from cqueue.core.handlers.queries import out_of_reach
-from cqueue.core.job_changes import JobChange, renew
-from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
-from cqueue.core.operations import NewJob, Reach, reaches
-from cqueue.core.results import Refusal
-from cqueue.core.retention import keep_parents
-from cqueue.core.state import State
-from cqueue.core.transitions import finish, link_cleanup, reopen, requeue
+from cqueue.core.lifecycle import cleanups
+from cqueue.core.lifecycle.job_changes import JobChange, renew
+from cqueue.core.lifecycle.retention import keep_parents
+from cqueue.core.lifecycle.transitions import finish, link_cleanup, reopen, requeue
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
+from cqueue.core.types.operations import NewJob, Reach, reaches
+from cqueue.core.types.results import Refusal
 
 
 def hold_back_new(state: State, added: list[Job], parents: dict[int, Parents]) -> None:
@@ -187,13 +188,13 @@ def _wait_no_longer(job: Job, parents: Parents, over: Collection[int]) -> None:
 def notify_dependents(state: State) -> None:
     """Apply the end of jobs to their dependents, at most `State.due_max` of them for each log entry.
 
-    Dependents that the end does not affect cost less, so up to `limits.LOOK_JOBS_MAX` dependents are examined.
+    Dependents that the end does not affect cost less, so up to `constants.LOOK_JOBS_MAX` dependents are examined.
     """
     pending = state.dependencies.ended
     while pending:
         ended = pending[0]
         for child_id in state.dependencies.to_notify(ended):
-            if state.looked_now == limits.LOOK_JOBS_MAX and state.rules >= V0_4:
+            if state.looked_now == constants.LOOK_JOBS_MAX and state.rules >= V0_4:
                 pending[0] = replace(ended, notified=child_id - 1)
                 return
             state.looked_now += 1
@@ -248,7 +249,7 @@ def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
     Their ids are added to `counted`.
     """
     pending, before = [job_id], len(counted)
-    while pending and len(counted) < limits.LOOK_JOBS_MAX:
+    while pending and len(counted) < constants.LOOK_JOBS_MAX:
         parent_id = pending.pop()
         for child in state.jobs.find(state.dependencies.children(parent_id)):
             parents = child and child.parents

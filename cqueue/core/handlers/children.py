@@ -14,17 +14,17 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import retention
-from cqueue.core.children import Action
-from cqueue.core.cleanups import mark_undone
 from cqueue.core.handlers.blocking import unblock
 from cqueue.core.handlers.settle import settle_one
 from cqueue.core.handlers.steps import change_steps, has_gathered
 from cqueue.core.handlers.update import wake
-from cqueue.core.jobs import BLOCKED, FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
-from cqueue.core.operations import Cancel, Redrive
-from cqueue.core.state import State
-from cqueue.core.steps import steps_of, waits_of
+from cqueue.core.lifecycle import retention
+from cqueue.core.lifecycle.cleanups import mark_undone
+from cqueue.core.lifecycle.steps import steps_of, waits_of
+from cqueue.core.state.children import Action
+from cqueue.core.state.state import State
+from cqueue.core.types.jobs import BLOCKED, FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
+from cqueue.core.types.operations import Cancel, Redrive
 
 
 def sweep_children(state: State) -> None:

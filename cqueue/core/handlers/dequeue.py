@@ -20,21 +20,22 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, queue_limits
-from cqueue.core.deduplication import Delivered
-from cqueue.core.expiry import has_expired, with_expiry_of_queue
-from cqueue.core.feature_level import V0_5, V0_6
 from cqueue.core.handlers.settle import settle
-from cqueue.core.job_history import carried, carried_by_ready
-from cqueue.core.jobs import Job
-from cqueue.core.matching import search_of, types_of
-from cqueue.core.operations import Dequeue, DequeueKey, Held, Release
-from cqueue.core.queues import Queue
-from cqueue.core.results import Dequeued, Refusal
-from cqueue.core.state import State
+from cqueue.core.lifecycle import queue_limits
+from cqueue.core.lifecycle.expiry import has_expired, with_expiry_of_queue
+from cqueue.core.lifecycle.transitions import finish, hand_out
+from cqueue.core.memory.job_memory import carried, carried_by_ready
+from cqueue.core.state.deduplication import Delivered
+from cqueue.core.state.matching import search_of, types_of
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.ready_queue import ReadyJobs, Search
-from cqueue.core.transitions import finish, hand_out
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_5, V0_6
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Dequeue, DequeueKey, Held, Release
+from cqueue.core.types.results import Dequeued, Refusal
 
 _RUN_MIN: Final = 8
 """Minimum number of jobs to request at a time when fairness keys take turns."""
@@ -78,13 +79,13 @@ def deliver_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | No
 
 def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Job]) -> None:
     state.deliveries.remember(delivered, key, state.now_ms, state.index, jobs)
-    excess = len(delivered.answers) - limits.UNSEEN_ANSWERS_MAX
+    excess = len(delivered.answers) - constants.UNSEEN_ANSWERS_MAX
     if excess > 0 or state.rules < V0_5:  # earlier rules forget all but 4 of 6 answers: the excess is negative
         state.deliveries.forget(delivered, excess)
 
 
 def dequeue(state: State, operation: Dequeue) -> Dequeued:
-    """Lease up to `count` jobs, limited by `limits.DEQUEUE_PAYLOAD_BYTES_MAX`."""
+    """Lease up to `count` jobs, limited by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
     answer = _LeasedJobs(state, operation)
     queues = _open_queues(state, operation)
     if operation.weights is None:
@@ -141,7 +142,7 @@ class _LeasedJobs:
 
     def __init__(self, state: State, operation: Dequeue) -> None:
         self._state, self._operation = state, operation
-        self._room = limits.DEQUEUE_PAYLOAD_BYTES_MAX
+        self._room = constants.DEQUEUE_PAYLOAD_BYTES_MAX
         self.jobs: list[Job] = []
 
     @property

@@ -7,18 +7,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, room
-from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
-from cqueue.core.job_changes import expiry_of
-from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, TIME_BYTES
-from cqueue.core.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
-from cqueue.core.operations import Enqueue, NewJob, Reach
-from cqueue.core.results import Enqueued, Refusal
-from cqueue.core.retention import check_capacity
-from cqueue.core.state import State
-from cqueue.core.transitions import add_jobs
+from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle.job_changes import expiry_of
+from cqueue.core.lifecycle.retention import check_capacity
+from cqueue.core.lifecycle.transitions import add_jobs
+from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, TIME_BYTES
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
+from cqueue.core.types.operations import Enqueue, NewJob, Reach
+from cqueue.core.types.results import Enqueued, Refusal
 
 _NO_OPTIONS: Final = Options()
 
@@ -31,7 +32,7 @@ def enqueue(
     *,
     origin: Origin | None = None,
     ignores_depth: bool = False,
-    share: room.Share = room.NEW_WORK,
+    share: eviction.Share = eviction.NEW_WORK,
 ) -> Enqueued | Refusal:
     """Add the jobs, except those whose unique key is taken: the answer has the id of the job that holds the key.
 
@@ -60,7 +61,9 @@ def enqueue(
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
         are_children = origin is not None
-        refusal = room.check_memory(state, stored, has_options=bool(options), are_children=are_children, share=share)
+        refusal = eviction.check_memory(
+            state, stored, has_options=bool(options), are_children=are_children, share=share
+        )
     if refusal is not None:
         return refusal
     depend = bool(options) and any(each.depends_on is not None for each in options)
@@ -77,7 +80,7 @@ def enqueue(
         register_parents(state, parents)
     enqueued = Enqueued(ids, list(known), _debounce(state, requested, ids, debounced)) if known else Enqueued(ids)
     if stored and (state.accounts.overfull or state.taken_bytes > state.max_bytes):
-        room.trim(state, {new.queue for new in stored}, share)
+        eviction.trim(state, {new.queue for new in stored}, share)
     return enqueued
 
 
@@ -85,11 +88,11 @@ def enqueue_each(state: State, operations: list[Enqueue]) -> list[Enqueued] | No
     """Apply several enqueues as one batch. Returns None, without a change, if they must be applied one by one."""
     news = [new for operation in operations for new in operation.jobs]
     # Each also takes memory while it waits for its first consumer, if its queue has an expiry.
-    added_bytes = room.needed(state, news) + len(news) * TIME_BYTES
+    added_bytes = eviction.needed(state, news) + len(news) * TIME_BYTES
     if state.taken_bytes + added_bytes > state.max_bytes or [new for new in news if new.options is not None]:
         return None
     added_bytes += len(news) * RESERVED_FOR_NEW_BYTES
-    if state.accounts.quotas and not room.has_space(state, {new.queue for new in news}, added_bytes):
+    if state.accounts.quotas and not eviction.has_space(state, {new.queue for new in news}, added_bytes):
         return None
     if state.default_times and any(new.queue in state.default_times for new in news):
         return None
@@ -172,7 +175,7 @@ def _new_jobs(state: State, ids: list[int], news: list[NewJob], origin: Origin |
         if new.type != kind or new.queue != queue:
             of = state.queue_of(new.queue)
             queue, kind = of.name, state.type_names.get(new.type) or state.type_name(new.type)
-            priority = of.settings.priorities.get(kind, limits.PRIORITY_DEFAULT)
+            priority = of.settings.priorities.get(kind, constants.PRIORITY_DEFAULT)
             if state.rules < V0_5:
                 max_attempts, lease_ms = of.settings.max_attempts, of.settings.lease_ms
         job = Job(job_id, kind, QUEUED, queue, priority, new.payload, now_ms, index, max_attempts, lease_ms)
@@ -185,18 +188,18 @@ def _new_jobs(state: State, ids: list[int], news: list[NewJob], origin: Origin |
 
 
 def _spread(state: State, jobs: list[Job]) -> None:
-    """Defer the jobs of a large enqueue beyond `limits.INDEX_JOBS_MAX` to later log entries: indexing keys is slow.
+    """Defer the jobs of a large enqueue beyond `constants.INDEX_JOBS_MAX` to later log entries: indexing keys is slow.
 
     Jobs with the same tags as the one before are indexed together.
     """
-    if len(jobs) <= limits.INDEX_JOBS_MAX or state.rules < V0_4:
+    if len(jobs) <= constants.INDEX_JOBS_MAX or state.rules < V0_4:
         return
     indexed = 0
     tags: dict[str, str] = {}
     for job in jobs:
         indexed += job.group_keys is not None or job.tags != tags
         tags = job.tags
-        if indexed > limits.INDEX_JOBS_MAX and job.status == QUEUED:
+        if indexed > constants.INDEX_JOBS_MAX and job.status == QUEUED:
             job.status = SCHEDULED
             job.due_ms = job.with_details().run_at_ms = state.now_ms
 

@@ -14,12 +14,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.children import groups_of, ids_in, timeout_name
-from cqueue.core.expiry import as_answer, expires_ms
-from cqueue.core.figures import MINUTE_MS
-from cqueue.core.job_history import carried, change_of, errors_of, is_backing_off
-from cqueue.core.jobs import (
+from cqueue.core.lifecycle.expiry import as_answer, expires_ms
+from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.lifecycle.steps import awaited_names
+from cqueue.core.memory.job_memory import carried, change_of, errors_of, is_backing_off
+from cqueue.core.state.children import groups_of, ids_in, timeout_name
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.containers import NEVER_MS
+from cqueue.core.types import constants
+from cqueue.core.types.histograms import MINUTE_MS
+from cqueue.core.types.jobs import (
     BLOCKED,
     BY_CONSUMERS,
     CONCLUDED,
@@ -36,14 +41,9 @@ from cqueue.core.jobs import (
     Status,
     has_failed,
 )
-from cqueue.core.operations import Reach, reaches
-from cqueue.core.queries import GetChildren, ListJobs
-from cqueue.core.queue_limits import limits_reached
-from cqueue.core.queues import Queue
-from cqueue.core.results import Explanation, Graph, History, Node, Page, Refusal, Room, first_page
-from cqueue.core.state import State
-from cqueue.core.steps import awaited_names
-from cqueue.core.structures.containers import NEVER_MS
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.queries import GetChildren, ListJobs
+from cqueue.core.types.results import Explanation, Graph, History, Node, Page, Refusal, Room, first_page
 from cqueue.error_lines import failure_id
 
 _NO_PAYLOAD: Final = b"null"
@@ -64,7 +64,7 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
     jobs: list[Job] = []
     matched = read = 0
     room, ids = Room(), _ids(state, query, until)
-    while run := list(islice(ids, min(_RUN_IDS, limits.LOOK_JOBS_MAX - read))):
+    while run := list(islice(ids, min(_RUN_IDS, constants.LOOK_JOBS_MAX - read))):
         read += len(run)
         found = _matching(state.jobs.find(run), query, reach)
         for job in [job for job in found if _has_failed_parent(state, job)] if query.has_failed_parent else found:
@@ -77,7 +77,7 @@ def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page
                     return Page(jobs, job.id - step, newest)
             if len(jobs) == query.count or (search is not None and search.left <= 0):
                 return Page(jobs, job.id if job.id != last else None, newest, matched)
-        if read == limits.LOOK_JOBS_MAX:
+        if read == constants.LOOK_JOBS_MAX:
             return Page(jobs, run[-1] if run[-1] != last else None, newest, matched)
     return Page(jobs, None, newest, matched)
 
@@ -239,7 +239,7 @@ def _with_children(state: State, job: Job, explanation: Explanation) -> Explanat
     groups = groups_of(job)
     gathers = {name: tally for name, ranges in groups.items() if (tally := state.children.tally([ranges]))}
     awaited = [groups[name] for name in sorted(groups.keys() & awaited_names(job)) if job.status in WAITING]
-    children = state.jobs.find(list(islice(ids_in(chain(*awaited)), limits.LOOK_JOBS_MAX)))
+    children = state.jobs.find(list(islice(ids_in(chain(*awaited)), constants.LOOK_JOBS_MAX)))
     queues = {child.queue for child in children if child and child.status in WAITING and not child.is_dead_letter}
     paused = tuple(sorted([name for name in queues if state.queues[name].settings.paused]))
     return replace(explanation, children=state.children.tally(groups.values()), gathers=gathers, paused_queues=paused)
@@ -315,14 +315,14 @@ def _carried_by(job: Job | None) -> int:
 
 
 def graph_of(state: State, job: Job, reach: Reach | None) -> Graph:
-    """All jobs connected to this one as dependents or children, nearest first, up to `limits.GRAPH_IDS_MAX` ids.
+    """All jobs connected to this one as dependents or children, nearest first, up to `constants.GRAPH_IDS_MAX` ids.
 
     reach: include only jobs in these queues; None: all.
     """
     nodes: list[Node] = []
     seen = {job.id}
     pending = deque((job,))
-    room = visits = limits.GRAPH_IDS_MAX
+    room = visits = constants.GRAPH_IDS_MAX
     is_whole = True
     while pending:
         job = pending.popleft()
@@ -375,7 +375,7 @@ class ContentSearch:
     __slots__ = ("_failure", "_forms", "_has_case", "_spaced", "left")
 
     def __init__(self, text: str, failure: str) -> None:
-        self.left = limits.SEARCH_BYTES_MAX
+        self.left = constants.SEARCH_BYTES_MAX
         self._failure = failure
         self._forms = tuple(dict.fromkeys(_forms_of(text))) if text else ()
         self._spaced = [_spaced(form) for form in self._forms] if _TOKEN.search(text.encode()) else []
@@ -395,7 +395,7 @@ class ContentSearch:
         return failure_id(job.type, error) == self._failure
 
     def _has_text(self, job: Job) -> bool:
-        if self._occurs_in(job.payload[: limits.SEARCH_JOB_BYTES_MAX]):
+        if self._occurs_in(job.payload[: constants.SEARCH_JOB_BYTES_MAX]):
             return True
         changes = job.details.changes if job.details is not None else ()
         return any(change.error is not None and self._occurs_in(change.error.encode()) for change in changes)

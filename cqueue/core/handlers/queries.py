@@ -9,22 +9,23 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from cqueue.core import job_output, limits, results
-from cqueue.core import queries as asked
-from cqueue.core.expiry import as_answer
-from cqueue.core.figures import MINUTE_MS, FiguresFound
 from cqueue.core.handlers.job_queries import children_of, explain, graph_of, history_of, list_jobs, parents_of
-from cqueue.core.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
-from cqueue.core.matching import count_wanted
-from cqueue.core.operations import Reach, reaches
-from cqueue.core.queue_limits import limits_reached
-from cqueue.core.queues import COUNTED, Queue
-from cqueue.core.results import Refusal, Result, first_page
-from cqueue.core.runnable import count_runnable
-from cqueue.core.schedules import Schedule
-from cqueue.core.state import State
-from cqueue.core.statistics import JOBS_KEPT, SECOND_MS, Consumer, Failure
+from cqueue.core.lifecycle import job_output
+from cqueue.core.lifecycle.expiry import as_answer
+from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.state.matching import count_wanted
+from cqueue.core.state.queues import COUNTED, Queue
+from cqueue.core.state.runnable import count_runnable
+from cqueue.core.state.state import State
+from cqueue.core.state.statistics import JOBS_KEPT, SECOND_MS, Consumer, Failure
 from cqueue.core.structures.limiters import SharedLimit
+from cqueue.core.types import constants, results
+from cqueue.core.types import queries as asked
+from cqueue.core.types.histograms import MINUTE_MS, FiguresFound
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.results import Refusal, Result, first_page
+from cqueue.core.types.schedules import Schedule
 
 K = TypeVar("K", bound=str)
 
@@ -146,7 +147,7 @@ def find_limit(state: State, name: str) -> results.LimitState | Refusal:
 
 def _limits(state: State, query: asked.ListLimits) -> results.Limits:
     known = state.shared_limits
-    unset = [each.name for each in islice(known, limits.LOOK_JOBS_MAX) if _is_unset(state, each, query.reach)]
+    unset = [each.name for each in islice(known, constants.LOOK_JOBS_MAX) if _is_unset(state, each, query.reach)]
     names = sorted([name for name in (*known.defined, *unset) if name > query.after])
     page, has_more = first_page((limit_state(state, known[name]) for name in names), query.count)
     return results.Limits(page, page[-1].limit if has_more else None)

@@ -4,17 +4,27 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import expiry, limits, room, switches
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
-from cqueue.core.id_ranges import TIMED_TOKENS
-from cqueue.core.job_history import labels_bytes, tags_chars
-from cqueue.core.operations import DropLimit, DropQueue, DropQuota, NotePush, SetBounds, SetLimit, SetQueue, SetQuota
-from cqueue.core.queue_limits import change_limit, plan_refill
-from cqueue.core.results import Accepted, LimitState, QueueState, Refusal
-from cqueue.core.retention import check_queues, delete_job, delete_queue, plan_check
-from cqueue.core.settings import PushNote
-from cqueue.core.state import State
+from cqueue.core.lifecycle import eviction, expiry, rollouts
+from cqueue.core.lifecycle.queue_limits import change_limit, plan_refill
+from cqueue.core.lifecycle.retention import check_queues, delete_job, delete_queue, plan_check
+from cqueue.core.memory.job_memory import labels_bytes, tags_chars
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types.id_ranges import TIMED_TOKENS
+from cqueue.core.types.operations import (
+    DropLimit,
+    DropQueue,
+    DropQuota,
+    NotePush,
+    SetBounds,
+    SetLimit,
+    SetQueue,
+    SetQuota,
+)
+from cqueue.core.types.results import Accepted, LimitState, QueueState, Refusal
+from cqueue.core.types.settings import PushNote
 
 
 def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
@@ -39,9 +49,9 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         queue.as_fair()
     if state.rules >= V0_5:
         expiry.follow_pauses(state, queue)
-        switches.begin(state, queue, before)
+        rollouts.begin(state, queue, before)
         expiry.plan(state, queue)
-    switches.change_key_limits(state, queue, before)
+    rollouts.change_key_limits(state, queue, before)
     state.settings_changed(queue)
     if not queue.settings.paused:
         # Jobs may have been held back by the previous settings.
@@ -73,13 +83,13 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
     """Merge `added` into a queue's labels and count their memory. Returns all labels, or a refusal beyond a limit."""
     known = state.queues[name].settings.labels if name in state.queues else {}
     labels = {label: value for label, value in {**known, **added}.items() if value is not None}
-    if len(labels) > limits.LABELS_MAX or tags_chars(labels) > limits.LABELS_CHARS_MAX:
-        most = f"{limits.LABELS_MAX} labels, of {limits.LABELS_CHARS_MAX} characters together"
+    if len(labels) > constants.LABELS_MAX or tags_chars(labels) > constants.LABELS_CHARS_MAX:
+        most = f"{constants.LABELS_MAX} labels, of {constants.LABELS_CHARS_MAX} characters together"
         return Refusal("invalid_field", f"a queue has at most {most}")
     grown_bytes = labels_bytes(labels) - labels_bytes(known)
-    if grown_bytes > 0 and (refusal := room.check_quotas(state, {name: grown_bytes}, room.MARGIN)):
+    if grown_bytes > 0 and (refusal := eviction.check_quotas(state, {name: grown_bytes}, eviction.MARGIN)):
         return refusal
-    if grown_bytes > 0 and state.rules >= V0_4 and not room.make_room(state, grown_bytes):
+    if grown_bytes > 0 and state.rules >= V0_4 and not eviction.make_room(state, grown_bytes):
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")
     state.accounts.of(name).grow(later=grown_bytes)
     return labels
@@ -95,7 +105,7 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
     listed = queue.kept + sum(map(len, queue.spared))
     if listed < sum(queue.counts.values()):
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs whose results other jobs still need")
-    if listed > limits.SETTLE_JOBS_MAX:
+    if listed > constants.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
     # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.
     for job_id in sorted(queue.finished_ids()) if state.rules >= V0_6 else queue.finished_ids():
@@ -134,8 +144,8 @@ def set_bounds(state: State, operation: SetBounds) -> Accepted:
 def set_limit(state: State, operation: SetLimit) -> LimitState | Refusal:
     """Define a limit, or replace its settings."""
     defined = state.shared_limits.defined
-    if operation.limit not in defined and len(defined) >= limits.SHARED_LIMITS_MAX:
-        return Refusal("too_many_limits", f"there are {limits.SHARED_LIMITS_MAX} shared limits, no more can be made")
+    if operation.limit not in defined and len(defined) >= constants.SHARED_LIMITS_MAX:
+        return Refusal("too_many_limits", f"there are {constants.SHARED_LIMITS_MAX} shared limits, no more can be made")
     return limit_state(state, change_limit(state, operation.limit, operation.settings))
 
 
@@ -153,8 +163,8 @@ def set_quota(state: State, operation: SetQuota) -> Accepted | Refusal:
     accounts = state.accounts
     if operation.pattern in accounts.quotas:
         accounts.drop_quota(operation.pattern)
-    elif len(accounts.quotas) >= limits.QUOTAS_MAX:
-        return Refusal("too_many_limits", f"there are {limits.QUOTAS_MAX} quotas, no more can be made")
+    elif len(accounts.quotas) >= constants.QUOTAS_MAX:
+        return Refusal("too_many_limits", f"there are {constants.QUOTAS_MAX} quotas, no more can be made")
     accounts.add_quota(operation.pattern, operation.max_bytes, state.schedules.memory())
     return Accepted()
 

@@ -1,7 +1,7 @@
 """Handles operations on schedules, and enqueues a schedule's job when one of its run times (slots) is due.
 
 The slots are in the log, and the entry that finds one due enqueues its job. So each slot is processed once, whichever
-node leads. A slot processed more than `limits.SLOT_LATE_MS` late counts as missed.
+node leads. A slot processed more than `constants.SLOT_LATE_MS` late counts as missed.
 """
 
 from __future__ import annotations
@@ -10,27 +10,28 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, room
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.queries import find_schedule, is_accessible
 from cqueue.core.handlers.settle import settle
-from cqueue.core.job_history import needed_by
-from cqueue.core.jobs import FINISHED
-from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
-from cqueue.core.results import Accepted, Enqueued, Refusal, ScheduleFound
-from cqueue.core.schedules import Outcome, Schedule
-from cqueue.core.state import State
+from cqueue.core.lifecycle import eviction
+from cqueue.core.memory.job_memory import needed_by
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
+from cqueue.core.types.jobs import FINISHED
+from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
+from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound
+from cqueue.core.types.schedules import Outcome, Schedule
 
 
 def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusal:
     """Create a schedule or change its settings. Its planned slots stay valid if its rule does not change."""
     schedules, settings, name = state.schedules, operation.settings, operation.name
     known = schedules.get(name)
-    if known is None and len(schedules) >= limits.SCHEDULES_MAX:
-        return Refusal("too_many_schedules", f"there are {limits.SCHEDULES_MAX} schedules, no more can be made")
+    if known is None and len(schedules) >= constants.SCHEDULES_MAX:
+        return Refusal("too_many_schedules", f"there are {constants.SCHEDULES_MAX} schedules, no more can be made")
     if known is None and state.rules >= V0_7 and _exceeds_share(state, operation.reach):
-        detail = f"nearly {limits.SCHEDULES_MAX} schedules exist: the last ones are for callers that have few"
+        detail = f"nearly {constants.SCHEDULES_MAX} schedules exist: the last ones are for callers that have few"
         return Refusal("too_many_schedules", detail)
     if known is None:
         schedule = Schedule(name, settings, state.index, state.now_ms)
@@ -43,7 +44,7 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     queue, added_bytes = settings.job.queue, needed_by([settings.job])
     if known is not None and known.settings.job.queue == queue:
         added_bytes -= needed_by([known.settings.job])
-    if added_bytes > 0 and (refusal := room.check_quotas(state, {queue: added_bytes})):
+    if added_bytes > 0 and (refusal := eviction.check_quotas(state, {queue: added_bytes})):
         return refusal
     if known is not None:
         _book(state, known, -1)
@@ -54,10 +55,10 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
 
 def _exceeds_share(state: State, reach: Reach | None) -> bool:
     """Whether a new schedule would use the reserve, although the caller has its share of all schedules."""
-    most = limits.SCHEDULES_MAX
-    if reach is None or len(state.schedules) < most - most // limits.RESERVE:
+    most = constants.SCHEDULES_MAX
+    if reach is None or len(state.schedules) < most - most // constants.RESERVE:
         return False
-    return sum([is_accessible(each, reach) for each in state.schedules]) >= most // limits.SHARE
+    return sum([is_accessible(each, reach) for each in state.schedules]) >= most // constants.SHARE
 
 
 def _book(state: State, schedule: Schedule, sign: int) -> None:
@@ -109,10 +110,10 @@ def _without_slots(state: State, schedule: Schedule) -> Schedule:
 
 
 def run_due_slots(state: State) -> list[Outcome]:
-    """Process due slots, one for each schedule and at most `limits.SWEEP_SLOTS_MAX`."""
+    """Process due slots, one for each schedule and at most `constants.SWEEP_SLOTS_MAX`."""
     schedules = state.schedules
     outcomes = []
-    for name in schedules.due.take_due(state.now_ms, limits.SWEEP_SLOTS_MAX):
+    for name in schedules.due.take_due(state.now_ms, constants.SWEEP_SLOTS_MAX):
         schedule, outcome = _run_slot(state, schedules[name])
         schedules.put(schedule)
         outcomes.append(outcome)
@@ -123,7 +124,7 @@ def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
     """Process the first slot of a schedule. Without capacity for its job, the slot stays and is retried later."""
     slot_ms, slots = schedule.slots[0], schedule.slots[1:]
     due_ms = slots[0] if slots else 0
-    is_missed = slot_ms + limits.SLOT_LATE_MS < state.now_ms
+    is_missed = slot_ms + constants.SLOT_LATE_MS < state.now_ms
     missed = schedule.missed_before(slot_ms) + 1 if is_missed else 0
     after = replace(schedule, slots=slots, due_ms=due_ms, came_up_ms=state.now_ms, missed=missed)
     if missed > schedule.settings.missed_max:
@@ -132,7 +133,7 @@ def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
         return replace(after, skipped_ms=slot_ms, skipped="overlap"), "overlap"
     started = _start(state, schedule, slot_ms)
     if isinstance(started, Refusal):
-        return replace(schedule, due_ms=state.now_ms + limits.SLOT_AGAIN_MS), "refused"
+        return replace(schedule, due_ms=state.now_ms + constants.SLOT_AGAIN_MS), "refused"
     if started.duplicates and state.rules >= V0_5:
         return replace(after, skipped_ms=slot_ms, skipped="duplicate"), "duplicate"
     [job_id] = started.ids

@@ -11,11 +11,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import cleanups, job_output, limits, queue_limits, room, transitions
-from cqueue.core import operations as ops
-from cqueue.core.children import open_groups
-from cqueue.core.expiry import as_answer, left
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, join_line, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
@@ -32,8 +27,12 @@ from cqueue.core.handlers.steps import (
     wanted_waits,
 )
 from cqueue.core.handlers.update import change_queue, check_moved_memory, check_newest, update, wake
-from cqueue.core.job_changes import expire_when_due
-from cqueue.core.job_history import (
+from cqueue.core.lifecycle import cleanups, eviction, job_output, queue_limits, transitions
+from cqueue.core.lifecycle.expiry import as_answer, left
+from cqueue.core.lifecycle.job_changes import expire_when_due
+from cqueue.core.lifecycle.retention import resized
+from cqueue.core.lifecycle.steps import steps_of
+from cqueue.core.memory.job_memory import (
     STEP_BYTES,
     add_lease,
     add_log,
@@ -44,13 +43,15 @@ from cqueue.core.job_history import (
     shorten_errors,
     tail,
 )
-from cqueue.core.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
-from cqueue.core.operations import Reach, reaches
-from cqueue.core.results import Done, Outcome, Refusal, Settled
-from cqueue.core.retention import resized
-from cqueue.core.state import State
-from cqueue.core.steps import steps_of
+from cqueue.core.state.children import open_groups
+from cqueue.core.state.state import State
 from cqueue.core.structures.containers import follow_each_other
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.results import Done, Outcome, Refusal, Settled
 
 _ById = ops.AnswerStep | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
 """Operations whose items are ids."""
@@ -136,7 +137,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
     needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None
-    if needs and (refusal := room.check_quotas(state, needs, room.MARGIN)):
+    if needs and (refusal := eviction.check_quotas(state, needs, eviction.MARGIN)):
         return _end_at_quota(state, job, refusal)
     if isinstance(item, ops.Spawning):
         outcome = refusal or _spawn(state, job, item, reach)
@@ -144,19 +145,19 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
         outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
     if needs and isinstance(outcome, Done):
-        room.trim_quotas(state, needs, room.MARGIN)
+        eviction.trim_quotas(state, needs, eviction.MARGIN)
     return outcome
 
 
-def _needs_of(job: Job, item: Any) -> room.Needs:
+def _needs_of(job: Job, item: Any) -> eviction.Needs:
     """The memory for the result, steps, waits and next jobs in a report, beyond what is reserved for the job."""
     needs: dict[str, int] = {}
     if job.status == CONCLUDED:
         return needs
     if isinstance(item, ops.Spawning) and not item.step:
-        needs, item = room.needs_of(item.jobs), item.conclusion or item.held
+        needs, item = eviction.needs_of(item.jobs), item.conclusion or item.held
     added_bytes = 0
-    if isinstance(item, ops.Conclusion) and len(item.result or b"") > limits.SMALL_RESULT_BYTES_MAX:
+    if isinstance(item, ops.Conclusion) and len(item.result or b"") > constants.SMALL_RESULT_BYTES_MAX:
         added_bytes = len(item.result or b"") - reserved(job)
     elif isinstance(item, ops.Report):
         stored = {(name, step.value) for name, step in steps_of(job).items()}
@@ -302,11 +303,11 @@ def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], l
 
 def _has_large_result_under_quota(state: State, items: list[ops.Conclusion], jobs: list[Job | None]) -> bool:
     """Whether one of the results may reach a quota, and so has to be checked by itself."""
-    most_bytes = limits.SMALL_RESULT_BYTES_MAX
+    most_bytes = constants.SMALL_RESULT_BYTES_MAX
     if not [item for item in items if item.result is not None and len(item.result) > most_bytes]:
         return False
     added_bytes = sum([len(item.result or b"") for item in items])
-    return not room.has_space(state, {job.queue for job in jobs if job is not None}, added_bytes)
+    return not eviction.has_space(state, {job.queue for job in jobs if job is not None}, added_bytes)
 
 
 def run_out(state: State, job: Job) -> None:
@@ -335,8 +336,8 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     """
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
-    can_move = name in state.queues or len(state.queues) < limits.QUEUES_MAX
-    can_move = can_move and not job.cleanup.failed_id and not check_moved_memory(state, job, name, room.MARGIN)
+    can_move = name in state.queues or len(state.queues) < constants.QUEUES_MAX
+    can_move = can_move and not job.cleanup.failed_id and not check_moved_memory(state, job, name, eviction.MARGIN)
     if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
         transitions.finish(state, job, event, error)
         return
@@ -394,7 +395,7 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     if item.error and state.rules >= V0_3:
         state.account_of(job).grow(size=shorten_errors(job))
     if item.error and state.rules >= V0_6 and not _has_room_for_error(state, job, len(item.error)):
-        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
+        item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
     elif not item.retryable or job.counted_attempts >= state.queues[job.queue].attempts_max(job):
@@ -409,8 +410,8 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
 
 
 def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:
-    is_at_quota = room.check_quotas(state, {job.queue: error_bytes}, room.MARGIN) is not None
-    return not is_at_quota and room.make_room(state, error_bytes, only_concluded=True)
+    is_at_quota = eviction.check_quotas(state, {job.queue: error_bytes}, eviction.MARGIN) is not None
+    return not is_at_quota and eviction.make_room(state, error_bytes, only_concluded=True)
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
@@ -475,7 +476,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     details.progress_ms = state.now_ms
     if item.percent is not None:
         details.percent = item.percent
-    if item.note is not None and not room.check_quotas(state, {job.queue: len(item.note)}, room.FULL):
+    if item.note is not None and not eviction.check_quotas(state, {job.queue: len(item.note)}, eviction.FULL):
         state.account_of(job).grow(size=len(item.note) - len(details.note or ""))
         details.note = item.note
     if item.log:
@@ -492,12 +493,12 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
 def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
     """Add lines to the log of a job, or drop them if its quota or the cluster has no room."""
     added_bytes = log_bytes(lines)
-    is_at_quota = room.check_quotas(state, {job.queue: added_bytes}, room.FULL) is not None
-    if is_at_quota or (state.rules >= V0_4 and not room.make_room(state, added_bytes)):
+    is_at_quota = eviction.check_quotas(state, {job.queue: added_bytes}, eviction.FULL) is not None
+    if is_at_quota or (state.rules >= V0_4 and not eviction.make_room(state, added_bytes)):
         forget_log(job, len(lines))
     else:
         add_log(job, lines, state.now_ms, state.account_of(job))
-        room.trim_quotas(state, [job.queue], room.FULL)
+        eviction.trim_quotas(state, [job.queue], eviction.FULL)
 
 
 def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
@@ -518,7 +519,7 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     if is_woken:
         wake(state, job)
     if job.status not in FINISHED:
-        room.trim_quotas(state, [job.queue], room.MARGIN)
+        eviction.trim_quotas(state, [job.queue], eviction.MARGIN)
     return None
 
 
@@ -546,7 +547,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if state.rules >= V0_7 and job.status in WAITING and not may_restart(state, job):
         return _redrive_waiting(state, job, operation.from_step)
     refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=operation.force)
-    if refusal := refusal or check_step(state, job, operation.from_step) or room.check_redrive(state, job):
+    if refusal := refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job):
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)

@@ -7,15 +7,16 @@ from itertools import islice
 
 import msgspec
 
-from cqueue.core import limits, room
-from cqueue.core.children import Ranges, count_in, ids_in, ranges_of
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.steps import check_room, step_exists, wanted_waits
-from cqueue.core.jobs import Job, Origin, Step
-from cqueue.core.operations import Enqueue, NewJob, Reach, Spawning
-from cqueue.core.results import Refusal
-from cqueue.core.state import State
-from cqueue.core.steps import NULL, replace_steps, steps_of
+from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle.steps import NULL, replace_steps, steps_of
+from cqueue.core.state.children import Ranges, count_in, ids_in, ranges_of
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Job, Origin, Step
+from cqueue.core.types.operations import Enqueue, NewJob, Reach, Spawning
+from cqueue.core.types.results import Refusal
 
 
 def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
@@ -29,7 +30,9 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
     passes_key_on = item.conclusion is not None and not (unique and unique.scope == "window")
     replaced, is_child = job if passes_key_on else None, job.origin is not None
     refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(job, item, [])
-    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child, share=room.MARGIN)
+    enqueued = refusal or enqueue(
+        state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child, share=eviction.MARGIN
+    )
     return enqueued if isinstance(enqueued, Refusal) else enqueued.ids
 
 
@@ -50,12 +53,12 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     value = msgspec.json.encode(ranges)
     refusal = _check_children(item.jobs, end) or _check_steps(job, item, [value])
     origin = Origin(job.id, ranges[0][0])
-    share = room.share_of_children(state, job, item.jobs)
+    share = eviction.share_of_children(state, job, item.jobs)
     enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=share)
     if isinstance(enqueued, Refusal):
         return enqueued
-    if share == room.MARGIN:
-        room.lend_margin(state, job, item.jobs)
+    if share == eviction.MARGIN:
+        eviction.lend_margin(state, job, item.jobs)
     steps = {**steps_of(job), item.step: Step(value, state.now_ms, job.attempt, "children")}
     replace_steps(state, job, steps, job.with_details().waits)
     job.with_details().uncounted_attempts = job.attempt - 1
@@ -72,8 +75,8 @@ def _check_children(news: list[NewJob], count: int) -> Refusal | None:
 
     That job might in turn wait for the parent, so that none of them would ever run.
     """
-    if count > limits.CHILDREN_MAX:
-        return Refusal("steps_full", f"a step may have {limits.CHILDREN_MAX} children")
+    if count > constants.CHILDREN_MAX:
+        return Refusal("steps_full", f"a step may have {constants.CHILDREN_MAX} children")
     for options in [new.options for new in news if new.options is not None]:
         if options.unique is not None:
             detail = "a child cannot have a unique_key, because the job that holds the key would not be a child"

@@ -7,7 +7,7 @@
     children   the ids of jobs that a consumer has brought; a wait for the name ends when all of these have ended
 
 A job that is released with waits sleeps until the first of them ends. The others go on, each until the time that was
-fixed when it began. `cqueue.core.steps` describes how the outcomes of one name are numbered.
+fixed when it began. `cqueue.core.lifecycle.steps` describes how the outcomes of one name are numbered.
 """
 
 from __future__ import annotations
@@ -18,18 +18,11 @@ from itertools import dropwhile
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core import limits, room
-from cqueue.core.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
-from cqueue.core.cleanups import drop_action
-from cqueue.core.feature_level import V0_6, V0_7
-from cqueue.core.job_changes import unindexed
-from cqueue.core.job_history import STEP_BYTES, add_step
-from cqueue.core.jobs import CONCLUDED, FINISHED, Job, Step, Wait
-from cqueue.core.operations import AnswerStep, Held, NewWait, Report
-from cqueue.core.results import Refusal
-from cqueue.core.retention import resized
-from cqueue.core.state import State
-from cqueue.core.steps import (
+from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle.cleanups import drop_action
+from cqueue.core.lifecycle.job_changes import unindexed
+from cqueue.core.lifecycle.retention import resized
+from cqueue.core.lifecycle.steps import (
     NULL,
     StoredSteps,
     awaited_names,
@@ -43,6 +36,14 @@ from cqueue.core.steps import (
     waits_of,
     with_step,
 )
+from cqueue.core.memory.job_memory import STEP_BYTES, add_step
+from cqueue.core.state.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_6, V0_7
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job, Step, Wait
+from cqueue.core.types.operations import AnswerStep, Held, NewWait, Report
+from cqueue.core.types.results import Refusal
 
 # -- by the consumer -------------------------------------------------------------------------------
 
@@ -63,7 +64,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     ):
         return refusal
     if new:
-        room.make_room(state, sum([len(step.value) for step in new.values()]))
+        eviction.make_room(state, sum([len(step.value) for step in new.values()]))
     details = job.with_details()
     if has_errors:
         replace_steps(state, job, {**kept, **new}, details.waits)
@@ -178,12 +179,12 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
         return step_exists(job, answer.name)
     if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
         return refusal
-    share = room.MARGIN if ended else room.FULL
-    if refusal := room.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share):
+    share = eviction.MARGIN if ended else eviction.FULL
+    if refusal := eviction.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share):
         return refusal
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
-    if not room.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
-        return room.cluster_full(state)
+    if not eviction.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
+        return eviction.cluster_full(state)
     step = Step(answer.value, state.now_ms, kind="answer" if state.rules >= V0_6 else "")
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
     change_steps(state, job, with_step(steps, name, step), waits)
@@ -275,9 +276,9 @@ def step_exists(job: Job, name: str) -> Refusal:
 
 def check_room(job: Job, kept: StoredSteps, new: list[bytes]) -> Refusal | None:
     """Return a refusal if the `kept` steps and the `new` values exceed a job's limits on steps; otherwise None."""
-    if new and len(kept) + len(new) > limits.STEPS_MAX:
-        return Refusal("steps_full", f"job {job.id} may have {limits.STEPS_MAX} steps")
+    if new and len(kept) + len(new) > constants.STEPS_MAX:
+        return Refusal("steps_full", f"job {job.id} may have {constants.STEPS_MAX} steps")
     values = [*(step.value for step in kept.values()), *new] if new else []
-    if sum(map(len, values)) > limits.STEPS_BYTES_MAX:
-        return Refusal("steps_full", f"the steps of job {job.id} may have {limits.STEPS_BYTES_MAX} bytes")
+    if sum(map(len, values)) > constants.STEPS_BYTES_MAX:
+        return Refusal("steps_full", f"the steps of job {job.id} may have {constants.STEPS_BYTES_MAX} bytes")
     return None

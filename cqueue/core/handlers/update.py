@@ -6,11 +6,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import cleanups, expiry, limits, room
-from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.handlers.blocking import join_line, unblock, withdraw_cleanup
 from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
-from cqueue.core.job_changes import (
+from cqueue.core.lifecycle import cleanups, eviction, expiry
+from cqueue.core.lifecycle.job_changes import (
     RULES_OF,
     JobChange,
     expire_by_old_rules,
@@ -21,8 +20,20 @@ from cqueue.core.job_changes import (
     unindexed,
     wait_max_ms,
 )
-from cqueue.core.job_history import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, is_backing_off, memory_of, reserved, size
-from cqueue.core.jobs import (
+from cqueue.core.lifecycle.retention import check_capacity, delete_queue
+from cqueue.core.lifecycle.transitions import add_delay, drop_timer, make_ready, requeue, take_out
+from cqueue.core.memory.job_memory import (
+    BEYOND_SIZE_BYTES,
+    RESERVED_FOR_NEW_BYTES,
+    is_backing_off,
+    memory_of,
+    reserved,
+    size,
+)
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import (
     BLOCKED,
     DEAD,
     FINISHED,
@@ -35,11 +46,8 @@ from cqueue.core.jobs import (
     Options,
     Own,
 )
-from cqueue.core.operations import Changes, NewJob, Update
-from cqueue.core.results import Refusal
-from cqueue.core.retention import check_capacity, delete_queue
-from cqueue.core.state import State
-from cqueue.core.transitions import add_delay, drop_timer, make_ready, requeue, take_out
+from cqueue.core.types.operations import Changes, NewJob, Update
+from cqueue.core.types.results import Refusal
 
 _FIELDS: Final = ("payload", "priority", "tags", "backoff", "max_attempts", "lease_ms")
 """The fields of `Changes` that are copied to the job's field of the same name."""
@@ -58,7 +66,7 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
     if operation.which_wait == "" and job.details is not None and job.details.waits_for:
         return Refusal("asleep", f"job {job.id} sleeps, or waits for an answer")
     refusal = None
-    attempts_max = changes.max_attempts or limits.ATTEMPTS_MAX_MAX + 1
+    attempts_max = changes.max_attempts or constants.ATTEMPTS_MAX_MAX + 1
     if "max_attempts" in changes.of_queue:
         attempts_max = state.queues[job.queue].settings.max_attempts
     if name != job.queue:
@@ -79,9 +87,9 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
         _change(state, job, changes, operation.which_wait)
     else:
         _move(state, job, changes, operation.which_wait, name)
-        room.trim_quotas(state, [name])
+        eviction.trim_quotas(state, [name])
     if may_grow:
-        room.trim(state, [name])
+        eviction.trim(state, [name])
     return None
 
 
@@ -115,17 +123,17 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     unique = job.details and job.details.unique
     holder = state.uniques.holder(name, unique.key, state.now_ms) if unique else None
     refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job, ignores_depth=job.origin is not None)
-    refusal = refusal or check_moved_memory(state, job, name, room.NEW_WORK)
+    refusal = refusal or check_moved_memory(state, job, name, eviction.NEW_WORK)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
     return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)
 
 
-def check_moved_memory(state: State, job: Job, name: str, share: room.Share) -> Refusal | None:
+def check_moved_memory(state: State, job: Job, name: str, share: eviction.Share) -> Refusal | None:
     """Refuse to move a job into the queue `name` if that would fill more than `share` of another quota."""
     if not state.accounts.quotas:
         return None
-    return room.check_quotas(state, {name: memory_of([job]) + reserved(job)}, share, job.queue)
+    return eviction.check_quotas(state, {name: memory_of([job]) + reserved(job)}, share, job.queue)
 
 
 def check_newest(state: State, job: Job) -> Refusal | None:
@@ -139,7 +147,7 @@ def check_newest(state: State, job: Job) -> Refusal | None:
 def _check_memory(state: State, job: Job, changes: Changes) -> Refusal | None:
     options = Options(tags=changes.tags, expires_in_ms=changes.expires_in_ms or 0)
     new = NewJob(job.type, changes.payload or b"", changes.queue or job.queue, options)
-    return room.check_memory(state, [new], has_options=True)
+    return eviction.check_memory(state, [new], has_options=True)
 
 
 def _change(state: State, job: Job, changes: Changes, which_wait: str | None) -> None:

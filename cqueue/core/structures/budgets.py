@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 
 PARTS: Final = 1_000_000
 """Balances count in parts, this many for one unit. At n units in 1,000 s, each ms of log time adds n parts."""
@@ -60,7 +60,7 @@ class Budget(Struct, array_like=True, frozen=True, gc=False):
 
     def pay(self, cost: int, paid: int, now_ms: int) -> Budget:
         """The budget after a job's payment has changed from `paid` to `cost`. Each counts up to the highest debt."""
-        now, debt_max = self.at(now_ms), self.rate_milli * limits.DEBT_MS_MAX
+        now, debt_max = self.at(now_ms), self.rate_milli * constants.DEBT_MS_MAX
         spent = now.spent + min(cost * PARTS, debt_max) - min(paid * PARTS, debt_max)
         return replace(now, spent=min(max(spent, 0), self._burst_parts + debt_max))
 
@@ -87,4 +87,4 @@ def budget_for(rate_milli: int, burst: int, before: Budget | None, now_ms: int) 
 def paused(budget: Budget | None, pause_ms: int, now_ms: int) -> Budget:
     """The budget with a pause from now on. A pause that ends later goes on."""
     now = Budget(0, 0, 0, now_ms) if budget is None else budget.at(now_ms)
-    return replace(now, paused_ms=max(now.paused_ms, now_ms + min(pause_ms, limits.PAUSE_MS_MAX)))
+    return replace(now, paused_ms=max(now.paused_ms, now_ms + min(pause_ms, constants.PAUSE_MS_MAX)))

@@ -15,7 +15,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from cqueue.core.jobs import Job
+from cqueue.core.types.jobs import Job
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -449,7 +449,7 @@ class SortedList(Generic[T]):
 FEW_MAX = 32
 """The most ids in a small set (`Few`).
 
-The memory accounting for `--max-bytes` depends on this value, so it is part of the log format, like `limits`.
+The memory accounting for `--max-bytes` depends on this value, so it is part of the log format, like `constants`.
 """
 OWN_MAX = 16
 """Number of job types in a queue that get a structure of their own even with few jobs."""

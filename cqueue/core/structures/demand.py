@@ -1,4 +1,4 @@
-"""`Demand`: running totals of a queue's jobs, from which `cqueue.core.runnable` counts without visiting any job."""
+"""`Demand`: running totals of a queue's jobs, from which `state.runnable` counts without visiting any job."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from cqueue.core.jobs import GroupKeys, Job
 from cqueue.core.structures.containers import Counts, Sharded
+from cqueue.core.types.jobs import GroupKeys, Job
 
 SLOT_MS: Final = 10_000
 """SCHEDULED jobs are counted by slots of this length, in which they are due."""

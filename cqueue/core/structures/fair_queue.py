@@ -15,15 +15,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.accounts import Account
-from cqueue.core.job_history import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, carried
-from cqueue.core.jobs import GroupKeys, Job
-from cqueue.core.settings import QueueSettings
+from cqueue.core.memory.accounts import Account
+from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, carried
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
 from cqueue.core.structures.keyed_jobs import ROUND, Ageing, KeyedJobs, QueueKeys, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ready_queue import UNKNOWN, Rank, Ranking, ReadyJobs, Search, Tag, found_by, tags_of
+from cqueue.core.types.jobs import GroupKeys, Job
+from cqueue.core.types.settings import QueueSettings
 
 _NO_KEYS: Final = GroupKeys()
 

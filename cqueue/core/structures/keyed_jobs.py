@@ -20,14 +20,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cqueue.core.accounts import Account
-from cqueue.core.job_history import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
-from cqueue.core.jobs import GroupKeys, Job
-from cqueue.core.settings import KEY_LIMITS, QueueSettings, key_limits_of
+from cqueue.core.memory.accounts import Account
+from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.containers import Counts, Jobs, Sharded
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ready_queue import UNKNOWN, Lines, Rank, Ranking, Search, Tag
+from cqueue.core.types.jobs import GroupKeys, Job
+from cqueue.core.types.settings import KEY_LIMITS, QueueSettings, key_limits_of
 
 ROUND: Final = 720_720
 """Virtual time between two turns of a key with weight 1. Divisible by 1 to 16."""
@@ -73,7 +73,7 @@ class QueueKeys:
         joined: how often a fairness key has joined a round.
         flows: {fairness key: its turn}, for keys with ready jobs.
         limiters: {limit key: limiter}, for keys that have ready or leased jobs or a token bucket that is not full; and
-            those of shared limits, which `cqueue.core.queue_limits` adds and deletes.
+            those of shared limits, which `cqueue.core.lifecycle.queue_limits` adds and deletes.
         passing: number of ready jobs with a limit key that may be handed out now.
         passing_by_type: `passing` for each job type.
         waiting_jobs, waiting_keys: the number of ready jobs with a limit key, and of their keys.

@@ -1,6 +1,6 @@
 """Token buckets and concurrency limits: for queues, for limit keys, and shared by the jobs of several queues.
 
-Nothing here refers to a queue or to the state, so that there are no reference cycles. `cqueue.core.queue_limits`
+Nothing here refers to a queue or to the state, so that there are no reference cycles. `lifecycle.queue_limits`
 applies the limits.
 """
 
@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from cqueue.core.jobs import GroupKeys, shared_key
-from cqueue.core.settings import LimitSettings, QueueSettings
 from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused
 from cqueue.core.structures.containers import Sharded, TimerWheel
+from cqueue.core.types.jobs import GroupKeys, shared_key
+from cqueue.core.types.settings import LimitSettings, QueueSettings
 
 if TYPE_CHECKING:
     from cqueue.core.structures.ready_queue import Search, Tag
@@ -240,7 +240,7 @@ class LimitRecord(Struct, array_like=True, frozen=True):
 class WeightLimiter(KeyLimiter):
     """Lets through or holds back all jobs of one queue that have the same shared limit and weight.
 
-    `cqueue.core.queue_limits` sets `room` whenever `SharedLimit.room` changes. The queue does not count these jobs by
+    `lifecycle.queue_limits` sets `room` whenever `SharedLimit.room` changes. The queue does not count these jobs by
     type, so `held` and `ready` are not used.
 
     jobs: number of its ready and leased jobs.
@@ -255,7 +255,7 @@ class WeightLimiter(KeyLimiter):
 
     @property
     def is_forgettable(self) -> bool:
-        """Always False, because `cqueue.core.queue_limits` deletes this limiter explicitly."""
+        """Always False, because `cqueue.core.lifecycle.queue_limits` deletes this limiter explicitly."""
         return False
 
     def _update(self) -> None:

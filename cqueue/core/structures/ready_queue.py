@@ -15,12 +15,12 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec import Struct
 
-from cqueue.core import limits
-from cqueue.core.accounts import Account
-from cqueue.core.job_history import TAG_KEY_BYTES
-from cqueue.core.jobs import Job
+from cqueue.core.memory.accounts import Account
+from cqueue.core.memory.job_memory import TAG_KEY_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Job
 
 Rank = tuple[int, ...]
 """A sort key, lowest first: (priority, id), or (turn, since, priority, id) to compare jobs across fairness keys."""
@@ -519,7 +519,7 @@ def found_by(search: Search, known: dict[Search, F], find: Callable[[Search], F]
     found = known.pop(search, None)
     if found is None:
         found = find(search)
-        if len(known) >= limits.SEARCHES_MAX:
+        if len(known) >= constants.SEARCHES_MAX:
             del known[next(iter(known))]
     known[search] = found  # the last one to be forgotten
     return found

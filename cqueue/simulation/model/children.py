@@ -6,9 +6,9 @@ import json
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_7
-from cqueue.core.results import Tally
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_7
+from cqueue.core.types.results import Tally
 from cqueue.simulation.model.jobs import REDRIVABLE, Record, has_step_errors
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def tally(state: State, job: Record, names: Collection[str] | None = None) -> Ta
     groups = [ids for name, ids in groups_of(job).items() if names is None or name in names]
     by_id = {each: standing(state, ids, each) for ids in groups for each in ids}
     counts = [[*by_id.values()].count(kind) for kind in ("concluded", "failed", "unfinished")]
-    failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: limits.FAILED_CHILDREN_SHOWN]
+    failed = sorted(each for each, kind in by_id.items() if kind == "failed")[: constants.FAILED_CHILDREN_SHOWN]
     return Tally(len(by_id), counts[0], counts[1], counts[2], failed) if by_id else None
 
 

@@ -6,7 +6,7 @@ from fractions import Fraction
 from math import ceil
 from typing import NamedTuple
 
-from cqueue.core import limits
+from cqueue.core.types import constants
 
 
 class Balance(NamedTuple):
@@ -31,7 +31,7 @@ class Rate(NamedTuple):
 
 def pay(balance: Balance, rate: Rate, now_ms: int, cost: int = 0, paid: int = 0) -> Balance:
     """Bring a balance up to now, and replace a payment of `paid` by one of `cost`."""
-    hour = Fraction(rate.milli * limits.DEBT_MS_MAX, 1_000_000)
+    hour = Fraction(rate.milli * constants.DEBT_MS_MAX, 1_000_000)
     spent = max(balance.spent - Fraction((now_ms - balance.at_ms) * rate.milli, 1_000_000), Fraction(0))
     spent = min(max(spent + min(Fraction(cost), hour) - min(Fraction(paid), hour), Fraction(0)), rate.size + hour)
     return Balance(now_ms, spent if rate.milli else Fraction(0), balance.paused_ms if balance.paused_ms > now_ms else 0)
@@ -39,7 +39,7 @@ def pay(balance: Balance, rate: Rate, now_ms: int, cost: int = 0, paid: int = 0)
 
 def pause(balance: Balance, pause_ms: int) -> Balance:
     """Pause a limit from the time of its balance on."""
-    return balance._replace(paused_ms=max(balance.paused_ms, balance.at_ms + min(pause_ms, limits.PAUSE_MS_MAX)))
+    return balance._replace(paused_ms=max(balance.paused_ms, balance.at_ms + min(pause_ms, constants.PAUSE_MS_MAX)))
 
 
 def down_to_ms(balance: Balance, rate: Rate, spent: int) -> int:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_4
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4
 from cqueue.simulation.model import cleanups
 from cqueue.simulation.model.jobs import Record, cleanup_of
 from cqueue.simulation.model.state import State
@@ -42,7 +42,7 @@ def notify_children(state: State) -> None:
         parent = state.notifications[0]
         while parent["children"]:
             child = state.find(parent["children"][0])
-            if child is not None and state.rules >= V0_4 and state.examined == limits.LOOK_JOBS_MAX:
+            if child is not None and state.rules >= V0_4 and state.examined == constants.LOOK_JOBS_MAX:
                 return
             state.examined += child is not None
             if child is not None and is_affected(child, parent):

@@ -6,10 +6,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_6
 from cqueue.core.handlers.dequeue import shares
-from cqueue.core.operations import Dequeue, Reach
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.operations import Dequeue, Reach
 from cqueue.simulation.model import output, own_values, rate_limits
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
@@ -32,7 +32,7 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
         return {"jobs": jobs}
     weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights, strict=False))
     names = [name for name in weights if state.has_queue(name) and not state.settings(name)["paused"]]
-    while names and len(jobs) < operation.count and sum(sizes) <= limits.DEQUEUE_PAYLOAD_BYTES_MAX:
+    while names and len(jobs) < operation.count and sum(sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX:
         parts = shares([weights[name] for name in names], operation.count - len(jobs), state.last_token + 1)
         for name, count in zip(tuple(names), parts, strict=True):
             before = len(jobs)
@@ -47,7 +47,7 @@ def hand_out(state: State, operation: Dequeue, count: int, jobs: list[Record], s
 
     The leased jobs are appended to `jobs`, and their sizes to `sizes`, which also gets the first size that did not fit.
     """
-    while len(jobs) < count and sum(sizes) <= limits.DEQUEUE_PAYLOAD_BYTES_MAX:
+    while len(jobs) < count and sum(sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX:
         job = best_job(state, operation)
         if job is None:
             break
@@ -55,7 +55,7 @@ def hand_out(state: State, operation: Dequeue, count: int, jobs: list[Record], s
             state.finish(job, "expire", "EXPIRED")
             continue
         sizes.append(content_bytes(job))
-        if jobs and sum(sizes) > limits.DEQUEUE_PAYLOAD_BYTES_MAX:
+        if jobs and sum(sizes) > constants.DEQUEUE_PAYLOAD_BYTES_MAX:
             break
         expires_ms = own_values.expires_ms(state, job) if state.rules >= V0_6 else job["expires_ms"]
         lease(state, job, operation)

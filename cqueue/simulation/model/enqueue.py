@@ -6,12 +6,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import CHILD_BYTES
-from cqueue.core.jobs import NEVER, TEXTS, Cleanup, Options, Origin, Parents, Status
-from cqueue.core.operations import Changes, Enqueue, NewJob, Reach
-from cqueue.core.room import NEW_WORK, Share
+from cqueue.core.lifecycle.eviction import NEW_WORK, Share
+from cqueue.core.memory.job_memory import CHILD_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import NEVER, TEXTS, Cleanup, Options, Origin, Parents, Status
+from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach
 from cqueue.simulation.model import children, cleanups, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
@@ -203,7 +203,7 @@ def positions_of_late(state: State, news: list[NewJob]) -> range:
     for position, new in enumerate(news):
         options, before = new.options or NO_OPTIONS, (news[position - 1].options if position else None) or NO_OPTIONS
         indexed += bool(options.group_keys or (options.tags or {}) != (before.tags or {}))
-        if indexed > limits.INDEX_JOBS_MAX and state.rules >= V0_4:
+        if indexed > constants.INDEX_JOBS_MAX and state.rules >= V0_4:
             return range(position, len(news))
     return range(0)
 
@@ -211,7 +211,7 @@ def positions_of_late(state: State, news: list[NewJob]) -> range:
 def properties(state: State, new: NewJob) -> Record:
     """The fields of a new job's record, from its options or else from the defaults of its queue."""
     options, defaults = new.options or NO_OPTIONS, state.queue(new.queue)
-    priority = defaults["priorities"].get(new.type, limits.PRIORITY_DEFAULT)
+    priority = defaults["priorities"].get(new.type, constants.PRIORITY_DEFAULT)
     return {
         "type": new.type,
         "payload": new.payload,
@@ -445,7 +445,7 @@ def check_limits(
     if are_too_many(state, set(names), reach):
         return "too_many_queues"
     keys = [new for new in news if (new.options or NO_OPTIONS).unique]
-    if keys and len(state.unique_keys) + len(keys) > limits.UNIQUE_KEYS_MAX:
+    if keys and len(state.unique_keys) + len(keys) > constants.UNIQUE_KEYS_MAX:
         return "queue_full"
     return None
 
@@ -454,6 +454,8 @@ def are_too_many(state: State, names: set[str], reach: Reach | None) -> bool:
     """Whether creating the queues `names` would exceed the limit of queues, or the caller's share of that limit."""
     before = {queue["name"] for queue in state.queues}
     after = before | names
-    is_greedy = reach is not None and sum(is_within(name, reach) for name in after) > limits.QUEUES_MAX // limits.SHARE
-    reserve = limits.QUEUES_MAX // limits.RESERVE if is_greedy and after > before and state.rules >= V0_4 else 0
-    return len(after) > limits.QUEUES_MAX - reserve
+    is_greedy = (
+        reach is not None and sum(is_within(name, reach) for name in after) > constants.QUEUES_MAX // constants.SHARE
+    )
+    reserve = constants.QUEUES_MAX // constants.RESERVE if is_greedy and after > before and state.rules >= V0_4 else 0
+    return len(after) > constants.QUEUES_MAX - reserve

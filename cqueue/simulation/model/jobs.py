@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import job_history, limits
-from cqueue.core.accounts import CHANGE_BYTES
-from cqueue.core.jobs import FAILURES, NO_CLEANUP, TEXTS, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
-from cqueue.core.operations import NewJob, Reach
+from cqueue.core.memory import job_memory
+from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.structures import containers
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FAILURES, NO_CLEANUP, TEXTS, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
+from cqueue.core.types.operations import NewJob, Reach
 
 Record = dict[str, Any]
 """A job, a queue, a schedule or a response."""
@@ -142,7 +143,7 @@ def fixed_bytes(job: Record) -> int:
 
 def parents_bytes(job: Record) -> int:
     """The size of a job's dependencies."""
-    return len(parents_of(job)) * limits.PARENT_BYTES
+    return len(parents_of(job)) * constants.PARENT_BYTES
 
 
 def options_bytes(
@@ -156,19 +157,19 @@ def options_bytes(
     texts: list[str],
 ) -> int:
     """The memory counted for a job with these options. `times` counts its delay and its expiry, so it is 0 to 2."""
-    size = job_history.BASE_BYTES + len(payload) + sum(job_history.TEXT_BYTES + len(text) for text in texts if text)
+    size = job_memory.BASE_BYTES + len(payload) + sum(job_memory.TEXT_BYTES + len(text) for text in texts if text)
     if tags or unique or times or order or attributes or any(texts):
-        size += job_history.OPTIONS_BYTES + times * job_history.TIME_BYTES
+        size += job_memory.OPTIONS_BYTES + times * job_memory.TIME_BYTES
     if tags:
-        size += job_history.TAGS_BYTES + len(tags) * job_history.TAG_BYTES
+        size += job_memory.TAGS_BYTES + len(tags) * job_memory.TAG_BYTES
         size += sum(len(name) + len(value) for name, value in tags.items())
     if attributes:
-        size += job_history.ATTRIBUTES_BYTES + len(attributes) * job_history.ATTRIBUTE_BYTES
+        size += job_memory.ATTRIBUTES_BYTES + len(attributes) * job_memory.ATTRIBUTE_BYTES
         size += attributes_chars(attributes)
     if unique:
-        size += job_history.UNIQUE_BYTES + len(unique.key)
+        size += job_memory.UNIQUE_BYTES + len(unique.key)
     if order:
-        size += job_history.ORDER_BYTES + len(order)
+        size += job_memory.ORDER_BYTES + len(order)
     return size
 
 
@@ -176,14 +177,14 @@ def cleanup_bytes(cleanup: Cleanup | None, attributes: dict[str, Attribute] | No
     """The memory counted for the link to a clean-up, and for a clean-up that may still be added."""
     if cleanup is None:
         return 0
-    of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes, texts=[]) - job_history.BASE_BYTES
-    room = job_history.CLEANUP_ROOM_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
-    return job_history.CLEANUP_BYTES + len(cleanup.type) + room
+    of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes, texts=[]) - job_memory.BASE_BYTES
+    room = job_memory.CLEANUP_ROOM_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
+    return job_memory.CLEANUP_BYTES + len(cleanup.type) + room
 
 
 def reserved_for_new(new: NewJob) -> int:
     """What quotas reserve for a new job, and for its clean-up."""
-    return job_history.RESERVED_FOR_NEW_BYTES * (2 if new.options and new.options.on_failure else 1)
+    return job_memory.RESERVED_FOR_NEW_BYTES * (2 if new.options and new.options.on_failure else 1)
 
 
 def attributes_chars(attributes: dict[str, Attribute] | None) -> int:
@@ -206,15 +207,15 @@ def needed_bytes(new: NewJob) -> int:
             attributes=options.attributes,
             texts=[getattr(options, name) for name in TEXTS],
         )
-        + (len(options.depends_on.parents) * limits.PARENT_BYTES if options.depends_on else 0)
+        + (len(options.depends_on.parents) * constants.PARENT_BYTES if options.depends_on else 0)
         + cleanup_bytes(Cleanup(options.on_failure) if options.on_failure else None, options.attributes)
-        + (job_history.ORDER_KEY_BYTES if options.order_key else 0)
+        + (job_memory.ORDER_KEY_BYTES if options.order_key else 0)
         + len(group_keys.fairness + group_keys.limit + group_keys.shared)
-        + (job_history.SHARED_LIMIT_BYTES if group_keys.shared else 0)
-        + len(options.tags or ()) * job_history.TAG_KEY_BYTES
-        + (job_history.UNIQUE_KEY_BYTES if options.unique else 0)
-        + (job_history.FAIRNESS_KEY_BYTES if group_keys.fairness else 0)
-        + (job_history.LIMIT_KEY_BYTES if group_keys.limit else 0)
+        + (job_memory.SHARED_LIMIT_BYTES if group_keys.shared else 0)
+        + len(options.tags or ()) * job_memory.TAG_KEY_BYTES
+        + (job_memory.UNIQUE_KEY_BYTES if options.unique else 0)
+        + (job_memory.FAIRNESS_KEY_BYTES if group_keys.fairness else 0)
+        + (job_memory.LIMIT_KEY_BYTES if group_keys.limit else 0)
     )
 
 
@@ -223,12 +224,12 @@ def job_bytes(job: Record) -> int:
     changes = job["kept"]
     texts = [job["result"], job["note"], *(change["error"] for change in changes)]
     size: int = fixed_bytes(job) + len(changes) * CHANGE_BYTES + sum(len(text) for text in texts if text)
-    size += sum(job_history.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
-    size += sum(job_history.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
-    size += job["output_bytes"] + (job_history.CHILD_BYTES if job["origin"] else 0)
+    size += sum(job_memory.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
+    size += sum(job_memory.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
+    size += job["output_bytes"] + (job_memory.CHILD_BYTES if job["origin"] else 0)
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
-        size += 0 if job["status"] == "QUEUED" else job_history.GROUP_KEYS_BYTES
+        size += 0 if job["status"] == "QUEUED" else job_memory.GROUP_KEYS_BYTES
     return size
 
 
@@ -241,15 +242,15 @@ def own_bytes(job: Record) -> int:
 def reserved_bytes(job: Record) -> int:
     """What quotas count for an unfinished job beyond its memory: the unused room for its history and its steps."""
     history_bytes = CHANGE_BYTES * (len(job["kept"]) + bool(job["kept"]))
-    history_bytes += sum(min(len(change["error"] or ""), limits.SHORT_ERROR_CHARS_MAX) for change in job["kept"])
-    for_cleanup = job_history.RESERVED_FOR_NEW_BYTES if cleanup_of(job).is_reserved else 0
-    total = max(limits.RESERVED_HISTORY_BYTES - history_bytes, 0) + reserved_for_steps(job) + for_cleanup
+    history_bytes += sum(min(len(change["error"] or ""), constants.SHORT_ERROR_CHARS_MAX) for change in job["kept"])
+    for_cleanup = job_memory.RESERVED_FOR_NEW_BYTES if cleanup_of(job).is_reserved else 0
+    total = max(constants.RESERVED_HISTORY_BYTES - history_bytes, 0) + reserved_for_steps(job) + for_cleanup
     return total if job["status"] in UNFINISHED else 0
 
 
 def reserved_for_steps(job: Record) -> int:
     """The unused room for the steps and waits of a job."""
-    return max(limits.RESERVED_STEPS_BYTES - steps_bytes(job) - job_history.STEP_BYTES * len(step_names(job)), 0)
+    return max(constants.RESERVED_STEPS_BYTES - steps_bytes(job) - job_memory.STEP_BYTES * len(step_names(job)), 0)
 
 
 def stored_keys(job: Record) -> GroupKeys | None:
@@ -279,7 +280,7 @@ def steps_bytes(job: Record) -> int:
 
 def log_bytes(texts: Iterable[str]) -> int:
     """The size of lines in a log."""
-    return sum(job_history.LOG_LINE_BYTES + len(text) + wide_bytes(text) for text in texts)
+    return sum(job_memory.LOG_LINE_BYTES + len(text) + wide_bytes(text) for text in texts)
 
 
 def wide_bytes(text: str) -> int:
@@ -291,7 +292,7 @@ def wide_bytes(text: str) -> int:
 def label_bytes(labels: dict[str, str]) -> int:
     """The size of the labels of a queue."""
     texts = [name + value for name, value in labels.items()]
-    return sum(job_history.LABEL_BYTES + len(text) + wide_bytes(text) for text in texts)
+    return sum(job_memory.LABEL_BYTES + len(text) + wide_bytes(text) for text in texts)
 
 
 def log_lines(job: Record) -> tuple[LogLine, ...]:
@@ -322,9 +323,9 @@ def shared_bytes(ready: list[Record], leased: list[Record]) -> int:
         if tagged[job["queue"], tag] > containers.FEW_MAX
     }
     return (
-        len(tags) * job_history.TAG_KEY_BYTES
-        + len(fairness) * job_history.FAIRNESS_KEY_BYTES
-        + len(limit) * job_history.LIMIT_KEY_BYTES
-        + len(shared) * job_history.SHARED_LIMIT_BYTES
-        + len(rows) * job_history.TAG_ROW_BYTES
+        len(tags) * job_memory.TAG_KEY_BYTES
+        + len(fairness) * job_memory.FAIRNESS_KEY_BYTES
+        + len(limit) * job_memory.LIMIT_KEY_BYTES
+        + len(shared) * job_memory.SHARED_LIMIT_BYTES
+        + len(rows) * job_memory.TAG_ROW_BYTES
     )

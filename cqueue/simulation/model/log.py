@@ -8,12 +8,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits, log_entry, receipts
-from cqueue.core import operations as ops
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
-from cqueue.core.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
-from cqueue.core.jobs import NEVER, Cleanup, Options, Parents
-from cqueue.core.operations import (
+from cqueue.core.handlers import receipts
+from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
+from cqueue.core.types.jobs import NEVER, Cleanup, Options, Parents
+from cqueue.core.types.operations import (
     Dequeue,
     DropLimit,
     DropQueue,
@@ -88,7 +89,7 @@ class Model(State):
             length_ms = min(outage.length_ms, outage.ended_ms - self.now_ms)
             if length_ms > 0:
                 self.outages = [*self.outages, (outage.ended_ms, length_ms)]
-                self.down_ms = self.now_ms if length_ms >= limits.GRACE_MS_MAX else outage.ended_ms - length_ms
+                self.down_ms = self.now_ms if length_ms >= constants.GRACE_MS_MAX else outage.ended_ms - length_ms
         self.index = index
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:
@@ -136,7 +137,7 @@ class Model(State):
         elif number != 1:
             return False
         else:
-            if len(self.sessions) == limits.SESSIONS_MAX:
+            if len(self.sessions) == constants.SESSIONS_MAX:
                 self.sessions.remove(min(self.sessions, key=lambda s: int(s["last_batch"])))
             state = {"id": session, "done_below": 1, "applied": []}
             self.sessions.append(state)
@@ -151,7 +152,7 @@ class Model(State):
         """Apply an operation, or repeat the response to an earlier one with the same key."""
         if not isinstance(operation, Idempotent):
             return perform(self, operation)
-        self.clients = [client for client in self.clients if client["used_ms"] + limits.KEY_MS > self.now_ms]
+        self.clients = [client for client in self.clients if client["used_ms"] + constants.KEY_MS > self.now_ms]
         client, number = self.client_of(operation)
         self.keys = [known for known in self.keys if self.is_kept(known)]
         if client is not None and number < client["awaited"]:
@@ -169,7 +170,7 @@ class Model(State):
         weight = key_bytes if counts_bytes else 1 + jobs_named(operation.operation)
         session = client and client["session"]
         of_session = [known for known in self.keys if session and known["session"] == session]
-        if not self.may_take_key_weight(weight, operation.caller) or len(of_session) >= limits.SESSION_KEYS_MAX:
+        if not self.may_take_key_weight(weight, operation.caller) or len(of_session) >= constants.SESSION_KEYS_MAX:
             is_report = counts_bytes and isinstance(log_entry.inner_of(operation), OnHeldJob)
             return perform(self, operation.operation) if is_report else {"code": "keys_full"}
         response = perform(self, operation.operation)
@@ -206,18 +207,18 @@ class Model(State):
     def is_kept(self, key: Record) -> bool:
         """Whether an idempotency key is still stored: for a fixed time, or while its session awaits the answer."""
         if key["session"] is None:
-            return bool(key["since_ms"] + limits.KEY_MS > self.now_ms)
+            return bool(key["since_ms"] + constants.KEY_MS > self.now_ms)
         return any(each["session"] == key["session"] and each["awaited"] <= key["number"] for each in self.clients)
 
     def may_take_key_weight(self, weight: int, caller: str) -> bool:
         """Whether an idempotency key of size `weight` fits. A caller above its share cannot use the reserve."""
-        most = min(max(self.bytes_max // 4, limits.KEYS_BYTES_MIN), limits.KEYS_BYTES_MAX)
-        most = min(most, self.memory_bytes // limits.KEYS_MEMORY_SHARE) if self.memory_bytes else most
-        most = most if self.rules >= V0_6 else limits.KEYS_WEIGHT_MAX
+        most = min(max(self.bytes_max // 4, constants.KEYS_BYTES_MIN), constants.KEYS_BYTES_MAX)
+        most = min(most, self.memory_bytes // constants.KEYS_MEMORY_SHARE) if self.memory_bytes else most
+        most = most if self.rules >= V0_6 else constants.KEYS_WEIGHT_MAX
         taken = sum(known["weight"] for known in self.keys + self.clients)
         own = sum(known["weight"] for known in self.keys + self.clients if known["caller"] == caller)
-        if caller and self.rules >= V0_4 and own + weight > most // limits.SHARE:
-            most -= most // limits.RESERVE
+        if caller and self.rules >= V0_4 and own + weight > most // constants.SHARE:
+            most -= most // constants.RESERVE
         return bool(taken + weight <= most)
 
     def repeat(self, response: Record, operation: Operation) -> Record:
@@ -273,7 +274,7 @@ def deliver(state: State, operation: Dequeue, reach: Reach | None = None) -> Rec
     key = operation.key
     if key is None:
         return dequeue(state, operation, reach)
-    recent = [each for each in state.deliveries if each["used_ms"] + limits.KEY_MS > state.now_ms]
+    recent = [each for each in state.deliveries if each["used_ms"] + constants.KEY_MS > state.now_ms]
     number, unseen = 0, []
     for each in recent:
         if each["name"] == key.name:
@@ -288,7 +289,7 @@ def deliver(state: State, operation: Dequeue, reach: Reach | None = None) -> Rec
     if response["jobs"]:
         unseen.append((state.index, [Held(job["id"], job["lease_token"], is_unbegun=True) for job in response["jobs"]]))
     delivered = {"name": key.name, "number": key.number, "used_ms": state.now_ms}
-    kept = limits.UNSEEN_ANSWERS_MAX
+    kept = constants.UNSEEN_ANSWERS_MAX
     if state.rules < V0_5 and len(unseen) > kept // 2:
         kept -= len(unseen)
     delivered["answers"] = unseen[-kept:]

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_4, V0_5, V0_6
-from cqueue.core.jobs import NEVER
-from cqueue.core.operations import Changes
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6
+from cqueue.core.types.jobs import NEVER
+from cqueue.core.types.operations import Changes
 from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, show_job
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def note_pause(state: State, queue: Record) -> None:
     if state.rules >= V0_6 and state.jobs_of(queue["name"], "IN_PROGRESS"):
         oldest_ms = 0  # a leased job may be released and keep its earlier ready time
     queue["pauses"] = [pause for pause in queue["pauses"] if pause[1] is None or pause[1] > oldest_ms]
-    if len(queue["pauses"]) > limits.PAUSES_MAX:
+    if len(queue["pauses"]) > constants.PAUSES_MAX:
         first, second, *others = queue["pauses"]
         queue["pauses"] = [(first[0], second[1]), *others]
 

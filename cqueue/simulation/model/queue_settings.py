@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6
-from cqueue.core.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
-from cqueue.core.room import MARGIN
-from cqueue.core.settings import KEY_LIMITS, PushNote
+from cqueue.core.lifecycle.eviction import MARGIN
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
+from cqueue.core.types.settings import KEY_LIMITS, PushNote
 from cqueue.simulation.model import costs, jobs, own_values, rate_limits, room
 from cqueue.simulation.model.enqueue import are_too_many
 from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record
@@ -23,7 +23,7 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
         return {"code": "invalid_field"}
     labels = {**state.settings(operation.queue)["labels"], **(operation.labels or {})}
     labels = {name: value for name, value in labels.items() if value is not None}
-    if len(labels) > limits.LABELS_MAX or label_chars(labels) > limits.LABELS_CHARS_MAX:
+    if len(labels) > constants.LABELS_MAX or label_chars(labels) > constants.LABELS_CHARS_MAX:
         return {"code": "invalid_field"}
     grown_bytes = jobs.label_bytes(labels) - jobs.label_bytes(state.settings(operation.queue)["labels"])
     if grown_bytes > 0 and (
@@ -78,7 +78,7 @@ def drop_queue(state: State, operation: DropQueue, _reach: Reach | None) -> Reco
         return {"code": "queue_not_found"}
     finished = state.jobs_of(operation.queue, *FINISHED)
     is_needed = not state.kept_ids().isdisjoint(job["id"] for job in finished)
-    if state.jobs_of(operation.queue, *UNFINISHED) or is_needed or len(finished) > limits.SETTLE_JOBS_MAX:
+    if state.jobs_of(operation.queue, *UNFINISHED) or is_needed or len(finished) > constants.SETTLE_JOBS_MAX:
         return {"code": "queue_not_empty"}
     for job in finished:
         purge(state, job)

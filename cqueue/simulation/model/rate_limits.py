@@ -8,11 +8,11 @@ from typing import TypeVar
 
 from msgspec.structs import asdict
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_7
-from cqueue.core.operations import DropLimit, Reach, SetLimit
-from cqueue.core.queries import GetLimit
-from cqueue.core.settings import KEY_LIMITS, LimitSettings
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_7
+from cqueue.core.types.operations import DropLimit, Reach, SetLimit
+from cqueue.core.types.queries import GetLimit
+from cqueue.core.types.settings import KEY_LIMITS, LimitSettings
 from cqueue.simulation.model import costs
 from cqueue.simulation.model.costs import Balance, Rate
 from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
@@ -129,7 +129,7 @@ def refresh_key(state: State, queue: Record, key: str) -> None:
 
 def reach_keys(state: State, queue: Record) -> None:
     """Apply a change of the queue's limits to the next keys."""
-    count = limits.SWEEP_JOBS_MAX if state.rules >= V0_7 else len(queue["unreached_keys"])
+    count = constants.SWEEP_JOBS_MAX if state.rules >= V0_7 else len(queue["unreached_keys"])
     for key in queue["unreached_keys"][:count]:
         refresh_key(state, queue, key)
     queue["unreached_keys"] = queue["unreached_keys"][count:]
@@ -242,7 +242,7 @@ def set_limit(state: State, operation: SetLimit, _reach: Reach | None) -> Record
     """Define a limit, or replace its settings."""
     limit = find_limit(state, operation.limit)
     if limit is None:
-        if len(state.shared_limits) >= limits.SHARED_LIMITS_MAX:
+        if len(state.shared_limits) >= constants.SHARED_LIMITS_MAX:
             return {"code": "too_many_limits"}
         limit = {"limit": operation.limit, "bucket": None, "balance": Balance(), **asdict(LimitSettings())}
         state.shared_limits.append(limit)

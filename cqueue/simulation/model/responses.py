@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from cqueue.core import limits, queries, results
-from cqueue.core.jobs import Details, GroupKeys, Job
-from cqueue.core.operations import Reach
-from cqueue.core.queries import (
+from cqueue.core.types import constants, queries, results
+from cqueue.core.types.jobs import Details, GroupKeys, Job
+from cqueue.core.types.operations import Reach
+from cqueue.core.types.queries import (
     GetJob,
     GetQueue,
     GetStats,
@@ -25,7 +25,7 @@ from cqueue.core.queries import (
     Query,
     ScopedQuery,
 )
-from cqueue.core.results import Done, LimitState, QueueState, Result, Settled
+from cqueue.core.types.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
 from cqueue.simulation.model import children, output, own_values, rate_limits, runnable, steps
 from cqueue.simulation.model.dequeue import wanted_jobs
@@ -88,7 +88,7 @@ def _parents(state: State, job: Record, _reach: Reach | None) -> Record:
     """The page of jobs that `job` depends on, in order, with as many jobs as fit in a response."""
     parents = [parent for parent_id in parents_of(job) if (parent := state.find(parent_id))]
     count = len(parents)
-    while count > 1 and sum(map(content_bytes, parents[:count])) > limits.DEQUEUE_PAYLOAD_BYTES_MAX:
+    while count > 1 and sum(map(content_bytes, parents[:count])) > constants.DEQUEUE_PAYLOAD_BYTES_MAX:
         count -= 1
     end = parents[count - 1]["id"] if count < len(parents) else None
     gone = [parent_id for parent_id in parents_of(job) if not state.find(parent_id)]
@@ -104,7 +104,7 @@ def _children(state: State, job: Record, query: Any) -> Record:
     ids = [*later][: query.count]
     while (
         len(ids) > 1
-        and sum(content_bytes(child) for each in ids if (child := later[each])) > limits.DEQUEUE_PAYLOAD_BYTES_MAX
+        and sum(content_bytes(child) for each in ids if (child := later[each])) > constants.DEQUEUE_PAYLOAD_BYTES_MAX
     ):
         ids.pop()
     return NO_PAGE | {
@@ -171,7 +171,7 @@ def _gathers(state: State, job: Record) -> Record:
     awaited = [
         each for name in sorted({*steps.awaited(job)}) for each in groups.get(name, ()) if job["status"] in WAITING
     ]
-    waiting = [child for child in state.jobs_of(None, *WAITING) if child["id"] in awaited[: limits.LOOK_JOBS_MAX]]
+    waiting = [child for child in state.jobs_of(None, *WAITING) if child["id"] in awaited[: constants.LOOK_JOBS_MAX]]
     queues = {child["queue"] for child in waiting if not child["dead_letter_source"]}
     paused = tuple(sorted(name for name in queues if state.settings(name)["paused"]))
     return {"gathers": {name: children.tally(state, job, [name]) for name in groups}, "paused_queues": paused}

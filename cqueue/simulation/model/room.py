@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_7
-from cqueue.core.job_history import CHILD_BYTES
-from cqueue.core.operations import DropQuota, NewJob, Reach, SetQuota
-from cqueue.core.room import FULL, MARGIN, NEW_WORK, PARENTS, Share
+from cqueue.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
+from cqueue.core.memory.job_memory import CHILD_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_7
+from cqueue.core.types.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
 
 
 def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
     """Delete finished jobs until `added_bytes` fit into the cluster; from level 7 on, only if that can succeed."""
-    if state.bytes_max >= limits.BYTES_MAX_DEFAULT:
+    if state.bytes_max >= constants.BYTES_MAX_DEFAULT:
         return True  # No run comes near that limit, and adding up the memory of all jobs takes long.
     if state.rules >= V0_7 and not can_fit(state, added_bytes, only_concluded=only_concluded):
         return False
@@ -31,7 +31,7 @@ def can_fit(state: State, added_bytes: int, *, only_concluded: bool = False) -> 
 
 def admits(state: State, news: list[NewJob], extra_bytes: int = 0, share: Share = NEW_WORK) -> bool:
     """Whether new jobs fit into their quotas and the cluster. Below level 7, this deletes finished jobs for them."""
-    sizes = [limits.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news]
+    sizes = [constants.JOB_BYTES + len(new.payload) if state.rules < V0_3 else needed_bytes(new) for new in news]
     needs = [(new.queue, size + extra_bytes) for new, size in zip(news, sizes, strict=True)]
     added_bytes = sum(size for _, size in needs)
     if state.rules < V0_7:
@@ -56,7 +56,7 @@ def is_awake(state: State, job_id: int) -> bool:
 def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share:
     """How much of their quotas children may fill: more in an old family, and the margin if no other family uses it."""
     root = root_of(state, parent)
-    if state.now_ms - root["created_ms"] < limits.PARENT_WAIT_MS:
+    if state.now_ms - root["created_ms"] < constants.PARENT_WAIT_MS:
         return FULL
     needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)) for new in news]
     others = {state.families.get(pattern, 0) for new in news for pattern in state.quotas_of(new.queue)} - {root["id"]}
@@ -86,9 +86,9 @@ def trim_quota(state: State, pattern: str, most_bytes: int, *, only_concluded: b
 def trim_results(state: State) -> None:
     """Delete concluded jobs while a quota is beyond its margin, or the cluster beyond its limit."""
     for pattern, most in sorted(state.quotas.items()):
-        trim_quota(state, pattern, most * limits.QUOTA_MARGIN_PERCENT // 100, only_concluded=True)
+        trim_quota(state, pattern, most * constants.QUOTA_MARGIN_PERCENT // 100, only_concluded=True)
         state.exceeded = state.exceeded | {pattern} if state.quota_bytes(pattern) > most else state.exceeded - {pattern}
-    if state.bytes_max < limits.BYTES_MAX_DEFAULT:
+    if state.bytes_max < constants.BYTES_MAX_DEFAULT:
         delete(state, "*", lambda: state.taken_bytes() > state.bytes_max, only_concluded=True)
 
 
@@ -103,17 +103,17 @@ def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_conc
                 name: sum(map(own_bytes, each)) if state.rules >= V0_7 else len(each) for name, each in lists.items()
             }
             allowed = [(-rank, size, name) for (rank, name), size in sizes.items() if not rank or not only_concluded]
-            if not allowed or deleted >= limits.ROOM_JOBS_MAX:
+            if not allowed or deleted >= constants.ROOM_JOBS_MAX:
                 return
             rank, _, name = max(allowed)
-            batch = lists[-rank, name][: limits.SWEEP_JOBS_MAX]
+            batch = lists[-rank, name][: constants.SWEEP_JOBS_MAX]
         state.delete(batch.pop(0))
         deleted += 1
 
 
 def set_quota(state: State, operation: SetQuota, _reach: Reach | None) -> Record:
     """Define a quota, or change its size."""
-    if operation.pattern not in state.quotas and len(state.quotas) >= limits.QUOTAS_MAX:
+    if operation.pattern not in state.quotas and len(state.quotas) >= constants.QUOTAS_MAX:
         return {"code": "too_many_limits"}
     state.quotas = {**state.quotas, operation.pattern: operation.max_bytes}
     state.exceeded = state.exceeded - {operation.pattern}

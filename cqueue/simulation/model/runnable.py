@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from fractions import Fraction
 
-from cqueue.core import limits
 from cqueue.core.structures.demand import SLOT_MS
+from cqueue.core.types import constants
 from cqueue.simulation.model import costs, rate_limits
 from cqueue.simulation.model.costs import Balance
 from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
@@ -22,7 +22,9 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
         return len(leased)
     mean_cost = max(recent.get("cost", 0), 0) // recent["hand_out"] if recent.get("hand_out") else 0
     cost = mean_cost or (ready[0]["cost"] if ready else 0)
-    first, last = ((state.now_ms + offset_ms) // SLOT_MS for offset_ms in (-limits.RUNNABLE_MS, limits.RUNNABLE_MS))
+    first, last = (
+        (state.now_ms + offset_ms) // SLOT_MS for offset_ms in (-constants.RUNNABLE_MS, constants.RUNNABLE_MS)
+    )
     waiting = ready + [job for job in scheduled if first <= job["due_ms"] // SLOT_MS <= last]
 
     with_keys = [job for job in ready if limit_key(job)]
@@ -31,7 +33,7 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
     held = max(len(with_keys) - allowed, 0)
 
     names = {shared_limit(job) for job in ready + leased + scheduled} - {""}
-    for limit in state.shared_limits if len(names) <= limits.RUNNABLE_LIMITS_MAX else ():
+    for limit in state.shared_limits if len(names) <= constants.RUNNABLE_LIMITS_MAX else ():
         present, later, wanting, running = (
             [job["group_keys"].weight for job in jobs if shared_limit(job) == limit["limit"]]
             for jobs in (ready + leased, scheduled, waiting, leased)
@@ -48,12 +50,14 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
 
 def _starts(state: State, limit: Record, wanting: int, *, cost: int, running: int = 0, weight: int = 1) -> int:
     """How many of `wanting` jobs one limit lets start, if it had all that it gains in the minute at once."""
-    rate, end_ms = rate_limits.rate_of(limit), state.now_ms + limits.RUNNABLE_MS
+    rate, end_ms = rate_limits.rate_of(limit), state.now_ms + constants.RUNNABLE_MS
     if costs.opens_ms(limit["balance"], rate) > end_ms:
         return 0
-    tokens = rate_limits.shared_tokens(limit, state.now_ms) + Fraction(limit["rate_milli"] * limits.RUNNABLE_MS, 10**6)
+    tokens = rate_limits.shared_tokens(limit, state.now_ms) + Fraction(
+        limit["rate_milli"] * constants.RUNNABLE_MS, 10**6
+    )
     balance = rate.size - costs.pay(limit["balance"], rate, state.now_ms).spent
-    balance += Fraction(rate.milli * limits.RUNNABLE_MS, 10**6)
+    balance += Fraction(rate.milli * constants.RUNNABLE_MS, 10**6)
     # A job that is heavier than the burst needs only a full bucket.
     needed = min(weight, rate_limits.size(limit["rate_milli"], limit["rate_burst"]))
     for started in range(wanting):

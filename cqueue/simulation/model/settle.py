@@ -7,11 +7,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
-from cqueue.core.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
-from cqueue.core.operations import (
+from cqueue.core.lifecycle.eviction import FULL, MARGIN, PARENTS
+from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
+from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
+from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
     Changes,
@@ -36,8 +38,6 @@ from cqueue.core.operations import (
     StepError,
     Update,
 )
-from cqueue.core.output import OUTPUT_BYTES, RUN_BYTES
-from cqueue.core.room import FULL, MARGIN, PARENTS
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
@@ -78,7 +78,7 @@ def settle(state: State, operation: PerJob, reach: Reach | None) -> Record:
 def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
     """Count the dependents that are cancelled along with a job. Ids in `counted` are skipped, and new ids added."""
     before, pending = len(counted), [job_id]
-    while pending and len(counted) < limits.LOOK_JOBS_MAX:
+    while pending and len(counted) < constants.LOOK_JOBS_MAX:
         parent_id = pending.pop()
         children = [job for job in state.jobs_of(None, "BLOCKED") if job["parents"] and job["id"] not in counted]
         children = [job for job in children if parent_id in job["parents"].waits_for]
@@ -140,7 +140,7 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
     if isinstance(item, Spawning) and not item.step:
         needs = [(new.queue, jobs.needed_bytes(new) + jobs.reserved_for_new(new)) for new in item.jobs]
         item = item.conclusion or item.held
-    if isinstance(item, Conclusion) and item.result and len(item.result) > limits.SMALL_RESULT_BYTES_MAX:
+    if isinstance(item, Conclusion) and item.result and len(item.result) > constants.SMALL_RESULT_BYTES_MAX:
         size = len(item.result) - jobs.reserved_bytes(job)
     if isinstance(item, Report):
         stored = [(name, step.value) for name, step in job["steps"]]
@@ -249,7 +249,7 @@ def fail(state: State, job: Record, item: Any) -> None:
     if is_at_quota or (
         item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True)
     ):
-        item = replace(item, error=tail(item.error, limits.SHORT_ERROR_CHARS_MAX))
+        item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
     wait_ms = item.retry_in_ms
     if wait_ms is None:
         backoff = job["backoff"] or state.settings(job["queue"])["backoff"]
@@ -267,7 +267,7 @@ def fail(state: State, job: Record, item: Any) -> None:
 
 def shorten_errors(job: Record) -> None:
     """Cut each error text in the job's history to its last `OLD_ERROR_CHARS_MAX` characters."""
-    chars_max = limits.OLD_ERROR_CHARS_MAX
+    chars_max = constants.OLD_ERROR_CHARS_MAX
     job["kept"] = [{**each, "error": each["error"] and tail(each["error"], chars_max)} for each in job["kept"]]
 
 
@@ -367,9 +367,9 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
     ids += [state.last_job_id + number for number in range(1, len(item.jobs) + 1)]
     options = [new.options or NO_OPTIONS for new in item.jobs]
     named = [parent for each in options if each.depends_on for parent in each.depends_on.parents if parent > 0]
-    if end <= limits.CHILDREN_MAX and (named or any(each.unique or each.order_key for each in options)):
+    if end <= constants.CHILDREN_MAX and (named or any(each.unique or each.order_key for each in options)):
         return {"code": "invalid_field"}
-    if end > limits.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
+    if end > constants.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
         return {"code": "steps_full"}
     share = room.share_of_children(state, job, item.jobs)
     added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=share)
@@ -466,7 +466,7 @@ def progress(state: State, job: Record, item: Any) -> str | None:
             item = replace(item, log=())
     if item.log:
         lines = [*log.lines, *(LogLine(state.now_ms, job["attempt"], text) for text in item.log)]
-        dropped = max(len(lines) - limits.LOG_LINES_MAX, 0)
+        dropped = max(len(lines) - constants.LOG_LINES_MAX, 0)
         job["log"] = JobLog(tuple(lines[dropped:]), log.forgotten + dropped)
         room.trim_quotas(state, [job["queue"]], FULL)
     if state.rules >= V0_7 and not job["dead_letter_source"] and (item.output or item.output_number or job["output"]):
@@ -489,7 +489,7 @@ def write_output(state: State, job: Record, report: Report) -> None:
         has_room = has_room and room.make_room(state, added_bytes, only_concluded=True)
         for part in report.output:
             output.write(job, part.step, part.lines.splitlines(keepends=True))
-        output.cut(job, limits.OUTPUT_BYTES_MAX if has_room else output.size_of(before["passed"] + before["later"]))
+        output.cut(job, constants.OUTPUT_BYTES_MAX if has_room else output.size_of(before["passed"] + before["later"]))
     failed = [error.name for error in report.step_errors or () if error.value is not None]
     kept = {which: [each for each in job["output"][which] if each[0] not in failed] for which in ("passed", "later")}
     output.change(job, number=max(number, before["number"]), **kept)

@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from cqueue.core import limits
-from cqueue.core.accounts import CHANGE_BYTES
-from cqueue.core.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.job_history import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
-from cqueue.core.room import MARGIN, NEW_WORK, Share
-from cqueue.core.settings import QueueSettings
+from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
+from cqueue.core.memory.accounts import CHANGE_BYTES
+from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.settings import QueueSettings
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
 from cqueue.simulation.model.costs import Balance
 from cqueue.simulation.model.jobs import (
@@ -72,8 +72,8 @@ class State:
         self.examined = self.notified = 0
         self.ended_orders: list[tuple[str, str]] = []
         self.last_job_id = self.last_token = self.last_finish_number = 0
-        self.jobs_max = limits.JOBS_MAX_DEFAULT
-        self.bytes_max = limits.BYTES_MAX_DEFAULT
+        self.jobs_max = constants.JOBS_MAX_DEFAULT
+        self.bytes_max = constants.BYTES_MAX_DEFAULT
         self.memory_bytes = 0
         self.quotas: dict[str, int] = {}
         self.families: dict[str, int] = {}
@@ -158,12 +158,12 @@ class State:
     @property
     def due_max(self) -> int:
         """The most timed changes of one kind, such as expired leases, that one log entry processes."""
-        return min(limits.SWEEP_JOBS_MAX, limits.DUE_JOBS_MAX) if self.rules >= V0_4 else limits.SWEEP_JOBS_MAX
+        return min(constants.SWEEP_JOBS_MAX, constants.DUE_JOBS_MAX) if self.rules >= V0_4 else constants.SWEEP_JOBS_MAX
 
     def taken_bytes(self, *, is_complete: bool = False) -> int:
         """The memory that all jobs use; unless `is_complete`, only the parts that the feature level counts."""
         if self.rules < V0_3 and not is_complete:
-            return sum(limits.JOB_BYTES + jobs.content_bytes(job) for job in self.jobs)
+            return sum(constants.JOB_BYTES + jobs.content_bytes(job) for job in self.jobs)
         shared_bytes = jobs.shared_bytes(self.jobs_of(None, "QUEUED"), self.jobs_of(None, "IN_PROGRESS"))
         order_keys = {(job["queue"], job["order"]) for job in self.ordered_jobs()}
         shared_bytes += len(order_keys.union(self.ended_orders)) * ORDER_KEY_BYTES
@@ -244,7 +244,7 @@ class State:
         for new in extra_changes(job)[len(job["kept"]) + job["forgotten"] :]:
             job["kept"] = kept = [*job["kept"], new]
             is_at_quota = not self.exceeded.isdisjoint(self.quotas_of(job["queue"]))
-            while len(kept) > (limits.QUOTA_CHANGES_KEPT_MAX if is_at_quota else limits.CHANGES_KEPT_MAX):
+            while len(kept) > (constants.QUOTA_CHANGES_KEPT_MAX if is_at_quota else constants.CHANGES_KEPT_MAX):
                 errors = [each for each in kept if is_error(each)]
                 others = [each for each in kept if not is_error(each)]
                 least = errors[1] if len(errors) > len(others) else others[0]
@@ -259,7 +259,7 @@ class State:
     def reach(self, queue: Record, switch: str, ids: range) -> None:
         """Apply a queue's toggled "ageing" or "expiry" setting to the next batch of ready jobs in `ids`, by id."""
         ready = [job for job in self.jobs_of(queue["name"], "QUEUED") if job["id"] in ids]
-        count = limits.SWEEP_JOBS_MAX if self.rules >= V0_6 else len(ready)
+        count = constants.SWEEP_JOBS_MAX if self.rules >= V0_6 else len(ready)
         queue["unreached"] = {other: left for other, left in queue["unreached"].items() if other != switch}
         if ready[count:]:
             queue["unreached"][switch] = range(ready[count]["id"], ids.stop)
@@ -304,10 +304,12 @@ class State:
 
         The job's `grace_ms` begins as the length of the lease, and is used up while the cluster serves.
         """
-        allowed_ms = min(job["grace_ms"], limits.GRACE_MS_MAX)
+        allowed_ms = min(job["grace_ms"], constants.GRACE_MS_MAX)
         if job["prolonged_ms"]:
-            allowed_ms -= max(min(self.down_ms, job["due_ms"]) - job["prolonged_ms"], limits.GRACE_USED_MS_MIN)
-        ends_ms = max([ended_ms + min(length_ms, limits.GRACE_MS_MAX) for ended_ms, length_ms in self.outages] or [0])
+            allowed_ms -= max(min(self.down_ms, job["due_ms"]) - job["prolonged_ms"], constants.GRACE_USED_MS_MIN)
+        ends_ms = max(
+            [ended_ms + min(length_ms, constants.GRACE_MS_MAX) for ended_ms, length_ms in self.outages] or [0]
+        )
         ends_ms = min(ends_ms, self.outages[-1][0] + allowed_ms) if self.outages else 0
         if ends_ms > self.now_ms:
             job.update(due_ms=ends_ms, grace_ms=allowed_ms, prolonged_ms=self.now_ms)
@@ -330,7 +332,7 @@ class State:
         """Make a job DEAD, or move it to the dead-letter queue of its queue, unless there are too many queues."""
         source = job["queue"]
         target = self.settings(source)["dead_letter_queue"]
-        has_room = self.has_queue(target) or len(self.queues) < limits.QUEUES_MAX
+        has_room = self.has_queue(target) or len(self.queues) < constants.QUEUES_MAX
         has_room = has_room and not jobs.cleanup_of(job).failed_id
         has_room = has_room and not self.full_quota(
             [(target, jobs.own_bytes(job) + jobs.reserved_bytes(job))], MARGIN, source

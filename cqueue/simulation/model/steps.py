@@ -6,9 +6,9 @@ import re
 
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_6, V0_7
-from cqueue.core.jobs import Step, Wait
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_6, V0_7
+from cqueue.core.types.jobs import Step, Wait
 from cqueue.simulation.model.jobs import Record
 
 
@@ -45,7 +45,7 @@ def put_in_place(job: Record, name: str, new_name: str, step: Step) -> None:
 
 def are_too_many(values: list[bytes]) -> bool:
     """Whether these step values exceed a job's limit on the number or the total size of steps."""
-    return len(values) > limits.STEPS_MAX or sum(map(len, values)) > limits.STEPS_BYTES_MAX
+    return len(values) > constants.STEPS_MAX or sum(map(len, values)) > constants.STEPS_BYTES_MAX
 
 
 def is_same(one: bytes, other: bytes, rules: int) -> bool:

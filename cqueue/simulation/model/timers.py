@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cqueue.core import limits
-from cqueue.core.feature_level import V0_3, V0_4, V0_5, V0_7
-from cqueue.core.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
+from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
 from cqueue.simulation.model import costs, output, own_values, rate_limits
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
@@ -35,7 +35,7 @@ def process_due(state: State) -> None:
     expired = due(state, state.unique_keys, "until_ms", "queue", "key")
     state.unique_keys = [key for key in state.unique_keys if key not in expired]
     follow_up(state)
-    for schedule in due(state, state.schedules, "due_ms", "name")[: limits.SWEEP_SLOTS_MAX]:
+    for schedule in due(state, state.schedules, "due_ms", "name")[: constants.SWEEP_SLOTS_MAX]:
         run_slot(state, schedule)
     follow_up(state)
 
@@ -91,7 +91,7 @@ def waited_too_long(state: State) -> list[tuple[int, str, int, int, Record]]:
 
 def clean_up(state: State, queue: Record) -> None:
     """Delete finished jobs of a queue that are too many or too old, up to the limit per entry."""
-    for _ in range(limits.SWEEP_JOBS_MAX):
+    for _ in range(constants.SWEEP_JOBS_MAX):
         finished = state.deletable(queue["name"])
         are_too_many = len(finished) > queue["retention_jobs"]
         for job in state.first_of_each_kind(finished):
@@ -146,10 +146,10 @@ def show_schedule(state: State, name: str, reach: Reach | None = None) -> Record
 def set_schedule(state: State, operation: SetSchedule, _reach: Reach | None) -> Record:
     """Create or replace a schedule. A changed timing rule discards the run times that were already planned."""
     name, known = operation.name, find_schedule(state, operation.name)
-    most, new = limits.SCHEDULES_MAX, operation.settings.job
+    most, new = constants.SCHEDULES_MAX, operation.settings.job
     own = [each for each in state.schedules if find_schedule(state, each["name"], operation.reach)]
-    is_greedy = operation.reach is not None and len(own) >= most // limits.SHARE and state.rules >= V0_7
-    if known is None and len(state.schedules) >= most - is_greedy * (most // limits.RESERVE):
+    is_greedy = operation.reach is not None and len(own) >= most // constants.SHARE and state.rules >= V0_7
+    if known is None and len(state.schedules) >= most - is_greedy * (most // constants.RESERVE):
         return {"code": "too_many_schedules"}
     if known is not None and known not in own:
         return {"code": "insufficient_scope"}
@@ -206,7 +206,7 @@ def plan(state: State, operation: Plan, _reach: Reach | None) -> Record:
 def run_slot(state: State, schedule: Record) -> None:
     """Handle a schedule's first planned run time, which is due: enqueue its job, skip the run, or retry later."""
     slot_ms = schedule["slots"][0]
-    is_missed = state.now_ms - slot_ms > limits.SLOT_LATE_MS
+    is_missed = state.now_ms - slot_ms > constants.SLOT_LATE_MS
     # A slot that was not due yet when the previous one was processed starts a new sequence of missed slots.
     before = schedule["missed"] if slot_ms <= schedule["came_up_ms"] else 0
     missed = before + 1 if is_missed else 0
@@ -217,7 +217,7 @@ def run_slot(state: State, schedule: Record) -> None:
     else:
         response = start_job(state, schedule, slot_ms)
         if "code" in response:
-            schedule["due_ms"] = state.now_ms + limits.SLOT_AGAIN_MS
+            schedule["due_ms"] = state.now_ms + constants.SLOT_AGAIN_MS
             return
         if is_duplicate(state, response):
             schedule.update(skipped="duplicate", skipped_ms=slot_ms)

@@ -20,8 +20,8 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from cqueue.config import EXIT_CONFIG
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG
 from cqueue.text_input import UnreadableText, parse_toml
 from cqueue.web.auth.principal import NAME_CHARS_MAX, Principal, Role, check_patterns, identity_of
 

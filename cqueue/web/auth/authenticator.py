@@ -21,8 +21,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cqueue import logs
-from cqueue.config import Settings
 from cqueue.errors import Refused, Unusable
+from cqueue.node.config import Settings
 from cqueue.web.auth import api_tokens
 from cqueue.web.auth.api_tokens import Token, digest_of
 from cqueue.web.auth.jwt import InvalidToken, Jwts

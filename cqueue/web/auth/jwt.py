@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Struct
 
 from cqueue import logs
-from cqueue.config import EXIT_CONFIG, Settings
 from cqueue.errors import Unusable
+from cqueue.node.config import EXIT_CONFIG, Settings
 from cqueue.text_input import UnreadableText, parse_json
 from cqueue.web.auth.principal import EVERYTHING, NAME_CHARS_MAX, Principal, Role, check_patterns, identity_of
 

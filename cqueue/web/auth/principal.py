@@ -1,7 +1,7 @@
 """The caller of a request: its name, its roles, and the queues it may use. This module handles no credentials.
 
 Operations that name a queue are checked here, before they reach the log. Those that name only job ids are sent with the
-caller's queues, and the state machine checks each job (`cqueue.core.operations`).
+caller's queues, and the state machine checks each job (`cqueue.core.types.operations`).
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cqueue import logs
-from cqueue.core import operations, queries
-from cqueue.core.operations import PerJob, Reach, reaches
+from cqueue.core.types import operations, queries
+from cqueue.core.types.operations import PerJob, Reach, reaches
 from cqueue.errors import Refused
 from cqueue.web.http import Environ
 

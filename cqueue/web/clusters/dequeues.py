@@ -19,7 +19,7 @@ import gevent
 import msgspec
 from msgspec import Raw, Struct
 
-from cqueue.core.operations import Dequeue
+from cqueue.core.types.operations import Dequeue
 from cqueue.errors import Unavailable
 from cqueue.web.clusters.forwarder import ANSWER_S_MAX, Forwarder, give_back
 from cqueue.web.clusters.links import FORWARDED, REPEATED

@@ -13,9 +13,9 @@ from typing import Any, Final
 import gevent
 import msgspec
 
-from cqueue.clusters import Clusters
-from cqueue.config import Settings
 from cqueue.errors import OutcomeUnknown, Unavailable
+from cqueue.node.clusters import Clusters
+from cqueue.node.config import Settings
 from cqueue.web.auth.authenticator import bearer_of
 from cqueue.web.clusters.links import FORWARDED, HERE, Certificates, NodeLink, request_of
 from cqueue.web.clusters.queues import ClusterQueues

@@ -21,11 +21,11 @@ import msgspec
 from gevent import socket
 
 from cqueue import logs
-from cqueue.config import Settings
 from cqueue.errors import OutcomeUnknown, Unavailable
-from cqueue.ipc import OPERATE
+from cqueue.node.config import Settings
+from cqueue.node.ipc import OPERATE
+from cqueue.node.tls import TlsFiles
 from cqueue.system.sockets import is_established
-from cqueue.tls import TlsFiles
 from cqueue.web.clusters.queues import Marks, News
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import ClientConnection, TlsSocket

@@ -22,11 +22,11 @@ import gevent
 import msgspec
 from msgspec import Struct
 
-from cqueue.clusters import Clusters
-from cqueue.core.queries import ListNamesInUse
-from cqueue.core.results import NamesInUse
+from cqueue.core.types.queries import ListNamesInUse
+from cqueue.core.types.results import NamesInUse
 from cqueue.errors import CqueueError
-from cqueue.ipc import PEEK, RESULT, encode
+from cqueue.node.clusters import Clusters
+from cqueue.node.ipc import PEEK, RESULT, encode
 from cqueue.web.replica.link import ReplicaLink
 
 EVERY_S: Final = 0.5

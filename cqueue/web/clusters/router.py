@@ -40,10 +40,10 @@ import gevent
 import msgspec
 from msgspec import Raw
 
-from cqueue.clusters import Clusters
-from cqueue.core import operations, queries
-from cqueue.core.operations import Dequeue, Enqueue, NewJob, SetSchedule, Update
+from cqueue.core.types import operations, queries
+from cqueue.core.types.operations import Dequeue, Enqueue, NewJob, SetSchedule, Update
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.node.clusters import Clusters
 from cqueue.web.auth.principal import AUDIT_FIELDS
 from cqueue.web.clusters.dequeues import SINCE, answer_dequeue, decode_fields, is_empty, jobs_in
 from cqueue.web.clusters.forwarder import ANSWER_S_MAX, HANDED, Forwarder, for_caller, path_of, without_node

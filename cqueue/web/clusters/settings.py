@@ -13,13 +13,13 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from cqueue.clusters import Clusters
-from cqueue.core.operations import Enqueue, SetQueue, Spawn
-from cqueue.core.queries import GetQueue
-from cqueue.core.results import QueueState, Refusal
-from cqueue.core.settings import QueueSettings
+from cqueue.core.types.operations import Enqueue, SetQueue, Spawn
+from cqueue.core.types.queries import GetQueue
+from cqueue.core.types.results import QueueState, Refusal
+from cqueue.core.types.settings import QueueSettings
 from cqueue.errors import CqueueError, Refused, Unavailable
-from cqueue.ipc import OPERATE, PEEK, RESULT, encode
+from cqueue.node.clusters import Clusters
+from cqueue.node.ipc import OPERATE, PEEK, RESULT, encode
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.clusters.forwarder import Forwarder, for_caller, path_of
 from cqueue.web.clusters.router import how_failed, ids_of

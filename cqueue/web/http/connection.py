@@ -20,8 +20,8 @@ from gunicorn.util import http_date
 from cqueue import logs
 from cqueue.errors import Unusable
 from cqueue.logs import Refusals
+from cqueue.node.tls import TlsFiles, reason_of
 from cqueue.system.sockets import is_established
-from cqueue.tls import TlsFiles, reason_of
 from cqueue.web.http import Environ
 
 log = logs.of(__name__)
@@ -198,7 +198,7 @@ class Tls:
         connection.close()
 
     def _load(self) -> ssl.SSLContext:
-        from cqueue.certificates import check_serves  # noqa: PLC0415 - load the certificate parser only if TLS is used
+        from cqueue.node.certificates import check_serves  # noqa: PLC0415 - load the certificate parser only if TLS is used
 
         own = check_serves(self._files, datetime.now(UTC)).own
         context = gevent.ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from cqueue.errors import CqueueError, Unavailable
-from cqueue.ipc import decode_failure
+from cqueue.node.ipc import decode_failure
 
 CONTENT_TYPE: Final = "application/problem+json"
 

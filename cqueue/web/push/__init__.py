@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import gevent
 
 from cqueue.errors import CqueueError
-from cqueue.ipc import PUSH, RESULT, Target, decode_pushed, encode
+from cqueue.node.ipc import PUSH, RESULT, Target, decode_pushed, encode
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.replica.link import ReplicaLink
 

@@ -34,12 +34,12 @@ from urllib3.exceptions import HTTPError
 
 import cqueue
 from cqueue import logs
-from cqueue.core import limits, operations
-from cqueue.core.jobs import Job
-from cqueue.core.results import Dequeued
-from cqueue.core.settings import PushState
+from cqueue.core.types import constants, operations
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.results import Dequeued
+from cqueue.core.types.settings import PushState
 from cqueue.errors import CqueueError, Refused
-from cqueue.ipc import OPERATE, REFUSED, RESULT, Target, encode
+from cqueue.node.ipc import OPERATE, REFUSED, RESULT, Target, encode
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
 from cqueue.web.replica.link import ReplicaLink, ReplicaReply
@@ -140,7 +140,7 @@ class Delivery:
 
     def _next(self, count: int) -> list[Job]:
         lease_ms = self.target.timeout_ms + LEASE_MS_BEYOND
-        wish = operations.Dequeue(min(count, limits.DEQUEUE_JOBS_MAX), lease_ms, CONSUMER, (self.target.queue,))
+        wish = operations.Dequeue(min(count, constants.DEQUEUE_JOBS_MAX), lease_ms, CONSUMER, (self.target.queue,))
         waiter: Waiter[ReplicaReply] = Waiter()
         with suppress(CqueueError):
             self._request_id = self._link.post(waiter, OPERATE, encode(wish), WAIT_MS)

@@ -14,15 +14,15 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from cqueue import metrics
-from cqueue.core import limits
-from cqueue.core.jobs import Job
-from cqueue.core.operations import Dequeue, Idempotent, Release
-from cqueue.core.queries import ListJobs, ListQueues, Query
-from cqueue.core.results import Page, QueueState, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import Dequeue, Idempotent, Release
+from cqueue.core.types.queries import ListJobs, ListQueues, Query
+from cqueue.core.types.results import Page, QueueState, Refusal
 from cqueue.errors import CqueueError
-from cqueue.ipc import AWAIT, OPERATE, PEEK, QUERY, REPORT, RESULT, WAIT, decode_wait_ms, encode
-from cqueue.metrics import OTHER, Histogram, Tally
+from cqueue.node import metrics
+from cqueue.node.ipc import AWAIT, OPERATE, PEEK, QUERY, REPORT, RESULT, WAIT, decode_wait_ms, encode
+from cqueue.node.metrics import OTHER, Histogram, Tally
 from cqueue.web.auth.principal import PRINCIPAL, CallerOperation, Principal, principal_of
 from cqueue.web.clusters.forwarder import HANDED
 from cqueue.web.clusters.links import FORWARDED, REPEATED
@@ -171,7 +171,7 @@ class ReplicaClient:
             asked_s = time.monotonic()
 
     def queue_pages(
-        self, environ: Environ, given: QueryParameters, after: str = "", count: int = limits.PAGE_JOBS_MAX
+        self, environ: Environ, given: QueryParameters, after: str = "", count: int = constants.PAGE_JOBS_MAX
     ) -> Iterator[tuple[list[QueueState], int]]:
         """Yield pages of the queues that the caller may read, with their log index, ordered by name and after `after`.
 

@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from cqueue import logs
 from cqueue.errors import CqueueError, OutcomeUnknown, Unavailable
-from cqueue.ipc import (
+from cqueue.node.ipc import (
     CANCEL,
     DRAIN,
     NEXT,
@@ -35,14 +35,14 @@ from cqueue.ipc import (
     FrameReader,
     request,
 )
-from cqueue.socket_writer import SocketWriter
+from cqueue.node.socket_writer import SocketWriter
 from cqueue.web.http.connection import ClientConnection
 from cqueue.web.http.problems import KINDS
 
 log = logs.of(__name__)
 
 ReplicaReply = Frame
-"""A reply of the replica: `(request_id, outcome, log index, body)`. `cqueue.ipc` describes the fields."""
+"""A reply of the replica: `(request_id, outcome, log index, body)`. `cqueue.node.ipc` describes the fields."""
 
 
 class Receiver(Protocol):

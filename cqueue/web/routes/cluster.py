@@ -16,9 +16,9 @@ from flask import Response
 from msgspec import Meta, Struct
 
 import cqueue
-from cqueue import ipc
 from cqueue.addresses import is_address
-from cqueue.core.queries import GetStats
+from cqueue.core.types.queries import GetStats
+from cqueue.node import ipc
 from cqueue.system import files
 from cqueue.web.auth.principal import ADMINS, BACKUP_MAKERS, EVERYONE, VIEWERS
 from cqueue.web.clusters.links import FORWARDED, HERE

@@ -13,8 +13,9 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from cqueue.core.operations import SetQuota
-from cqueue.core.queries import (
+from cqueue.core.state.queues import DEFAULTS
+from cqueue.core.types.operations import SetQuota
+from cqueue.core.types.queries import (
     GetLimit,
     GetQueue,
     GetSchedule,
@@ -24,7 +25,6 @@ from cqueue.core.queries import (
     ListSchedules,
     Query,
 )
-from cqueue.core.queues import DEFAULTS
 from cqueue.errors import Refused
 from cqueue.web.auth.principal import ADMINS, OPERATORS, PRINCIPAL, SCHEDULERS, VIEWERS, Roles, principal_of
 from cqueue.web.auth.push_hosts import PushHosts

@@ -16,10 +16,10 @@ from flask import Response
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from cqueue.core.change_feed import Changed, ChangeFilter, Followed, Place, decode_followed
-from cqueue.core.jobs import Status
+from cqueue.core.state.change_feed import Changed, ChangeFilter, Followed, Place, decode_followed
+from cqueue.core.types.jobs import Status
 from cqueue.errors import CqueueError, Refused
-from cqueue.ipc import FOLLOW, encode
+from cqueue.node.ipc import FOLLOW, encode
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import VIEWERS, Principal, principal_of
 from cqueue.web.http import Environ

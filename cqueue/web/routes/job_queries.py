@@ -7,10 +7,10 @@ from typing import Final
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.job_history import carried
-from cqueue.core.jobs import Job
-from cqueue.core.queries import (
+from cqueue.core.memory.job_memory import carried
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.queries import (
     CountLeft,
     Explain,
     GetChildren,
@@ -21,7 +21,7 @@ from cqueue.core.queries import (
     GetStats,
     ListJobs,
 )
-from cqueue.core.results import Room
+from cqueue.core.types.results import Room
 from cqueue.errors import Refused
 from cqueue.web.auth.principal import CONSUMERS, EVERYONE, principal_of
 from cqueue.web.clusters.forwarder import for_caller
@@ -76,7 +76,7 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
     def count_jobs(environ: Environ) -> Answer:
         """Counts the jobs that match a filter."""
         given = parameters.read(environ, parameters.JobsParameters)
-        query = replace(_query_of(given), show="count", count=limits.PAGE_JOBS_MAX)
+        query = replace(_query_of(given), show="count", count=constants.PAGE_JOBS_MAX)
         found = list(replica.pages(environ, query, given, LIST_TIME_S_MAX))
         last, index = found[-1]
         matched = sum(page.matched for page, _ in found)

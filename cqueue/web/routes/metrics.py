@@ -1,4 +1,4 @@
-"""`GET /metrics`: the metrics of `cqueue.metrics.METRICS`, in Prometheus or OpenMetrics format.
+"""`GET /metrics`: the metrics of `cqueue.node.metrics.METRICS`, in Prometheus or OpenMetrics format.
 
 Figures about queues come from the replicated state, one page of queues at a time, and cost nothing between scrapes. A
 node that knows no leader leaves them out: `max by (queue)` would show jobs that ended long ago. All others are counted
@@ -20,13 +20,13 @@ from flask import Response
 from msgspec import structs
 
 import cqueue
-from cqueue import metrics
-from cqueue.config import Settings
-from cqueue.core.operations import Reach, reaches
-from cqueue.core.queries import ListQuotas
-from cqueue.core.results import QueueState, QuotaState
-from cqueue.ipc import STATUS, TALLY, NodeStatus, decode_status
-from cqueue.metrics import METRICS, OTHER, Histogram, Metric, Series, Tally
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.queries import ListQuotas
+from cqueue.core.types.results import QueueState, QuotaState
+from cqueue.node import metrics
+from cqueue.node.config import Settings
+from cqueue.node.ipc import STATUS, TALLY, NodeStatus, decode_status
+from cqueue.node.metrics import METRICS, OTHER, Histogram, Metric, Series, Tally
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import VIEWERS, principal_of
 from cqueue.web.http import Environ

@@ -16,11 +16,11 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from msgspec.structs import replace
 
-from cqueue import ipc
-from cqueue.core.jobs import Status
-from cqueue.core.queries import GetJob, GetOutput, Position
-from cqueue.core.results import OutputFound, Refusal
+from cqueue.core.types.jobs import Status
+from cqueue.core.types.queries import GetJob, GetOutput, Position
+from cqueue.core.types.results import OutputFound, Refusal
 from cqueue.errors import CqueueError, Refused
+from cqueue.node import ipc
 from cqueue.web.auth import output_tickets
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import EVERYONE, principal_of

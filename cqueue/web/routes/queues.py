@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from cqueue.core.operations import DropLimit, DropQueue, SetQueue
-from cqueue.core.queries import GetLimit, GetQueue, ListLimits, ListQueues
+from cqueue.core.types.operations import DropLimit, DropQueue, SetQueue
+from cqueue.core.types.queries import GetLimit, GetQueue, ListLimits, ListQueues
 from cqueue.web.auth.principal import PRODUCERS
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.clusters.settings import CopyAnswer, copy_what_works

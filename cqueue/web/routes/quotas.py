@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from cqueue.core.operations import DropQuota, SetQuota
-from cqueue.core.queries import ListQuotas
+from cqueue.core.types.operations import DropQuota, SetQuota
+from cqueue.core.types.queries import ListQuotas
 from cqueue.web.auth.principal import ADMINS
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer

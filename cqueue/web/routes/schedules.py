@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final, Literal
 
-from cqueue.core.operations import ChangeSchedule
-from cqueue.core.queries import GetSchedule, ListSchedules
-from cqueue.core.results import ScheduleFound
+from cqueue.core.types.operations import ChangeSchedule
+from cqueue.core.types.queries import GetSchedule, ListSchedules
+from cqueue.core.types.results import ScheduleFound
 from cqueue.web.auth.principal import SCHEDULERS, VIEWERS, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem

@@ -17,14 +17,14 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from cqueue.client.models import NearLimit, StatusReport
-from cqueue.core import limits
-from cqueue.core.figures import Report
-from cqueue.core.jobs import BLOCKED, CONCLUDED, DEAD, EXPIRED, FINISHED, QUEUED, STATUSES, WAITING, Job
-from cqueue.core.operations import Reach, reaches
-from cqueue.core.queries import GetFigures, ListConsumers, ListFailures, ListJobs, ListQuotas
-from cqueue.core.results import QueueState, Quotas
+from cqueue.core.types import constants
+from cqueue.core.types.histograms import Report
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, EXPIRED, FINISHED, QUEUED, STATUSES, WAITING, Job
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.queries import GetFigures, ListConsumers, ListFailures, ListJobs, ListQuotas
+from cqueue.core.types.results import QueueState, Quotas
 from cqueue.error_lines import failure_id, last_line
-from cqueue.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits, encode
+from cqueue.node.ipc import STATUS, WAITS, NodeStatus, decode_status, decode_waits, encode
 from cqueue.web.auth.principal import Principal, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
@@ -293,7 +293,7 @@ class FailedJobsReader:
     def _read(self, environ: Environ, given: QueryParameters) -> statistics.FailedJobs:
         statuses = tuple(status for status in STATUSES if status not in FINISHED or status == DEAD)
         query = ListJobs(
-            count=limits.PAGE_JOBS_MAX, newest_first=True, statuses=statuses, show="summary", has_failed=True
+            count=constants.PAGE_JOBS_MAX, newest_first=True, statuses=statuses, show="summary", has_failed=True
         )
         jobs: list[statistics.FailedJob] = []
         errors: dict[int, tuple[str, str]] = {}
@@ -308,7 +308,7 @@ class FailedJobsReader:
 
     def _stuck(self, environ: Environ) -> Counter[str]:
         """The BLOCKED jobs of each queue that wait for a failed job. Without BLOCKED jobs, no job is read."""
-        query = ListJobs(count=limits.PAGE_JOBS_MAX, statuses=(BLOCKED,), show="count")
+        query = ListJobs(count=constants.PAGE_JOBS_MAX, statuses=(BLOCKED,), show="count")
         blocked, _ = next(self._replica.pages(environ, query, STALE, READ_S_MAX))
         query = replace(query, show="summary", has_failed_parent=True)
         pages = self._replica.pages(environ, query, STALE, READ_S_MAX) if blocked.matched else ()

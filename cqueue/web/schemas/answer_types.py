@@ -15,10 +15,10 @@ from msgspec import NODEFAULT, UNSET, Struct, UnsetType, defstruct
 from msgspec.structs import FieldInfo
 from msgspec.structs import fields as fields_of
 
-from cqueue.core.jobs import TEXTS, Status
-from cqueue.core.operations import NewJob
-from cqueue.core.settings import PushState
-from cqueue.ipc import Index
+from cqueue.core.types.jobs import TEXTS, Status
+from cqueue.core.types.operations import NewJob
+from cqueue.core.types.settings import PushState
+from cqueue.node.ipc import Index
 from cqueue.web.schemas import enqueue, fields, schedules, statistics
 from cqueue.web.schemas.fields import about
 from cqueue.web.schemas.queues import EVENTS, SettingsAnswer

@@ -13,12 +13,12 @@ from msgspec import Raw, Struct
 from msgspec.structs import asdict, replace
 
 from cqueue.client.job_fields import APP_TAG, OWNER_LABEL, TYPE_DEFAULT
-from cqueue.core.jobs import DEFAULT_QUEUE
-from cqueue.core.operations import ScheduleSettings, SetQueue
-from cqueue.core.queues import DEFAULTS
-from cqueue.core.results import LimitState
-from cqueue.core.schedules import Schedule
-from cqueue.core.settings import LimitSettings, QueueSettings
+from cqueue.core.state.queues import DEFAULTS
+from cqueue.core.types.jobs import DEFAULT_QUEUE
+from cqueue.core.types.operations import ScheduleSettings, SetQueue
+from cqueue.core.types.results import LimitState
+from cqueue.core.types.schedules import Schedule
+from cqueue.core.types.settings import LimitSettings, QueueSettings
 from cqueue.web.schemas import fields, queues, schedules
 from cqueue.web.schemas.fields import about
 from cqueue.web.schemas.parameters import PageParameters

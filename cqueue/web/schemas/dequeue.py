@@ -13,33 +13,33 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.jobs import DEFAULT_QUEUE
-from cqueue.core.operations import Dequeue
-from cqueue.core.results import Dequeued, Refusal
-from cqueue.ipc import encode
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DEFAULT_QUEUE
+from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.results import Dequeued, Refusal
+from cqueue.node.ipc import encode
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields, parameters
 
 TYPES_MAX: Final = 10_000
-LOOKUPS_MAX: Final = limits.DEQUEUE_NAMES_MAX * limits.DEQUEUE_JOBS_MAX
+LOOKUPS_MAX: Final = constants.DEQUEUE_NAMES_MAX * constants.DEQUEUE_JOBS_MAX
 """The limit of types times jobs in a dequeue: the replica may look up every type for every job it hands out."""
 
 TypeNames = Annotated[list[fields.TypeName], Meta(min_length=1, max_length=TYPES_MAX)]
-QueueNames = Annotated[list[fields.QueueName], Meta(min_length=1, max_length=limits.DEQUEUE_NAMES_MAX)]
+QueueNames = Annotated[list[fields.QueueName], Meta(min_length=1, max_length=constants.DEQUEUE_NAMES_MAX)]
 QueueWeights = Annotated[
     dict[str, int],
     fields.about(
-        f"by name of a queue: its share, 1 to {limits.WEIGHT_MAX}",
+        f"by name of a queue: its share, 1 to {constants.WEIGHT_MAX}",
         {"urgent": 5, "mail": 1},
-        {"additionalProperties": {"type": "integer", "minimum": 1, "maximum": limits.WEIGHT_MAX}},
+        {"additionalProperties": {"type": "integer", "minimum": 1, "maximum": constants.WEIGHT_MAX}},
         min_length=1,
-        max_length=limits.DEQUEUE_NAMES_MAX,
+        max_length=constants.DEQUEUE_NAMES_MAX,
     ),
 ]
 
 
-Count = Annotated[int, fields.about("up to so many; 0: see Dequeue-Key", 10, ge=0, le=limits.DEQUEUE_JOBS_MAX)]
+Count = Annotated[int, fields.about("up to so many; 0: see Dequeue-Key", 10, ge=0, le=constants.DEQUEUE_JOBS_MAX)]
 
 
 class WishBody(Struct, forbid_unknown_fields=True):
@@ -104,9 +104,9 @@ def _queues(body: WishBody, at: str) -> tuple[str, ...]:
 
 def _weights(queues: dict[str, int], at: str) -> tuple[int, ...]:
     for name, weight in queues.items():
-        if not 1 <= weight <= limits.WEIGHT_MAX:
+        if not 1 <= weight <= constants.WEIGHT_MAX:
             pointer = f"{at}/queues/{request_body.step(name)}"
-            raise request_body.invalid_field(pointer, f"expected a whole number from 1 to {limits.WEIGHT_MAX}")
+            raise request_body.invalid_field(pointer, f"expected a whole number from 1 to {constants.WEIGHT_MAX}")
     return tuple(queues.values())
 
 

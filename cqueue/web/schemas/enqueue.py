@@ -17,10 +17,10 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, ValidationError, defstr
 
 from cqueue.client import models
 from cqueue.client.job_fields import TYPE_DEFAULT, JobOptions, RunOptions
-from cqueue.core import limits
-from cqueue.core.jobs import DEFAULT_QUEUE, TEXTS, DependsOn, GroupKeys, OnParentFailure, Options, Unique
-from cqueue.core.operations import Enqueue, NewJob
-from cqueue.core.results import Enqueued, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DEFAULT_QUEUE, TEXTS, DependsOn, GroupKeys, OnParentFailure, Options, Unique
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import fields
@@ -43,7 +43,7 @@ class PlainBody(Struct, forbid_unknown_fields=True, gc=False):
 class PositionBody(Struct, forbid_unknown_fields=True, gc=False):
     """An earlier job of the same array, by its position from 0."""
 
-    position: Annotated[int, Meta(ge=0, le=limits.ENQUEUE_JOBS_MAX - 1, examples=[0])]
+    position: Annotated[int, Meta(ge=0, le=constants.ENQUEUE_JOBS_MAX - 1, examples=[0])]
 
 
 TYPES: Final[dict[str, Any]] = {
@@ -58,14 +58,16 @@ TYPES: Final[dict[str, Any]] = {
     "unique_seconds": fields.SecondsAboveZero,
     "tags": fields.Tags,
     "fairness_key": Annotated[
-        str, printable(limits.FAIRNESS_KEY_CHARS_MAX, "printable; jobs with different ones take turns", "customer-7")
+        str, printable(constants.FAIRNESS_KEY_CHARS_MAX, "printable; jobs with different ones take turns", "customer-7")
     ],
     "shared_limit": fields.LimitName,
-    "limit_weight": Annotated[int, about("units of its shared limit that the job uses", 1, ge=1, le=limits.WEIGHT_MAX)],
+    "limit_weight": Annotated[
+        int, about("units of its shared limit that the job uses", 1, ge=1, le=constants.WEIGHT_MAX)
+    ],
     "limit_key": Annotated[
         str,
         printable(
-            limits.LIMIT_KEY_CHARS_MAX,
+            constants.LIMIT_KEY_CHARS_MAX,
             "printable; the queue's limits by key hold for all jobs with the same",
             "api.example.org",
         ),
@@ -73,13 +75,15 @@ TYPES: Final[dict[str, Any]] = {
     "order_key": Annotated[
         str,
         printable(
-            limits.ORDER_KEY_CHARS_MAX, "printable; jobs with the same are handed out one at a time, by id", "account-7"
+            constants.ORDER_KEY_CHARS_MAX,
+            "printable; jobs with the same are handed out one at a time, by id",
+            "account-7",
         ),
     ],
     "attributes": fields.Attributes,
     "delay_seconds": fields.Seconds,
     "run_at": fields.Time,
-    "depends_on": Annotated[list[fields.Id | PositionBody], Meta(max_length=limits.PARENTS_MAX)],
+    "depends_on": Annotated[list[fields.Id | PositionBody], Meta(max_length=constants.PARENTS_MAX)],
     "unique_replace": fields.Flag,
     "unique_max_wait_seconds": fields.SecondsAboveZero,
 }
@@ -126,7 +130,7 @@ EnqueueBody: Final = _body(
 )
 
 
-_MANY: Final = Meta(min_length=1, max_length=limits.ENQUEUE_JOBS_MAX)
+_MANY: Final = Meta(min_length=1, max_length=constants.ENQUEUE_JOBS_MAX)
 OneBody = Annotated[
     EnqueueBody,  # type: ignore[valid-type] # made from a table
     fields.not_both(
@@ -353,8 +357,8 @@ def _check_parents(options: list[Options | None], pointer: str) -> None:
     for position, each in enumerate(options):
         if each is not None and each.depends_on is not None:
             counted += len(each.depends_on.parents)
-            if counted > limits.ENQUEUE_PARENTS_MAX:
-                what = f"what jobs of one request depend on may be {limits.ENQUEUE_PARENTS_MAX:,} in all"
+            if counted > constants.ENQUEUE_PARENTS_MAX:
+                what = f"what jobs of one request depend on may be {constants.ENQUEUE_PARENTS_MAX:,} in all"
                 raise request_body.invalid_field(f"{pointer}/{position}/depends_on", what)
 
 

@@ -17,8 +17,8 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, defstruct
 
-from cqueue.core import jobs, limits
-from cqueue.core.jobs import BACKOFF_DEFAULT, Backoff
+from cqueue.core.types import constants, jobs
+from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff
 from cqueue.web.http import request_body
 
 ID_MAX: Final = 2**63 - 1
@@ -28,9 +28,9 @@ RUN_AT_MAX: Final = datetime(9999, 1, 1, tzinfo=UTC)
 SECONDS_MIN: Final = 0.001
 """The minimum of durations that must not be 0: time is counted in milliseconds."""
 
-LEASE_S_MIN: Final = limits.LEASE_MS_MIN // 1000
-LEASE_S_MAX: Final = limits.LEASE_MS_MAX // 1000
-DELAY_S_MAX: Final = limits.DELAY_MS_MAX // 1000
+LEASE_S_MIN: Final = constants.LEASE_MS_MIN // 1000
+LEASE_S_MAX: Final = constants.LEASE_MS_MAX // 1000
+DELAY_S_MAX: Final = constants.DELAY_MS_MAX // 1000
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MS: Final = timedelta(milliseconds=1)
@@ -66,17 +66,17 @@ def one_of(words: Iterable[str]) -> Meta:
 
 Id = Annotated[int, about("a job's id", 1, ge=1, le=ID_MAX)]
 LeaseToken = Annotated[int, about("of the hand-out; proves that the lease is still valid", 1, ge=1, le=ID_MAX)]
-Priority = Annotated[int, about("0 is served first", 500, ge=0, le=limits.PRIORITY_MAX)]
-Attempts = Annotated[int, about("how often a job may be handed out", 5, ge=1, le=limits.ATTEMPTS_MAX_MAX)]
+Priority = Annotated[int, about("0 is served first", 500, ge=0, le=constants.PRIORITY_MAX)]
+Attempts = Annotated[int, about("how often a job may be handed out", 5, ge=1, le=constants.ATTEMPTS_MAX_MAX)]
 LeaseSeconds = Annotated[int, about("how long a job is leased", 300, ge=LEASE_S_MIN, le=LEASE_S_MAX)]
 Seconds = Annotated[float, about(None, 30, ge=0, le=DELAY_S_MAX)]
 SecondsAboveZero = Annotated[float, about(None, 3600, ge=SECONDS_MIN, le=DELAY_S_MAX)]
-Cost = Annotated[int, about("in the unit of the limits on cost, such as tokens", 1_200, ge=0, le=limits.COST_MAX)]
+Cost = Annotated[int, about("in the unit of the limits on cost, such as tokens", 1_200, ge=0, le=constants.COST_MAX)]
 RunSeconds = Annotated[float, about("how long the handler ran under this lease", 0.05, ge=0, le=DELAY_S_MAX)]
 WaitSeconds = Annotated[float, about("seconds to wait", 20, ge=0, le=WAIT_S_MAX)]
 Percent = Annotated[int, about(None, 40, ge=0, le=100)]
 Time = Annotated[datetime, about("RFC 3339 with an offset", _TIME, tz=True)]
-TypeName = Annotated[str, printable(limits.TYPE_CHARS_MAX, "printable", "receipt")]
+TypeName = Annotated[str, printable(constants.TYPE_CHARS_MAX, "printable", "receipt")]
 QueueName = Annotated[
     str,
     about(
@@ -84,20 +84,20 @@ QueueName = Annotated[
         "mail",
         {"pattern": rf"^[^{_CONTROLS}/$][^{_CONTROLS}/]*$"},
         min_length=1,
-        max_length=limits.QUEUE_CHARS_MAX,
+        max_length=constants.QUEUE_CHARS_MAX,
     ),
 ]
-TypeNames = Annotated[list[TypeName], Meta(min_length=1, max_length=limits.DEQUEUE_NAMES_MAX)]
+TypeNames = Annotated[list[TypeName], Meta(min_length=1, max_length=constants.DEQUEUE_NAMES_MAX)]
 Tags = Annotated[
     dict[str, str],
     about(
         "printable; no `:` in names",
         {"shop": "north"},
         {
-            "propertyNames": {"minLength": 1, "maxLength": limits.TAG_CHARS_MAX, "pattern": rf"^[^{_CONTROLS}:]*$"},
-            "additionalProperties": {"type": "string", "maxLength": limits.TAG_CHARS_MAX, "pattern": PRINTABLE},
+            "propertyNames": {"minLength": 1, "maxLength": constants.TAG_CHARS_MAX, "pattern": rf"^[^{_CONTROLS}:]*$"},
+            "additionalProperties": {"type": "string", "maxLength": constants.TAG_CHARS_MAX, "pattern": PRINTABLE},
         },
-        max_length=limits.TAGS_MAX,
+        max_length=constants.TAGS_MAX,
     ),
 ]
 LimitName = Annotated[QueueName, about("of a limit that jobs of several queues share", "payment-api")]
@@ -107,21 +107,21 @@ SearchText = Annotated[
         "in the payload or an error, in upper or lower case",
         "order 4711",
         min_length=1,
-        max_length=limits.SEARCH_CHARS_MAX,
+        max_length=constants.SEARCH_CHARS_MAX,
     ),
 ]
 ConsumerName = Annotated[
-    str, printable(limits.CONSUMER_CHARS_MAX, "the consumer to which the job was handed out last", "mailer-1")
+    str, printable(constants.CONSUMER_CHARS_MAX, "the consumer to which the job was handed out last", "mailer-1")
 ]
 TagValue = Annotated[
-    str, about("the value of any of its tags", "north", {"pattern": PRINTABLE}, max_length=limits.TAG_CHARS_MAX)
+    str, about("the value of any of its tags", "north", {"pattern": PRINTABLE}, max_length=constants.TAG_CHARS_MAX)
 ]
 FailureId = Annotated[str, about("the group of its newest error", "9f2c4b7d1e0a8356", pattern="^[0-9a-f]{16}$")]
-StepName = Annotated[str, printable(limits.STEP_CHARS_MAX, "the name of a step", "approval")]
-UniqueKey = Annotated[str, printable(limits.UNIQUE_KEY_CHARS_MAX, "printable", "receipt-1017")]
+StepName = Annotated[str, printable(constants.STEP_CHARS_MAX, "the name of a step", "approval")]
+UniqueKey = Annotated[str, printable(constants.UNIQUE_KEY_CHARS_MAX, "printable", "receipt-1017")]
 StepValue = Annotated[Raw, about("any JSON value", True)]
 ErrorText = Annotated[str, about("what went wrong", "connection refused")]
-Note = Annotated[str, about("in words", "resizing", max_length=limits.NOTE_CHARS_MAX)]
+Note = Annotated[str, about("in words", "resizing", max_length=constants.NOTE_CHARS_MAX)]
 Payload = Annotated[Raw, about("any JSON value", {"to": "ada@example.org"})]
 Result = Annotated[Raw, about("any JSON value", {"sent": True})]
 Chunk = Annotated[Raw, about("any JSON value", "Hello")]
@@ -222,8 +222,8 @@ def place(position: int, array: str | None) -> str:
 @lru_cache(maxsize=1024)
 def why_no_queue(name: str) -> str | None:
     """Return the reason why `name` is not allowed for a queue, or None if the name is valid."""
-    if not 1 <= len(name) <= limits.QUEUE_CHARS_MAX:
-        return f"expected 1 to {limits.QUEUE_CHARS_MAX} characters"
+    if not 1 <= len(name) <= constants.QUEUE_CHARS_MAX:
+        return f"expected 1 to {constants.QUEUE_CHARS_MAX} characters"
     if not name.isprintable():
         return "expected printable characters"
     if "/" in name or name in {".", ".."}:
@@ -287,10 +287,10 @@ def tags_of(tags: dict[str, str] | UnsetType, pointer: str) -> dict[str, str] | 
 
 def why_no_tag(name: str, value: str) -> str | None:
     """Return the reason why a tag is not allowed, or None if the tag is valid."""
-    if not 1 <= len(name) <= limits.TAG_CHARS_MAX or not name.isprintable() or ":" in name:
-        return f"a tag's name has 1 to {limits.TAG_CHARS_MAX} printable characters, and no `:`"
-    if len(value) > limits.TAG_CHARS_MAX or not value.isprintable():
-        return f"a tag's value has up to {limits.TAG_CHARS_MAX} printable characters"
+    if not 1 <= len(name) <= constants.TAG_CHARS_MAX or not name.isprintable() or ":" in name:
+        return f"a tag's name has 1 to {constants.TAG_CHARS_MAX} printable characters, and no `:`"
+    if len(value) > constants.TAG_CHARS_MAX or not value.isprintable():
+        return f"a tag's value has up to {constants.TAG_CHARS_MAX} printable characters"
     return None
 
 
@@ -368,7 +368,7 @@ Attributes = Annotated[
         "by name",
         {"language": {"data_type": "String", "value": "de"}},
         {"propertyNames": {"minLength": 1, "maxLength": CHARS_MAX, "pattern": PRINTABLE}},
-        max_length=limits.ATTRIBUTES_MAX,
+        max_length=constants.ATTRIBUTES_MAX,
     ),
 ]
 

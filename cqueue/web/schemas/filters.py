@@ -12,8 +12,8 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from cqueue.core import limits
-from cqueue.core.jobs import (
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import (
     BLOCKED,
     CANCELLED,
     CONCLUDED,
@@ -25,8 +25,8 @@ from cqueue.core.jobs import (
     WAITING,
     Status,
 )
-from cqueue.core.operations import AnswerStep, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
-from cqueue.core.queries import ListJobs
+from cqueue.core.types.operations import AnswerStep, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
+from cqueue.core.types.queries import ListJobs
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import fields
@@ -227,7 +227,7 @@ class UpdateManyBody(Struct, forbid_unknown_fields=True):
     """Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids."""
 
     changes: OneBody
-    ids: Annotated[list[fields.Id], Meta(min_length=1, max_length=limits.SETTLE_JOBS_MAX)] | UnsetType = UNSET
+    ids: Annotated[list[fields.Id], Meta(min_length=1, max_length=constants.SETTLE_JOBS_MAX)] | UnsetType = UNSET
     filter: SomeFilter | UnsetType = UNSET
     after: fields.Id | UnsetType = UNSET
 

@@ -10,8 +10,8 @@ from msgspec import UNSET, Raw, Struct
 from msgspec.structs import astuple
 
 from cqueue.client import job_fields, models
-from cqueue.core.job_history import errors_of
-from cqueue.core.jobs import (
+from cqueue.core.memory.job_memory import errors_of
+from cqueue.core.types.jobs import (
     BLOCKED,
     CONCLUDED,
     FINISHED,
@@ -24,7 +24,7 @@ from cqueue.core.jobs import (
     Job,
     JobLog,
 )
-from cqueue.core.results import Done, Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
+from cqueue.core.types.results import Done, Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
 from cqueue.web.schemas.queues import totals_of

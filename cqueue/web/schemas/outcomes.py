@@ -9,8 +9,8 @@ import msgspec
 from msgspec import Struct
 
 from cqueue.client import models
-from cqueue.core.jobs import Job
-from cqueue.core.results import Outcome, Refusal, Settled
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.results import Outcome, Refusal, Settled
 from cqueue.web.schemas.job import JobAnswer, answers_of
 
 

@@ -17,11 +17,11 @@ from urllib.parse import parse_qsl
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
-from cqueue.core import limits
-from cqueue.core.feature_level import fingerprint
-from cqueue.core.idempotency import SESSION_KEY
-from cqueue.core.jobs import STATUSES, Status
-from cqueue.core.operations import Dequeue, DequeueKey, Idempotent, Operation, Scoped
+from cqueue.core.handlers.idempotency import SESSION_KEY
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import fingerprint
+from cqueue.core.types.jobs import STATUSES, Status
+from cqueue.core.types.operations import Dequeue, DequeueKey, Idempotent, Operation, Scoped
 from cqueue.errors import Refused
 from cqueue.web.auth.authenticator import Ticket
 from cqueue.web.auth.output_tickets import OutputTicket
@@ -39,13 +39,13 @@ LIMIT_DEFAULT: Final = 100
 
 Statuses = Annotated[list[Status], Meta(description="in any of these; repeatable")]
 Types = Annotated[
-    list[fields.TypeName], Meta(max_length=limits.DEQUEUE_NAMES_MAX, description="of any of these; repeatable")
+    list[fields.TypeName], Meta(max_length=constants.DEQUEUE_NAMES_MAX, description="of any of these; repeatable")
 ]
 Tags = Annotated[
     list[Annotated[str, about(None, "shop:north", pattern="^[^:]+:")]],
-    Meta(max_length=limits.TAGS_MAX, description="`name:value`; with all of these; repeatable"),
+    Meta(max_length=constants.TAGS_MAX, description="`name:value`; with all of these; repeatable"),
 ]
-Limit = Annotated[int, about("the size of a page", 100, ge=1, le=limits.PAGE_JOBS_MAX)]
+Limit = Annotated[int, about("the size of a page", 100, ge=1, le=constants.PAGE_JOBS_MAX)]
 MinIndex = Annotated[int, about("wait until this node has applied this log index", 3, ge=0, le=fields.ID_MAX)]
 Until = Annotated[Literal["finished"], about("what `wait` waits for; only with it", "finished")]
 
@@ -322,8 +322,8 @@ def cursor_of(place: int | str | None) -> str | None:
 
 def queue_name(name: str, where: str) -> str:
     """Check the name of a queue, limit or schedule in a URL. `where` tells the client which part is invalid."""
-    if not 1 <= len(name) <= limits.QUEUE_CHARS_MAX:
-        raise Refused(f"{where} takes 1 to {limits.QUEUE_CHARS_MAX} characters")
+    if not 1 <= len(name) <= constants.QUEUE_CHARS_MAX:
+        raise Refused(f"{where} takes 1 to {constants.QUEUE_CHARS_MAX} characters")
     if (why := fields.why_no_queue(name)) is not None:
         raise Refused(f"{where}: {why}")
     return name
@@ -340,7 +340,7 @@ _UNESCAPED: Final = r"[ !#-\[\]-~]"
 _ESCAPED: Final = re.compile(r'\\["\\]')
 _QUOTED: Final = re.compile(rf'"((?:{_UNESCAPED}++|{_ESCAPED.pattern})++)"')
 """A quoted string (RFC 8941, 3.3.3). Its length is checked separately, which is several times as fast."""
-_BARE: Final = re.compile(rf"[!#-+\--~]{{1,{limits.KEY_CHARS_MAX}}}")
+_BARE: Final = re.compile(rf"[!#-+\--~]{{1,{constants.KEY_CHARS_MAX}}}")
 """Printable ASCII without spaces, quotes and commas."""
 _DEQUEUE_KEY: Final = re.compile(r"([A-Za-z0-9_-]{1,64})\.([0-9]{1,15})\.([0-9]{1,15})")
 _AWAITED: Final = re.compile("[1-9][0-9]{0,14}")
@@ -356,13 +356,16 @@ Key = Annotated[
     about(
         "makes repeats safe: requests with the same key take effect once",
         '"order-1017"',
-        pattern=f'^(?:"((?:{_UNESCAPED}|{_ESCAPED.pattern}){{1,{limits.KEY_CHARS_MAX}}})"|{_BARE.pattern})$',
+        pattern=f'^(?:"((?:{_UNESCAPED}|{_ESCAPED.pattern}){{1,{constants.KEY_CHARS_MAX}}})"|{_BARE.pattern})$',
     ),
 ]
 ConsumerName = Annotated[
     str,
     about(
-        "a name for the consumer, printable, in UTF-8", "mailer-1", min_length=1, max_length=limits.CONSUMER_CHARS_MAX
+        "a name for the consumer, printable, in UTF-8",
+        "mailer-1",
+        min_length=1,
+        max_length=constants.CONSUMER_CHARS_MAX,
     ),
 ]
 DequeueKeyHeader = Annotated[
@@ -449,8 +452,8 @@ def consumer_name(name: str | None) -> str | None:
             name = name.encode("latin-1").decode()
         except UnicodeDecodeError:
             name = ""
-    if not 1 <= len(name) <= limits.CONSUMER_CHARS_MAX or not name.isprintable():
-        raise Refused(f"the header Consumer-Id takes 1 to {limits.CONSUMER_CHARS_MAX} printable characters")
+    if not 1 <= len(name) <= constants.CONSUMER_CHARS_MAX or not name.isprintable():
+        raise Refused(f"the header Consumer-Id takes 1 to {constants.CONSUMER_CHARS_MAX} printable characters")
     return str(name)
 
 
@@ -486,7 +489,7 @@ NEXT: Final = "\n\nnext"
 """The suffix that turns a request's idempotency key into a separate key for the dequeue in its field `next`.
 
 No client can send a line break. Two line breaks keep the result apart from stored keys, which begin with their caller
-and one line break (`cqueue.core.idempotency`).
+and one line break (`cqueue.core.handlers.idempotency`).
 """
 
 
@@ -503,9 +506,9 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
     key = quoted[1] if quoted else value if _BARE.fullmatch(value) else ""
     if quoted and "\\" in key:
         key = _ESCAPED.sub(lambda escaped: escaped[0][1], key)
-    if not 0 < len(key) <= limits.KEY_CHARS_MAX:
+    if not 0 < len(key) <= constants.KEY_CHARS_MAX:
         raise Refused(
-            f"the header Idempotency-Key takes 1 to {limits.KEY_CHARS_MAX} printable ASCII characters, "
+            f"the header Idempotency-Key takes 1 to {constants.KEY_CHARS_MAX} printable ASCII characters, "
             "in double quotes or without spaces, quotes and commas"
         )
     if isinstance(operation, Dequeue) and operation.key:

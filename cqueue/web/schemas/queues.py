@@ -1,6 +1,6 @@
 """Requests and responses about queues, their push targets (webhooks), and limits that several queues share.
 
-The settings of a queue follow from the table in `cqueue.core.settings.QueueSettings`. Only those that are neither a
+The settings of a queue follow from the table in `types.settings.QueueSettings`. Only those that are neither a
 number nor a flag are described here.
 """
 
@@ -16,11 +16,11 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, defstruct
 
 from cqueue.client import models
-from cqueue.core import limits
-from cqueue.core.jobs import WAITING
-from cqueue.core.operations import SetLimit, SetQueue
-from cqueue.core.results import Accepted, Limits, LimitState, Queues, QueueState, Refusal
-from cqueue.core.settings import COUNT_MAX, RATE_MAX, LimitSettings, QueueSettings
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import WAITING
+from cqueue.core.types.operations import SetLimit, SetQueue
+from cqueue.core.types.results import Accepted, Limits, LimitState, Queues, QueueState, Refusal
+from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, LimitSettings, QueueSettings
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
@@ -151,39 +151,45 @@ def _dead_letter_queue(name: str, pointer: str) -> str:
 def _labels(labels: dict[str, str | None], pointer: str) -> dict[str, str | None]:
     for name in labels:
         place = f"{pointer}/{request_body.step(name)}"
-        if not 1 <= len(name) <= limits.LABEL_NAME_CHARS_MAX or not name.isprintable():
+        if not 1 <= len(name) <= constants.LABEL_NAME_CHARS_MAX or not name.isprintable():
             raise request_body.invalid_field(
-                place, f"its name takes 1 to {limits.LABEL_NAME_CHARS_MAX} printable characters"
+                place, f"its name takes 1 to {constants.LABEL_NAME_CHARS_MAX} printable characters"
             )
         if name.startswith(SQS_LABEL):
             raise request_body.invalid_field(
                 place, f"labels with {SQS_LABEL} in front can only be set as attributes of SQS"
             )
-    if sum(len(name) + len(text) for name, text in labels.items() if text is not None) > limits.LABELS_CHARS_MAX:
-        raise request_body.invalid_field(pointer, f"they have more than {limits.LABELS_CHARS_MAX} characters together")
+    if sum(len(name) + len(text) for name, text in labels.items() if text is not None) > constants.LABELS_CHARS_MAX:
+        raise request_body.invalid_field(
+            pointer, f"they have more than {constants.LABELS_CHARS_MAX} characters together"
+        )
     return labels
 
 
 _PRIORITIES: Final = _numbers_by(
-    "type", limits.TYPE_CHARS_MAX, range(limits.PRIORITY_MAX + 1), limits.QUEUE_PRIORITIES_MAX, limits.PRIORITY_BY_TYPE
+    "type",
+    constants.TYPE_CHARS_MAX,
+    range(constants.PRIORITY_MAX + 1),
+    constants.QUEUE_PRIORITIES_MAX,
+    constants.PRIORITY_BY_TYPE,
 )
 _WEIGHTS: Final = _numbers_by(
     "key",
-    limits.FAIRNESS_KEY_CHARS_MAX,
-    range(1, limits.WEIGHT_MAX + 1),
-    limits.FAIRNESS_WEIGHTS_MAX,
+    constants.FAIRNESS_KEY_CHARS_MAX,
+    range(1, constants.WEIGHT_MAX + 1),
+    constants.FAIRNESS_WEIGHTS_MAX,
     {"customer-7": 3},
 )
-_QUEUE: Final = Annotated[str, Meta(max_length=limits.QUEUE_CHARS_MAX, examples=["mail-dead"])]
-_LABEL_NAMES: Final = {"minLength": 1, "maxLength": limits.LABEL_NAME_CHARS_MAX, "pattern": fields.PRINTABLE}
+_QUEUE: Final = Annotated[str, Meta(max_length=constants.QUEUE_CHARS_MAX, examples=["mail-dead"])]
+_LABEL_NAMES: Final = {"minLength": 1, "maxLength": constants.LABEL_NAME_CHARS_MAX, "pattern": fields.PRINTABLE}
 
 
 def _labels_of(kind: Any, names: dict[str, Any]) -> Any:
-    return Annotated[kind, about(None, {"team": "mail"}, {"propertyNames": names}, max_length=limits.LABELS_MAX)]
+    return Annotated[kind, about(None, {"team": "mail"}, {"propertyNames": names}, max_length=constants.LABELS_MAX)]
 
 
 _NEW_LABELS: Final = _labels_of(
-    dict[str, Annotated[str, Meta(max_length=limits.LABEL_CHARS_MAX)] | None],
+    dict[str, Annotated[str, Meta(max_length=constants.LABEL_CHARS_MAX)] | None],
     {**_LABEL_NAMES, "not": {"pattern": f"^{SQS_LABEL}"}},
 )
 _OTHERS: Final = {
@@ -344,8 +350,8 @@ class LimitBody(Struct, forbid_unknown_fields=True):
     max_in_progress: Annotated[int, about(None, 0, ge=0, le=COUNT_MAX)] = 0
     rate_per_second: Annotated[float, about(None, 0, ge=0, le=RATE_MAX)] = 0
     rate_burst: Annotated[int, about(None, 0, ge=0, le=RATE_MAX)] = 0
-    cost_per_second: Annotated[float, about(None, 0, ge=0, le=limits.COST_MAX)] = 0
-    cost_burst: Annotated[int, about(None, 0, ge=0, le=limits.COST_MAX)] = 0
+    cost_per_second: Annotated[float, about(None, 0, ge=0, le=constants.COST_MAX)] = 0
+    cost_burst: Annotated[int, about(None, 0, ge=0, le=constants.COST_MAX)] = 0
     consumers_adjust: fields.Flag = False
 
 

@@ -10,9 +10,9 @@ from msgspec import Struct
 from msgspec.structs import asdict, astuple
 
 from cqueue.client import models
-from cqueue.core import limits
-from cqueue.core.operations import reaches
-from cqueue.core.results import Quotas, QuotaState, Refusal
+from cqueue.core.types import constants
+from cqueue.core.types.operations import reaches
+from cqueue.core.types.results import Quotas, QuotaState, Refusal
 from cqueue.web.schemas.fields import about, answer_of
 
 BYTES_MAX: Final = 2**50
@@ -66,4 +66,4 @@ def _others(patterns: list[str], pattern: str) -> tuple[str, ...]:
 
 
 def _with_margin(max_bytes: int) -> int:
-    return max_bytes * limits.QUOTA_MARGIN_PERCENT // 100
+    return max_bytes * constants.QUOTA_MARGIN_PERCENT // 100

@@ -10,13 +10,13 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import replace
 
-from cqueue import cron as timetable
 from cqueue.client import models
-from cqueue.core import limits
-from cqueue.core.jobs import Options
-from cqueue.core.operations import NewJob, Overlap, Rule, ScheduleSettings, SetSchedule
-from cqueue.core.results import Refusal, ScheduleFound, SchedulesFound
-from cqueue.core.schedules import Schedule
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Options
+from cqueue.core.types.operations import NewJob, Overlap, Rule, ScheduleSettings, SetSchedule
+from cqueue.core.types.results import Refusal, ScheduleFound, SchedulesFound
+from cqueue.core.types.schedules import Schedule
+from cqueue.node import cron as timetable
 from cqueue.web.http import request_body
 from cqueue.web.schemas import enqueue, fields
 from cqueue.web.schemas.fields import about, answer_of, shown_time, size_of, time_if
@@ -42,11 +42,11 @@ EverySeconds = Annotated[
     about(
         "between two slots, counted from 1970-01-01T00:00:00Z",
         900,
-        ge=limits.EVERY_MS_MIN // 1000,
+        ge=constants.EVERY_MS_MIN // 1000,
         le=fields.DELAY_S_MAX,
     ),
 ]
-MissedMax = Annotated[int, about("slots in a row that are made up for", 100, ge=1, le=limits.MISSED_SLOTS_MAX)]
+MissedMax = Annotated[int, about("slots in a row that are made up for", 100, ge=1, le=constants.MISSED_SLOTS_MAX)]
 
 
 class ScheduleBody(Struct, forbid_unknown_fields=True):
@@ -103,19 +103,21 @@ def _rule(body: ScheduleBody, now_ms: int) -> Rule:
 
 def _job(body: Any, name: str) -> NewJob:
     job = enqueue.template_of(body, "/job")
-    if len(job.payload) > limits.SCHEDULE_PAYLOAD_BYTES_MAX:
-        raise request_body.invalid_field("/job/payload", f"it has more than {limits.SCHEDULE_PAYLOAD_BYTES_MAX} bytes")
-    options = job.options or Options()
-    if options.attributes and size_of(options.attributes) > limits.SCHEDULE_PAYLOAD_BYTES_MAX:
+    if len(job.payload) > constants.SCHEDULE_PAYLOAD_BYTES_MAX:
         raise request_body.invalid_field(
-            "/job/attributes", f"they have more than {limits.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
+            "/job/payload", f"it has more than {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
+        )
+    options = job.options or Options()
+    if options.attributes and size_of(options.attributes) > constants.SCHEDULE_PAYLOAD_BYTES_MAX:
+        raise request_body.invalid_field(
+            "/job/attributes", f"they have more than {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
         )
     tags = options.tags or {}
     if tags.get(TAG, name) != name:
         raise request_body.invalid_field(f"/job/tags/{TAG}", "it says which schedule a job is of")
-    if len(tags.keys() | {TAG}) > limits.TAGS_MAX:
+    if len(tags.keys() | {TAG}) > constants.TAGS_MAX:
         raise request_body.invalid_field(
-            "/job/tags", f"`{TAG}` is one of the {limits.TAGS_MAX} tags that a job may have"
+            "/job/tags", f"`{TAG}` is one of the {constants.TAGS_MAX} tags that a job may have"
         )
     return replace(job, options=replace(options, tags={**tags, TAG: name}))
 

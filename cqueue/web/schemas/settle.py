@@ -13,10 +13,10 @@ from typing import Annotated, Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from cqueue.core import limits
-from cqueue.core.job_history import tail
-from cqueue.core.jobs import DEFAULT_QUEUE
-from cqueue.core.operations import (
+from cqueue.core.memory.job_memory import tail
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import DEFAULT_QUEUE
+from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
     Conclude,
@@ -86,10 +86,10 @@ class WaitBody(Struct, forbid_unknown_fields=True, gc=False):
     number: if the job already has a wait for the same names, a wait with a higher number replaces it.
     """
 
-    names: Annotated[list[fields.StepName], Meta(min_length=1, max_length=limits.STEPS_MAX)]
+    names: Annotated[list[fields.StepName], Meta(min_length=1, max_length=constants.STEPS_MAX)]
     seconds: fields.Seconds | UnsetType = UNSET
-    answers_seen: Annotated[int, Meta(ge=0, le=limits.STEPS_MAX, examples=[0])] = 0
-    number: Annotated[int, Meta(ge=0, le=limits.STEPS_MAX, examples=[0])] = 0
+    answers_seen: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
+    number: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
 
 
 class ReleaseBody(EndBody):
@@ -106,7 +106,7 @@ class ReleaseBody(EndBody):
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
     wait_for: fields.StepName | UnsetType = UNSET
-    waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
+    waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     begun: fields.Flag = True
     pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
     pause_queue: fields.Flag = False
@@ -121,7 +121,7 @@ class ExtendBody(HeldBody):
 class EndLeaseBody(HeldBody):
     """The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts."""
 
-    in_seconds: Annotated[float, Meta(ge=0, le=limits.LEASE_MS_MAX // 1000, examples=[5])] = 0
+    in_seconds: Annotated[float, Meta(ge=0, le=constants.LEASE_MS_MAX // 1000, examples=[5])] = 0
 
 
 class StepBody(Struct, forbid_unknown_fields=True, gc=False):
@@ -162,12 +162,12 @@ class ProgressBody(HeldBody):
 
     percent: fields.Percent | UnsetType = UNSET
     note: fields.Note | UnsetType = UNSET
-    log: Annotated[list[str], Meta(max_length=limits.LOG_REPORT_LINES_MAX, examples=[["page 1 of 3"]])] | UnsetType = (
-        UNSET
-    )
-    steps: Annotated[list[StepBody], Meta(min_length=1, max_length=limits.STEPS_MAX)] | UnsetType = UNSET
-    step_errors: Annotated[list[StepErrorBody], Meta(max_length=limits.STEPS_MAX)] | UnsetType = UNSET
-    output: Annotated[list[OutputBody], Meta(max_length=limits.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
+    log: (
+        Annotated[list[str], Meta(max_length=constants.LOG_REPORT_LINES_MAX, examples=[["page 1 of 3"]])] | UnsetType
+    ) = UNSET
+    steps: Annotated[list[StepBody], Meta(min_length=1, max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    step_errors: Annotated[list[StepErrorBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    output: Annotated[list[OutputBody], Meta(max_length=constants.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
     output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
 
 
@@ -198,7 +198,7 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     retry_in_ms = None if body.retry_in_seconds is UNSET else fields.ms(body.retry_in_seconds)
     if retry_in_ms is not None and not body.retryable:
         raise request_body.invalid_field(f"{place(position, array)}/retry_in_seconds", "`retryable` is false")
-    error = None if body.error is UNSET else tail(body.error, limits.ERROR_CHARS_MAX)
+    error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
     return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body), _used(body))
 
 
@@ -229,12 +229,14 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
     if body.wait_for is UNSET:
         return Held(job_id, _token(body), delay_ms, used=used)
     step = fields.check_printable(body.wait_for, f"{place(position, array)}/wait_for")
-    return Held(job_id, _token(body), limits.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step, used=used)
+    return Held(
+        job_id, _token(body), constants.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step, used=used
+    )
 
 
 def _wait(body: WaitBody, pointer: str) -> NewWait:
     names = [fields.check_printable(name, f"{pointer}/names/{at}") for at, name in enumerate(body.names)]
-    delay_ms = limits.DELAY_MS_MAX if body.seconds is UNSET else fields.ms(body.seconds)
+    delay_ms = constants.DELAY_MS_MAX if body.seconds is UNSET else fields.ms(body.seconds)
     return NewWait(tuple(dict.fromkeys(names)), delay_ms, body.answers_seen, body.number)
 
 
@@ -251,7 +253,7 @@ def early_end(job_id: int, body: EndLeaseBody, _array: str | None, _position: in
 def report(job_id: int, body: ProgressBody, array: str | None, position: int) -> Report:
     """Convert the request for one job to its entry in a `Progress` operation."""
     percent, note = None if body.percent is UNSET else body.percent, None if body.note is UNSET else body.note
-    log = () if body.log is UNSET else tuple([line[: limits.LOG_LINE_CHARS_MAX] for line in body.log])
+    log = () if body.log is UNSET else tuple([line[: constants.LOG_LINE_CHARS_MAX] for line in body.log])
     pointer = place(position, array)
     steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
@@ -309,7 +311,7 @@ _IDS_JOBS_OR_FILTER: Final = Meta(
         "dependentRequired": {"after": ["filter"]},
     },
 )
-_MANY: Final = Meta(min_length=1, max_length=limits.SETTLE_JOBS_MAX)
+_MANY: Final = Meta(min_length=1, max_length=constants.SETTLE_JOBS_MAX)
 
 
 class NothingBody(Struct, forbid_unknown_fields=True, gc=False):

@@ -7,8 +7,8 @@ from typing import Annotated, Any, Final
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.operations import Conclusion, Held, Report, Spawn, Spawning
+from cqueue.core.types import constants
+from cqueue.core.types.operations import Conclusion, Held, Report, Spawn, Spawning
 from cqueue.web.http.request_body import invalid_field
 from cqueue.web.schemas import enqueue, fields
 from cqueue.web.schemas.fields import about
@@ -17,13 +17,13 @@ _JOBS: Final = Annotated[
     list[enqueue.OneBody],
     Meta(
         min_length=1,
-        max_length=limits.SPAWN_JOBS_MAX,
+        max_length=constants.SPAWN_JOBS_MAX,
         description="jobs to add in the same log entry; either both happen, or neither",
     ),
 ]
 _STEP: Final = Annotated[fields.StepName, Meta(description="the jobs are children under the step with this name")]
 _OFFSET: Final = Annotated[
-    int, about("how many children of the step come before these", 0, ge=0, le=limits.CHILDREN_MAX - 1)
+    int, about("how many children of the step come before these", 0, ge=0, le=constants.CHILDREN_MAX - 1)
 ]
 
 Field = tuple[str, Any, Any]
@@ -70,5 +70,5 @@ def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawni
         raise invalid_field("/begun", "`enqueue` is set, too, so work on the job has begun")
     if spawning.step and item != Held(item.id, item.lease_token):
         raise invalid_field("/children", "the job waits for its children: send it without a delay or other waits")
-    waiting = Held(item.id, item.lease_token, limits.DELAY_MS_MAX, spawning.step)
+    waiting = Held(item.id, item.lease_token, constants.DELAY_MS_MAX, spawning.step)
     return replace(spawning, held=waiting if spawning.step else item)

@@ -14,9 +14,10 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from cqueue.client import models
-from cqueue.core.figures import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
-from cqueue.core.jobs import BY_CONSUMERS, EXPIRED, IN_PROGRESS, QUEUED, WAITING
-from cqueue.core.results import (
+from cqueue.core.structures.budgets import PARTS
+from cqueue.core.types.histograms import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
+from cqueue.core.types.jobs import BY_CONSUMERS, EXPIRED, IN_PROGRESS, QUEUED, WAITING
+from cqueue.core.types.results import (
     ConsumersFound,
     ConsumerState,
     FailureGroup,
@@ -24,7 +25,6 @@ from cqueue.core.results import (
     QueueState,
     Refusal,
 )
-from cqueue.core.structures.budgets import PARTS
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
 from cqueue.web.schemas.job import UNATTENDED_MS
 

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from cqueue.core import limits
-from cqueue.core.operations import Dequeue
+from cqueue.core.types import constants
+from cqueue.core.types.operations import Dequeue
 from cqueue.errors import Refused
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
@@ -34,7 +34,7 @@ class Message(Struct, forbid_unknown_fields=True):
     do: str
     id: MessageId
     body: Raw | UnsetType = UNSET
-    key: Annotated[str, Meta(max_length=limits.KEY_CHARS_MAX)] | UnsetType = UNSET
+    key: Annotated[str, Meta(max_length=constants.KEY_CHARS_MAX)] | UnsetType = UNSET
     awaited: Annotated[int, Meta(ge=1, lt=10**15)] | UnsetType = UNSET
 
 
@@ -46,7 +46,7 @@ class SubscribeBody(WishBody, kw_only=True):
 
     credit: Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
     grace_seconds: fields.LeaseSeconds = GRACE_S_DEFAULT
-    consumer: Annotated[str, Meta(min_length=1, max_length=limits.CONSUMER_CHARS_MAX)] | UnsetType = UNSET
+    consumer: Annotated[str, Meta(min_length=1, max_length=constants.CONSUMER_CHARS_MAX)] | UnsetType = UNSET
 
 
 class SubscribedAnswer(Struct):

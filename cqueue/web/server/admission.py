@@ -16,8 +16,8 @@ from urllib.parse import parse_qs
 from flask import Request
 
 from cqueue import logs
-from cqueue.config import ANY_ORIGIN
 from cqueue.core.structures.limiters import TokenBucket
+from cqueue.node.config import ANY_ORIGIN
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access, bearer_of
 from cqueue.web.auth.jwt import InvalidToken

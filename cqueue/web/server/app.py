@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cqueue import clusters
-from cqueue.config import Settings
+from cqueue.node import clusters
+from cqueue.node.config import Settings
 from cqueue.web import sqs, ui
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.push_hosts import PushHosts

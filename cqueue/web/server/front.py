@@ -25,8 +25,8 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from werkzeug.http import parse_accept_header
 
 from cqueue import logs
-from cqueue.config import Settings
 from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.node.config import Settings
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import AUDIT_FIELDS, PRINCIPAL, Principal

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct
 
 import cqueue
-from cqueue.ipc import Index, NodeId
+from cqueue.node.ipc import Index, NodeId
 from cqueue.web.http import Environ, problems
 from cqueue.web.http.problems import KINDS, Problem, ProblemBody
 from cqueue.web.http.response import Answer

@@ -10,11 +10,11 @@ from typing import Any, Final, Self, TypeVar
 
 from msgspec import Struct, field
 
-from cqueue.core.operations import SetQueue
-from cqueue.core.queries import GetQueue, Query
-from cqueue.core.results import QueueState, Refusal
-from cqueue.core.settings import QueueSettings
-from cqueue.ipc import OPERATE, PEEK, QUERY, encode
+from cqueue.core.types.operations import SetQueue
+from cqueue.core.types.queries import GetQueue, Query
+from cqueue.core.types.results import QueueState, Refusal
+from cqueue.core.types.settings import QueueSettings
+from cqueue.node.ipc import OPERATE, PEEK, QUERY, encode
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import CallerOperation, principal_of
 from cqueue.web.http import Environ

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
 
-from cqueue.core.jobs import Attribute, GroupKeys, Options, Unique
-from cqueue.core.operations import Enqueue, NewJob
+from cqueue.core.types.jobs import Attribute, GroupKeys, Options, Unique
+from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.web.schemas import enqueue
 from cqueue.web.sqs import call as batches
 from cqueue.web.sqs import errors

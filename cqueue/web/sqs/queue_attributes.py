@@ -15,10 +15,10 @@ from urllib.parse import quote, unquote
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.jobs import Status
-from cqueue.core.results import QueueState
-from cqueue.core.settings import QueueSettings
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Status
+from cqueue.core.types.results import QueueState
+from cqueue.core.types.settings import QueueSettings
 from cqueue.web.auth.authenticator import region_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import PEER, forwarded_origin, is_in_networks, parse_address
@@ -92,7 +92,7 @@ class _Duration(NamedTuple):
 
 _DURATIONS: Final = {
     # SQS allows 12 hours. Celery uses more for tasks with a long countdown.
-    "VisibilityTimeout": _Duration("lease_ms", 0, limits.LEASE_MS_MAX // 1000),
+    "VisibilityTimeout": _Duration("lease_ms", 0, constants.LEASE_MS_MAX // 1000),
     "DelaySeconds": _Duration("delay_ms", 0, 900),
     "ReceiveMessageWaitTimeSeconds": _Duration("wait_ms", 0, 20),
     "MessageRetentionPeriod": _Duration("expires_in_ms", 60, 1_209_600),
@@ -149,7 +149,7 @@ def new_queue(name: str) -> dict[str, Any]:
     return {
         "lease_ms": 30_000,
         "expires_in_ms": 345_600_000,
-        "max_attempts": limits.ATTEMPTS_MAX_MAX,
+        "max_attempts": constants.ATTEMPTS_MAX_MAX,
         # A message of a FIFO queue cannot be deleted once its visibility timeout is over.
         "accept_late_conclude": not name.endswith(FIFO),
     }
@@ -188,7 +188,7 @@ def _label(name: str, text: str) -> str | None:
     """Check the value of an attribute that is stored as a label. Return the label's text, or None to remove it."""
     if name in _NUMBERS:
         return str(_number(name, text, *_NUMBERS[name]))
-    if (name in _WORDS and text not in _WORDS[name]) or len(text) > limits.LABEL_CHARS_MAX:
+    if (name in _WORDS and text not in _WORDS[name]) or len(text) > constants.LABEL_CHARS_MAX:
         raise _invalid(name)
     return text or None
 
@@ -205,7 +205,7 @@ def _redrive(queue: str, text: str) -> tuple[dict[str, Any], str | None]:
     If a queue is its own dead-letter queue, its messages are redelivered as without a policy. Only then is there a
     label, which stores `maxReceiveCount`.
     """
-    without: dict[str, Any] = {"dead_letter_queue": "", "max_attempts": limits.ATTEMPTS_MAX_MAX}
+    without: dict[str, Any] = {"dead_letter_queue": "", "max_attempts": constants.ATTEMPTS_MAX_MAX}
     if not text:
         return without, None
     try:
@@ -217,8 +217,8 @@ def _redrive(queue: str, text: str) -> tuple[dict[str, Any], str | None]:
         raise invalid(REDRIVE, text, "Invalid value for deadLetterTargetArn.")
     if target.endswith(FIFO) != queue.endswith(FIFO):
         raise invalid(REDRIVE, text, "Dead-letter queue must be same type of queue as the source.")
-    if not 1 <= policy.max_receive_count <= limits.ATTEMPTS_MAX_MAX:
-        raise invalid(REDRIVE, text, f"maxReceiveCount must be between 1 and {limits.ATTEMPTS_MAX_MAX}.")
+    if not 1 <= policy.max_receive_count <= constants.ATTEMPTS_MAX_MAX:
+        raise invalid(REDRIVE, text, f"maxReceiveCount must be between 1 and {constants.ATTEMPTS_MAX_MAX}.")
     if target == queue:
         return without, str(policy.max_receive_count)
     return {"dead_letter_queue": target, "max_attempts": policy.max_receive_count}, None

@@ -9,11 +9,11 @@ from typing import Final
 
 from msgspec import UNSET, UnsetType, field
 
-from cqueue.core import limits
-from cqueue.core.jobs import FINISHED, STATUSES, Status
-from cqueue.core.operations import DropQueue, Purge
-from cqueue.core.queries import ListJobs
-from cqueue.core.results import Done, QueueState
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FINISHED, STATUSES, Status
+from cqueue.core.types.operations import DropQueue, Purge
+from cqueue.core.types.queries import ListJobs
+from cqueue.core.types.results import Done, QueueState
 from cqueue.errors import Refused, Unavailable
 from cqueue.web.auth.principal import AUDIT_FIELDS
 from cqueue.web.http.problems import Problem
@@ -181,7 +181,7 @@ def start_of(given: Page, prefix: str = "") -> str:
 
 def every_queue(call: Call, after: str, prefix: str = "") -> Iterator[QueueState]:
     """Yield the caller's queues whose names begin with `prefix` and sort after `after`, in the order of the names."""
-    count = _PREFIXED if prefix else limits.PAGE_JOBS_MAX
+    count = _PREFIXED if prefix else constants.PAGE_JOBS_MAX
     for page, _ in call.service.replica.queue_pages(call.environ, QueryParameters(), after, count):
         for state in page:
             if state.queue.startswith(prefix):
@@ -234,7 +234,7 @@ def _purge(call: Call, name: str, statuses: tuple[Status, ...], until_s: float) 
     while after is not None:
         if time.monotonic() >= until_s:
             raise Unavailable("the queue has more messages than can be deleted in one request")
-        query = ListJobs(after, newest, limits.PAGE_JOBS_MAX, name, statuses)
+        query = ListJobs(after, newest, constants.PAGE_JOBS_MAX, name, statuses)
         page = call.query(job_queries.decode_page, query)
         if page.jobs:
             settled = call.operate(outcomes.decode, Purge([job.id for job in page.jobs], force=True))

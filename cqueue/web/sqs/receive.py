@@ -18,9 +18,9 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
 
-from cqueue.core import limits
-from cqueue.core.jobs import FINISHED, Details, Job
-from cqueue.core.operations import (
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FINISHED, Details, Job
+from cqueue.core.types.operations import (
     Cancel,
     Conclude,
     Conclusion,
@@ -33,9 +33,9 @@ from cqueue.core.operations import (
     PerJob,
     Release,
 )
-from cqueue.core.queries import GetJob
-from cqueue.core.results import Outcome, Refusal, Settled
-from cqueue.ipc import encode
+from cqueue.core.types.queries import GetJob
+from cqueue.core.types.results import Outcome, Refusal, Settled
+from cqueue.node.ipc import encode
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import client_of
@@ -53,7 +53,7 @@ from cqueue.web.sqs.retention import is_past_retention
 
 MESSAGES_MAX: Final = 10
 WAIT_S_MAX: Final = 20
-VISIBILITY_S_MAX: Final = limits.LEASE_MS_MAX // 1000
+VISIBILITY_S_MAX: Final = constants.LEASE_MS_MAX // 1000
 
 _SHORTEST_MS: Final = 1
 _DROPPING_S_MAX: Final = 1.0

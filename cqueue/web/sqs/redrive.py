@@ -17,12 +17,12 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import replace
 
-from cqueue.core import limits
-from cqueue.core.jobs import WAITING, Job
-from cqueue.core.operations import Changes, Update
-from cqueue.core.queries import ListJobs
-from cqueue.core.results import Done, QueueState, Settled
-from cqueue.core.results import Page as Jobs
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import WAITING, Job
+from cqueue.core.types.operations import Changes, Update
+from cqueue.core.types.queries import ListJobs
+from cqueue.core.types.results import Done, QueueState, Settled
+from cqueue.core.types.results import Page as Jobs
 from cqueue.errors import CqueueError, Refused
 from cqueue.web.auth.principal import PRINCIPAL, principal_of
 from cqueue.web.http.problems import Problem
@@ -254,7 +254,7 @@ class _Mover:
                 self._call.service.access.check_unchanged(principal_of(self._call.environ))
                 if self._has_ended():
                     return
-                query = ListJobs(after, newest, self._task.rate or limits.PAGE_JOBS_MAX, self._source, _WAITING)
+                query = ListJobs(after, newest, self._task.rate or constants.PAGE_JOBS_MAX, self._source, _WAITING)
                 page: Jobs = self._call.query(job_queries.decode_page, query)
                 moved = self._task.moved + sum(self._move(name, ids) for name, ids in self._by_target(page.jobs))
                 if self._has_ended():  # to save would create a deleted queue again

@@ -6,7 +6,7 @@ message that has returned to its queue. So such a message is cancelled at its ne
 
 from __future__ import annotations
 
-from cqueue.core.jobs import Job
+from cqueue.core.types.jobs import Job
 
 
 def is_past_retention(job: Job, retention_ms: int) -> bool:

@@ -15,11 +15,11 @@ import gevent
 from msgspec import Raw
 from msgspec.structs import replace
 
-from cqueue.core import limits, operations
-from cqueue.core.jobs import IN_PROGRESS, Job
-from cqueue.core.results import Outcome, Refusal
+from cqueue.core.types import constants, operations
+from cqueue.core.types.jobs import IN_PROGRESS, Job
+from cqueue.core.types.results import Outcome, Refusal
 from cqueue.errors import CqueueError
-from cqueue.ipc import OPERATE, encode
+from cqueue.node.ipc import OPERATE, encode
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import ReplicaClient, result_of
@@ -36,7 +36,7 @@ WAIT_MS: Final = 60_000
 """How long one request for jobs waits before it is repeated."""
 PUSH_JOBS: Final = 250
 """Maximum number of jobs in one message."""
-SEEN_TOGETHER: Final = limits.UNSEEN_ANSWERS_MAX // 2
+SEEN_TOGETHER: Final = constants.UNSEEN_ANSWERS_MAX // 2
 """How many dequeue results accumulate before the replica is told which of them the client has received."""
 
 _ENDING: Final = (operations.Conclude, operations.Fail, operations.Release)
@@ -114,7 +114,7 @@ class Subscription:
             return
         free = 0 if self._buffer.is_full else self._free()
         if free > 0:
-            count = min(free, limits.DEQUEUE_JOBS_MAX)
+            count = min(free, constants.DEQUEUE_JOBS_MAX)
             if count != self._dequeue.count or self._key is not self._dequeue.key:
                 self._dequeue = replace(self._dequeue, count=count, key=self._key)
                 self._encoded = encode(self._dequeue)

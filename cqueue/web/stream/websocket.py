@@ -30,7 +30,7 @@ from websockets.http11 import Request
 from websockets.protocol import OPEN, SERVER, Protocol
 from websockets.server import ServerProtocol
 
-from cqueue.socket_writer import SocketWriter
+from cqueue.node.socket_writer import SocketWriter
 from cqueue.system import sockets
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import TlsSocket, linger

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.jobs import Attribute
+from cqueue.core.types.jobs import Attribute
 from cqueue.web.sqs import messages
 from tests.web.sqs.client import SqsClient, SqsFailure
 

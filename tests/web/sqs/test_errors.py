@@ -7,7 +7,7 @@ import socket
 import pytest
 from werkzeug.test import Client
 
-from cqueue import ipc
+from cqueue.node import ipc
 from cqueue.web.http.problems import KINDS
 from cqueue.web.replica.link import HELD_FACTOR, ReplicaLink
 from cqueue.web.sqs import errors
@@ -53,7 +53,7 @@ def test_a_message_at_a_full_quota_is_refused_with_the_name_of_the_quota(sqs: Sq
 
 def test_no_more_queues_is_a_limit(sqs: SqsClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """SDKs do not try again."""
-    monkeypatch.setattr("cqueue.core.limits.QUEUES_MAX", 0)
+    monkeypatch.setattr("cqueue.core.types.constants.QUEUES_MAX", 0)
     with pytest.raises(SqsFailure) as failure:
         sqs.given_queue()
     assert (failure.value.status, failure.value.code) == (403, "OverLimit")

@@ -177,7 +177,7 @@ def test_messages_are_sent_without_an_id_if_no_more_can_be_remembered(
     sqs: SqsClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The message counts for more than the id."""
-    monkeypatch.setattr("cqueue.core.limits.KEYS_BYTES_MAX", 1)
+    monkeypatch.setattr("cqueue.core.types.constants.KEYS_BYTES_MAX", 1)
     sqs.given_queue()
     for name in ("a", "b"):
         reply = sqs.send("SendMessage", {"QueueUrl": URL, "MessageBody": name}, amz_sdk_invocation_id=name)

@@ -1,0 +1,264 @@
+"""Remembers which operation was done under each Idempotency-Key, so that a retried request is not done twice.
+
+An ordinary key is remembered for `constants.KEY_MS` of log time, so these keys take memory for each request.
+
+A key such as `5f0c9a17e2b84d36.42` names a session of a client and numbers its requests. The client also says from
+which number on it still awaits answers. Keys below that number are deleted, and their requests refused, so a session
+takes memory only for its open requests. A session is kept for `constants.KEY_MS` after its last use.
+
+Nothing is forgotten early. When the store is full, operations with new keys are refused, except for reports on held
+jobs, which are done without being remembered.
+
+Sources: the Idempotency-Key header, draft-ietf-httpapi-idempotency-key-header; Raft dissertation (Ongaro 2014) 6.3.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left, bisect_right, insort
+from collections import deque
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+
+from cqueue.core.handlers.receipts import Receipt, listed_bytes, receipt_of, replay_result
+from cqueue.core.state.state import State
+from cqueue.core.structures.containers import Counts, Sharded, TimerWheel
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_6
+from cqueue.core.types.log_entry import inner_of
+from cqueue.core.types.operations import ClientOperation, Idempotent, OnHeldJob
+from cqueue.core.types.results import Refusal, Result
+
+KEY_BYTES: Final = 340
+"""The bytes counted for each idempotency key, in addition to its length and the lists in its stored answer."""
+SESSION_BYTES: Final = 340
+"""The memory of a session without its keys."""
+SESSION_KEY: Final = re.compile(r"([A-Za-z0-9_-]{16,64})\.([1-9][0-9]{0,14})(?:\n|\Z)")
+"""Matches a key of the form `session.number`. After a line break, a suffix may name one operation of the request."""
+
+_number_of: Final = attrgetter("number")
+
+
+class Remembered(Struct, array_like=True, frozen=True, gc=False):
+    """One stored idempotency key, with the receipt from which the answer to its request is rebuilt.
+
+    Attributes:
+        key: the caller, a line break and the key as sent by the client; only the latter for feature levels 1 and 2.
+        since_ms: when it was used.
+        weight: its memory in bytes; up to feature level 5, its share of `constants.KEYS_WEIGHT_MAX`.
+        number: of the request in its session; 0 for an ordinary key.
+    """
+
+    key: str
+    fingerprint: bytes
+    since_ms: int
+    weight: int
+    receipt: Receipt
+    number: int = 0
+
+
+class ClientSession(Struct, array_like=True, gc=False):
+    """A series of numbered requests of one client, whose keys are deleted as soon as the client has the answers.
+
+    Attributes:
+        name: the caller, a line break and the name that the client chose.
+        awaited: requests with a lower number are refused.
+        keys: the keys of the session's requests from number `awaited` on, ordered by number.
+        until_ms: when it is deleted; 0: it is not stored yet.
+    """
+
+    name: str
+    awaited: int
+    keys: list[Remembered] = []
+    until_ms: int = 0
+
+
+class IdempotencyStore:
+    """The remembered keys and the sessions of clients.
+
+    Attributes:
+        weight: the sum of the weights of all keys and sessions.
+        _weights: that sum for each caller.
+        repeated: how many operations of the last log entry were answered from a receipt.
+        _by_key: all keys, also those of sessions.
+        _order: the ordinary keys, oldest first, including replaced ones.
+        _session_ends: the names of the sessions by `until_ms`.
+    """
+
+    __slots__ = ("_by_key", "_order", "_session_ends", "_sessions", "_weights", "repeated", "weight")
+
+    def __init__(self) -> None:
+        self._by_key: Sharded[str, Remembered] = Sharded()
+        self._order: deque[Remembered] = deque()
+        self._sessions: Sharded[str, ClientSession] = Sharded()
+        self._session_ends: TimerWheel[str] = TimerWheel()
+        self.weight = self.repeated = 0
+        self._weights: Counts[str] = Counts()
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def perform_once(self, state: State, keyed: Idempotent, perform: Callable[[ClientOperation], Result]) -> Result:
+        """Call `perform` with the operation, or repeat its result if the key is known."""
+        self.forget_expired(state.now_ms)
+        session, number = self._session_of(keyed, state.now_ms) if state.rules >= V0_6 else (None, 0)
+        if session is not None and number < session.awaited:
+            detail = f"the key {keyed.key!r} is outdated: its session awaits answers from number {session.awaited} on"
+            return Refusal("key_reused", detail)
+        own = f"{keyed.caller}\n{keyed.key}"
+        # Entries of levels 1 and 2 store keys without the caller. A client may retry across a change of level, and a
+        # new leader may write a few entries of the old level after the change, so look up both forms.
+        known = self._find(own, state.now_ms) or self._find(keyed.key, state.now_ms)
+        if known is not None:
+            if known.fingerprint != keyed.fingerprint:
+                return Refusal("key_reused", f"the key {keyed.key!r} was used for another request")
+            self.repeated += 1
+            return replay_result(state, known.receipt, keyed.operation)
+        counts_bytes = state.rules >= V0_6
+        weight = KEY_BYTES + len(own) if counts_bytes else keyed.weight
+        has_room = self._has_room(weight, keyed.caller, state)
+        if not has_room or (session is not None and len(session.keys) >= constants.SESSION_KEYS_MAX):
+            if counts_bytes and isinstance(inner_of(keyed), OnHeldJob):
+                return perform(keyed.operation)
+            return Refusal("keys_full", "too many idempotency keys are stored at the moment")
+        result = perform(keyed.operation)
+        receipt = receipt_of(result)
+        if receipt is not None:
+            key = own if state.rules >= V0_3 else keyed.key
+            weight += listed_bytes(receipt) if counts_bytes else 0
+            self._remember(Remembered(key, keyed.fingerprint, state.now_ms, weight, receipt, number), session)
+        return result
+
+    def forget_expired(self, now_ms: int) -> None:
+        """Delete a few expired keys and sessions."""
+        for _ in range(constants.KEYS_FORGOTTEN_MAX):
+            if not self._order or self._order[0].since_ms + constants.KEY_MS > now_ms:
+                break
+            oldest = self._order.popleft()
+            if self._by_key.get(oldest.key) is oldest:
+                self._forget(oldest)
+        forgotten = 0
+        while forgotten < constants.KEYS_FORGOTTEN_MAX and (names := self._session_ends.take_due(now_ms, 1)):
+            session = self._sessions[names[0]]
+            forgotten += 1 + len(session.keys)
+            self._end_session(session)
+
+    def weight_at(self, now_ms: int) -> int:
+        """Estimate the store's size without the expired keys and sessions, which only later requests delete."""
+        stored = len(self._order) + len(self._sessions)
+        expired = bisect_right(self._order, now_ms - constants.KEY_MS, key=attrgetter("since_ms"))
+        return self.weight * (stored - expired - self._session_ends.count_due(now_ms)) // max(stored, 1)
+
+    def _find(self, key: str, now_ms: int) -> Remembered | None:
+        known = self._by_key.get(key)
+        return known if known is not None and (known.number or known.since_ms + constants.KEY_MS > now_ms) else None
+
+    def _has_room(self, weight: int, caller: str, state: State) -> bool:
+        """Whether a key of this size fits in the store.
+
+        The last tenth of the store is reserved for callers that use little of it; see `constants.SHARE`.
+        """
+        total, most = self.weight + weight, weight_max(state)
+        if total <= most - most // constants.RESERVE or not caller or state.rules < V0_4:
+            return total <= most
+        return total <= most and self._weights.of(caller) + weight <= most // constants.SHARE
+
+    def _remember(self, remembered: Remembered, session: ClientSession | None) -> None:
+        """Store a key, in its session if it has one. An expired key with the same name is replaced."""
+        older = self._by_key.get(remembered.key)
+        if older is not None:
+            self._forget(older)
+        self._add(remembered)
+        if session is None:
+            self._order.append(remembered)
+            return
+        if not session.until_ms:
+            session.until_ms = remembered.since_ms + constants.KEY_MS
+            self._begin_session(session)
+        insort(session.keys, remembered, key=_number_of)
+
+    def _add(self, remembered: Remembered) -> None:
+        self._by_key.put(remembered.key, remembered)
+        self._count(remembered.key, remembered.weight)
+
+    def _forget(self, remembered: Remembered) -> None:
+        self._by_key.remove(remembered.key)
+        self._count(remembered.key, -remembered.weight)
+
+    def _count(self, name: str, weight: int) -> None:
+        """Add `weight` to the store's total, and to the total of the caller that owns the key or session `name`."""
+        self.weight += weight
+        caller, line_break, _ = name.partition("\n")
+        if caller and line_break:
+            self._weights.change(caller, weight)
+
+    # -- sessions ------------------------------------------------------------------------------
+
+    def _session_of(self, keyed: Idempotent, now_ms: int) -> tuple[ClientSession | None, int]:
+        """Find and update the client session of a key. Return it with the request's number, or (None, 0) without one.
+
+        Only a request with `awaited` begins a session, which is stored with its first key. A request without `awaited`
+        still belongs to a session that exists: a proxy may have dropped the header of a retry.
+        """
+        parts = SESSION_KEY.match(keyed.key)
+        if parts is None:
+            return None, 0
+        name, number = f"{keyed.caller}\n{parts[1]}", int(parts[2])
+        session = self._sessions.get(name)
+        if session is not None and session.until_ms <= now_ms:
+            self._end_session(session)
+            session = None
+        if session is None:
+            return (ClientSession(name, keyed.awaited), number) if keyed.awaited else (None, 0)
+        session.until_ms = self._session_ends.move(session.name, session.until_ms, now_ms + constants.KEY_MS)
+        session.awaited = max(session.awaited, keyed.awaited)
+        answered = bisect_left(session.keys, session.awaited, key=_number_of)
+        for remembered in session.keys[:answered]:
+            self._forget(remembered)
+        del session.keys[:answered]
+        return session, number
+
+    def _begin_session(self, session: ClientSession) -> None:
+        self._sessions.put(session.name, session)
+        self._session_ends.add(session.until_ms, [session.name])
+        self._count(session.name, SESSION_BYTES)
+
+    def _end_session(self, session: ClientSession) -> None:
+        for remembered in session.keys:
+            self._forget(remembered)
+        self._sessions.remove(session.name)
+        self._session_ends.discard(session.until_ms, session.name)
+        self._count(session.name, -SESSION_BYTES)
+
+    # -- snapshots -----------------------------------------------------------------------------
+
+    def dump(self) -> list[Remembered]:
+        """The ordinary keys for a snapshot, oldest first."""
+        return [each for each in self._order if self._by_key.get(each.key) is each]
+
+    def dump_sessions(self) -> list[ClientSession]:
+        """The sessions with their keys for a snapshot, by name."""
+        return [self._sessions[name] for name in sorted(self._sessions)]
+
+    @classmethod
+    def load(cls, remembered: list[Remembered], sessions: list[ClientSession]) -> IdempotencyStore:
+        """Restore from a snapshot."""
+        keys = cls()
+        for each in remembered:
+            keys._remember(each, None)
+        for session in sessions:
+            keys._begin_session(session)
+            for each in session.keys:
+                keys._add(each)
+        return keys
+
+
+def weight_max(state: State) -> int:
+    """The size limit of the idempotency store: a quarter of the byte limit for jobs, capped by the members' memory."""
+    if state.rules < V0_6:
+        return constants.KEYS_WEIGHT_MAX
+    most = min(max(state.max_bytes // 4, constants.KEYS_BYTES_MIN), constants.KEYS_BYTES_MAX)
+    return min(most, state.memory_bytes // constants.KEYS_MEMORY_SHARE) if state.memory_bytes else most

@@ -1,0 +1,1 @@
+"""Carries out the changes of jobs that handlers and timers decide on, and keeps the indexes consistent."""

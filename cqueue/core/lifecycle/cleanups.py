@@ -1,0 +1,138 @@
+"""The rules for clean-ups: jobs that the queue adds when a job with `on_failure` has failed, to undo its work.
+
+    the job                                          its clean-up
+    is DEAD, CANCELLED, EXPIRED or a dead letter     is added to the queue in which the job failed, as BLOCKED
+    has no unfinished children or grandchildren      becomes QUEUED
+    is redriven, also from a dead-letter queue       is cancelled. If it has begun, the redrive needs `force`
+    is purged, which needs `force` until then        is cancelled
+
+A clean-up depends on its job, so retention keeps the job. `transitions.add_cleanup` adds clean-ups, and
+`handlers.blocking` starts and cancels them.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cqueue.core.state.children import Action, open_groups
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import (
+    BLOCKED,
+    CANCELLED,
+    CONCLUDED,
+    FINISHED,
+    IN_PROGRESS,
+    NEVER,
+    Cleanup,
+    Details,
+    Job,
+    Parents,
+    has_failed,
+)
+from cqueue.core.types.operations import Changes
+from cqueue.core.types.results import Refusal
+
+
+def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
+    """Make the clean-up of a failed job, with the next id. It has the job's attributes, and never expires."""
+    details = Details(
+        parents=Parents((failed.id,), "run", ()),
+        expires_in_ms=NEVER,
+        attributes=failed.with_details().attributes,
+        cleanup=Cleanup(failed_id=failed.id),
+    )
+    priority = state.queues[queue].settings.priorities.get(kind, constants.PRIORITY_DEFAULT)
+    payload, kind = b'{"job_id":%d}' % failed.id, state.type_name(kind)
+    return Job(state.next_id, kind, BLOCKED, queue, priority, payload, state.now_ms, state.index, 0, 0, details=details)
+
+
+def waits_for_children(state: State, job: Job) -> bool:
+    """Whether a job is a clean-up whose failed job still has unfinished descendants."""
+    return bool(job.cleanup.failed_id) and state.children.has_unfinished_descendants(job.cleanup.failed_id)
+
+
+def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | None:
+    """Refuse to run a job again if a clean-up may have undone its work, or if it is a clean-up that is obsolete."""
+    if failed_id := job.cleanup.failed_id:
+        failed = state.jobs.get(failed_id)
+        if failed is None or failed.cleanup.job_id != job.id:
+            return Refusal(
+                "not_dead", f"job {job.id} was to clean up after job {failed_id}, which was redriven or deleted"
+            )
+    # A finished dead letter runs again in its dead-letter queue, and stays failed.
+    return None if job.is_dead_letter and job.status in FINISHED else _check_not_undone(state, job, force=force)
+
+
+def check_move(state: State, job: Job, queue: str, *, force: bool) -> Refusal | None:
+    """Refuse to move a dead letter to `queue` if it may be undone, or if that would cancel its clean-up in vain."""
+    refusal = check_redrive(state, job, force=force)
+    if refusal is None and job.cleanup.job_id and queue != job.with_details().dead_letter_source:
+        why = f"job {job.id} has a clean-up, and can only return to the queue in which it has failed"
+        return Refusal("cleanup_pending", why)
+    return refusal
+
+
+def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:
+    line = state.family_line(job)
+    if not force and (undone := next((each for each in line if _is_undone(state, each)), None)):
+        why = f"job {undone.id} is a part of work that has failed, and that a clean-up may have undone"
+        return Refusal("cleanup_begun", f"{why}: a redrive needs `force`")
+    for failed in [each for each in line if each.cleanup.job_id]:
+        cleanup = state.jobs.get(failed.cleanup.job_id)
+        what = f"the clean-up of job {failed.id}, job {failed.cleanup.job_id},"
+        if cleanup is not None and cleanup.status == IN_PROGRESS:
+            return Refusal("cleanup_begun", f"{what} is running: wait for its end, and then redrive with `force`")
+        if not force and (cleanup is None or cleanup.lease_token):
+            return Refusal("cleanup_begun", f"{what} may have undone its work: a redrive needs `force`")
+        if not force and failed is not job and cleanup is not None and cleanup.status != BLOCKED:
+            return Refusal("cleanup_begun", f"{what} no longer waits for job {job.id}: redrive job {failed.id} instead")
+    return None
+
+
+def _is_undone(state: State, job: Job) -> bool:
+    """Whether a job is marked as undone, and is still without its parent, or without a job that it depends on."""
+    if not job.cleanup.is_undone:
+        return False
+    awaited = state.jobs.find(list(job.parents.waits_for)) if job.parents else []
+    return (job.origin is not None and not job.origin.is_kept) or any(map(has_failed, awaited))
+
+
+def mark_undone(state: State, job: Job) -> None:
+    """Record that a job is a part of work that a clean-up undoes. The job must be in no retention list."""
+    state.book(job, -1)
+    job.with_details().cleanup = replace(job.cleanup, is_undone=True)
+    state.book(job)
+
+
+def drop_action(state: State, job: Job) -> Action:
+    """What happens to the children that a job gives up, because it is deleted or starts again from an earlier step."""
+    return "undo" if any(each.cleanup.type or each.cleanup.is_undone for each in state.family_line(job)) else "drop"
+
+
+def skipped_children(state: State, job: Job) -> int:
+    """How many failed children do not run again with a job that was redriven, because of a clean-up."""
+    children = state.jobs.some(state.children.failed(open_groups(job).values()))
+    return len([child for child in children if check_redrive(state, child)])
+
+
+def check_expiry(job: Job, changes: Changes) -> Refusal | None:
+    """Refuse an update that would let a clean-up expire."""
+    if job.cleanup.failed_id and (changes.expires_in_ms or "expires_in_ms" in changes.of_queue):
+        return Refusal("cleanup_pending", f"job {job.id} is a clean-up, which never expires")
+    return None
+
+
+def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
+    """Refuse to delete a job that a clean-up may still need, or by a filter, a clean-up that is still owed."""
+    if by_filter and job.cleanup.failed_id and job.status not in {CONCLUDED, CANCELLED}:
+        return Refusal("cleanup_pending", f"job {job.id} has yet to clean up after job {job.cleanup.failed_id}")
+    owner = next((each for each in state.family_line(job)[1:] if each.cleanup.type), None)
+    if owner is not None and state.children.has_unfinished_descendants(job.id):
+        return Refusal(
+            "cleanup_pending", f"a clean-up of job {owner.id} would not wait for the children of job {job.id}"
+        )
+    cleanup = state.jobs.get(job.cleanup.job_id) if job.cleanup.job_id else None
+    if cleanup is None or cleanup.status in {CONCLUDED, CANCELLED}:
+        return None
+    return Refusal("cleanup_pending", f"job {job.id} is kept until its clean-up, job {cleanup.id}, has succeeded")

@@ -1,0 +1,235 @@
+"""Decides whether new data fits into the cluster's memory and into quotas, and deletes finished jobs to make room.
+
+Data fits if it would fit without the finished jobs that can be deleted. That is decided from the counts of
+`memory.accounts` before anything is deleted, so a refused request deletes nothing. Up to feature level 6, jobs
+were deleted first, and from the queue with the most jobs instead of the most bytes.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import islice
+from typing import Final, NamedTuple
+
+from cqueue.core.lifecycle.retention import delete_job
+from cqueue.core.memory.accounts import LINES, Quota
+from cqueue.core.memory.job_memory import (
+    BASE_BYTES,
+    CHILD_BYTES,
+    RESERVED_FOR_NEW_BYTES,
+    needed_by,
+    options_needed,
+    reserved_for,
+)
+from cqueue.core.state.state import State
+from cqueue.core.structures.containers import grouped
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_7
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.operations import NewJob
+from cqueue.core.types.results import Refusal
+
+_ALL: Final = LINES - 1
+_CONCLUDED: Final = 1
+"""How many of a queue's retention lists may be emptied. A result is not worth a job that can be redriven."""
+
+
+class Share(NamedTuple):
+    """How much of a quota a kind of request may fill, and how many of the retention lists it may empty for that."""
+
+    percent: int
+    lines: int = _CONCLUDED
+
+
+NEW_WORK: Final = Share(100, _ALL)
+"""Only requests that add new work delete jobs that can be redriven. The other shares are for reports on held jobs."""
+FULL: Final = Share(100)
+PARENTS: Final = Share(constants.QUOTA_PARENTS_PERCENT)
+MARGIN: Final = Share(constants.QUOTA_MARGIN_PERCENT)
+
+Needs = Mapping[str, int]
+"""{queue: bytes that a request adds to it}."""
+
+
+def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
+    """Delete finished jobs so that `added_bytes` fit into the cluster's memory. Returns whether they fit."""
+    if state.taken_bytes + added_bytes <= state.max_bytes:
+        return True
+    lines = _CONCLUDED if only_concluded else _ALL
+    if state.rules >= V0_7 and not _can_fit(state, added_bytes, lines):
+        return False
+    _delete(state, state.queues, lines, lambda: state.taken_bytes + added_bytes > state.max_bytes)
+    return state.rules >= V0_7 or state.taken_bytes + added_bytes <= state.max_bytes
+
+
+def _can_fit(state: State, added_bytes: int, lines: int = _ALL) -> bool:
+    return state.taken_bytes - sum(state.usage.finished_bytes[:lines]) + added_bytes <= state.max_bytes
+
+
+def check_memory(
+    state: State, news: list[NewJob], *, has_options: bool, are_children: bool = False, share: Share = NEW_WORK
+) -> Refusal | None:
+    """The refusal if the jobs do not fit into `share` of their quotas, or into the cluster; otherwise None.
+
+    Once the jobs are stored, the caller calls `trim`. Up to feature level 6, this check deletes finished jobs itself.
+    """
+    extra_bytes = are_children * CHILD_BYTES
+    added_bytes = needed(state, news) + len(news) * extra_bytes
+    if has_options and state.rules >= V0_3:
+        added_bytes += options_needed(news)
+    is_near = state.accounts.quotas and not has_space(
+        state, {new.queue for new in news}, added_bytes + reserved_for(news)
+    )
+    if is_near and (refusal := check_quotas(state, needs_of(news, extra_bytes), share)):
+        return refusal
+    if state.taken_bytes + added_bytes <= state.max_bytes:
+        return None
+    return None if (_can_fit if state.rules >= V0_7 else make_room)(state, added_bytes) else cluster_full(state)
+
+
+def cluster_full(state: State) -> Refusal:
+    """The refusal at the cluster's limit."""
+    return Refusal("queue_full", f"the jobs of the cluster take up {state.max_bytes} bytes, the most they may")
+
+
+def needed(state: State, news: list[NewJob]) -> int:
+    """Memory that new jobs will take without their options, in bytes."""
+    job_bytes = BASE_BYTES if state.rules >= V0_3 else constants.JOB_BYTES
+    return len(news) * job_bytes + sum([len(new.payload) for new in news])
+
+
+def needs_of(news: list[NewJob], extra_bytes: int = 0) -> dict[str, int]:
+    """The room that new jobs need in the quotas of each queue, with `extra_bytes` more for each job."""
+    by_queue = grouped([new.queue for new in news], news)
+    return {queue: needed_by(alike) + reserved_for(alike) + len(alike) * extra_bytes for queue, alike in by_queue}
+
+
+def has_space(state: State, queues: Iterable[str], added_bytes: int) -> bool:
+    """Whether `added_bytes` fit into each quota of these queues without a deletion; a quick check for batches."""
+    for queue in queues:
+        for quota in state.accounts.quotas_of(queue):
+            if quota.bytes + added_bytes > quota.max_bytes:
+                return False
+    return True
+
+
+def check_quotas(state: State, needs: Needs, share: Share = NEW_WORK, source: str | None = None) -> Refusal | None:
+    """The refusal if the data does not fit into `share` of each quota of its queues; otherwise None.
+
+    source: the queue from which the data moves. Its quotas have counted the data already.
+    """
+    counted = () if source is None else state.accounts.quotas_of(source)
+    added: dict[Quota, int] = {}
+    for queue, added_bytes in needs.items():
+        for quota in state.accounts.quotas_of(queue):
+            added[quota] = added.get(quota, 0) + added_bytes
+    for quota, added_bytes in added.items():
+        if quota not in counted and _kept_bytes(quota, share) + added_bytes > quota.limit(share.percent):
+            is_too_large = share == NEW_WORK and added_bytes > quota.max_bytes
+            why = f"is smaller than the {added_bytes} bytes of this request" if is_too_large else "is used up"
+            return Refusal("queue_full", f"the quota {quota.pattern!r} of {quota.max_bytes} bytes {why}")
+    return None
+
+
+def _kept_bytes(quota: Quota, share: Share) -> int:
+    return quota.bytes - sum(quota.finished_bytes[: share.lines])
+
+
+def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
+    """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
+
+    So an old family gets extra room. If even that is full, one family at a time may use the margin, until each of its
+    descendants has ended or sleeps. The caller then calls `lend_margin`.
+    """
+    if not state.accounts.quotas:
+        return FULL
+    root = state.family_line(parent)[-1]
+    if state.now_ms < root.created_ms + constants.PARENT_WAIT_MS:
+        return FULL
+    if check_quotas(state, needs_of(children, CHILD_BYTES), PARENTS) is None:
+        return PARENTS
+    others = {quota.family_id for new in children for quota in state.accounts.quotas_of(new.queue)} - {0, root.id}
+    unfinished = (state.jobs[job_id] for other in others for job_id in state.children.unfinished_descendants(other))
+    return MARGIN if all(job.details and job.details.waits_for for job in unfinished) else PARENTS
+
+
+def check_redrive(state: State, job: Job) -> Refusal | None:
+    """The refusal if a finished job cannot reserve its room again, even in the extra room of its quotas."""
+    return check_quotas(state, {job.queue: RESERVED_FOR_NEW_BYTES}, PARENTS) if job.finished_index else None
+
+
+def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
+    """Record that the family of `parent` has added children in the margin of their quotas."""
+    family_id = state.family_line(parent)[-1].id
+    for queue in {new.queue for new in children}:
+        for quota in state.accounts.quotas_of(queue):
+            quota.family_id = family_id
+
+
+def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
+    """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
+    trim_quotas(state, queues, share)
+    if state.rules >= V0_7:
+        make_room(state, 0)
+
+
+def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
+    """Delete finished jobs until the quotas of these queues are within `share`, if that can be reached."""
+    for queue in sorted(queues) if state.accounts.overfull else ():
+        for quota in state.accounts.quotas_of(queue):
+            if quota.bytes > quota.max_bytes and _kept_bytes(quota, share) <= quota.limit(share.percent):
+                _trim_quota(state, quota, quota.limit(share.percent), share.lines)
+
+
+def _trim_quota(state: State, quota: Quota, most_bytes: int, lines: int) -> None:
+    if quota.bytes > most_bytes and any(quota.finished_bytes[:lines]):
+        _delete(state, quota.queues, lines, lambda: quota.bytes > most_bytes)
+
+
+def trim_results(state: State) -> None:
+    """Before each log entry, delete concluded jobs where results have exceeded a margin or the cluster's limit."""
+    accounts = state.accounts
+    for pattern in sorted(accounts.overfull) if accounts.overfull else ():
+        quota = accounts.quotas[pattern]
+        _trim_quota(state, quota, quota.margin_bytes, _CONCLUDED)
+        quota.is_exceeded = quota.bytes > quota.max_bytes
+        if not quota.is_exceeded:
+            accounts.overfull.discard(pattern)
+    if state.taken_bytes > state.max_bytes:
+        _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)
+
+
+def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable[[], bool]) -> None:
+    """Delete finished jobs of these queues while `is_over`: successes first, from the queue where they take the most.
+
+    This stops after about `constants.ROOM_JOBS_MAX` jobs, and leaves the rest to later requests.
+    """
+    if len(state.jobs) == state.live:
+        return
+    deleted = 0
+    fullest = sorted([place for name in queues for place in _places(state, name, lines)])
+    while is_over() and deleted < constants.ROOM_JOBS_MAX and fullest:
+        at, _, name = place = fullest.pop()
+        if place not in _places(state, name, lines):
+            continue  # The list has changed, and is in `fullest` again under its new size.
+        jobs = state.jobs.some(list(islice(state.queues[name].lines[-at], constants.SWEEP_JOBS_MAX)))
+        parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
+        for job in jobs:
+            if not is_over():
+                break
+            delete_job(state, job)
+            deleted += 1
+        # Parents that are no longer spared have joined the lists of their queues.
+        for changed in {name, *(parent.queue for parent in parents if parent)}:
+            for place in _places(state, changed, lines) if changed in queues else ():
+                insort(fullest, place)
+
+
+def _places(state: State, name: str, lines: int) -> list[tuple[int, int, str]]:
+    """Sort keys for the first `lines` retention lists of a queue. The highest key is emptied first."""
+    queue = state.queues.get(name)
+    if queue is None:
+        return []
+    sizes = queue.account.finished_bytes if state.rules >= V0_7 else list(map(len, queue.lines))
+    return [(-at, size, name) for at, size in enumerate(sizes[:lines]) if size]

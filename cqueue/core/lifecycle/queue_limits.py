@@ -1,0 +1,203 @@
+"""Applies limits on concurrency, rate and cost: of queues, of limit keys, and those that jobs of several queues share.
+
+`structures.limiters` computes what a limit lets through. This module applies that to the queues, and sets the timers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from cqueue.core.memory.job_memory import SHARED_LIMIT_BYTES
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.budgets import paused
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit
+from cqueue.core.structures.ready_queue import Tag
+from cqueue.core.types.jobs import IN_PROGRESS, WITH_ERRORS, GroupKeys, Job, shared_key
+from cqueue.core.types.settings import LimitSettings
+
+
+def refill(state: State, queue: Queue) -> None:
+    """Update the token bucket and the budget of a queue, which allow the next job now."""
+    queue.refill(state.now_ms)
+    plan_refill(state, queue)
+    state.mark_open(queue)
+
+
+def plan_refill(state: State, queue: Queue) -> None:
+    """Schedule the time at which the rate limit and the budget of `queue` allow the next job, if they do not now."""
+    due_ms = queue.opens_ms
+    if due_ms or queue.refill_due_ms:
+        queue.refill_due_ms = state.refills.move(queue.name, queue.refill_due_ms, due_ms)
+
+
+def refresh_key(state: State, queue: Queue, key: str) -> None:
+    """Apply the current time and settings to the limiter of a key."""
+    update_key(state, queue, key, partial(KeyLimiter.refresh, settings=queue.settings, now_ms=state.now_ms))
+
+
+def update_key(state: State, queue: Queue, key: str, change: Callable[[KeyLimiter], None]) -> None:
+    """Apply `change` to the limiter of a key, and record which jobs it no longer holds back."""
+    limiter, opened = queue.as_fair().update_limiter(key, change)
+    for what in opened:
+        tag = (None, (what.name, what.value)) if isinstance(what, Tag) else None
+        state.ready_now.add((queue.name, what.removesuffix(WITH_ERRORS) if isinstance(what, str) else tag))
+    plan_key_refill(state, queue, limiter)
+
+
+def plan_key_refill(state: State, queue: Queue, limiter: KeyLimiter) -> None:
+    """Schedule the next check of a limit key whose rate limit changes with time."""
+    if limiter.planned_ms != limiter.due_ms:
+        limiter.planned_ms = state.key_refills.move((queue.name, limiter.key), limiter.planned_ms, limiter.due_ms)
+
+
+def take(state: State, queue: Queue, group_keys: GroupKeys, cost: int) -> None:
+    """Charge a job that is being leased to its limit key or shared limit. Call this before it leaves the ready jobs."""
+    if group_keys.shared:
+        limit = state.shared_limits[group_keys.shared]
+        if limit.bucket is not None:
+            limit.bucket.spend(group_keys.weight, state.now_ms)
+        limit.budget = limit.budget and limit.budget.pay(cost, 0, state.now_ms)
+        _use(state, queue, group_keys, 1)
+    elif group_keys.limit:
+        update_key(state, queue, group_keys.limit, partial(KeyLimiter.hand_out, cost=cost, now_ms=state.now_ms))
+
+
+def pay(state: State, queue: Queue, jobs: int, cost: int, paid: int = 0) -> None:
+    """Take the tokens of so many jobs from a queue, or return them if negative, and replace `paid` by `cost`."""
+    queue.totals["cost"] += cost - paid
+    if queue.bucket is not None or queue.budget is not None:
+        if queue.bucket is not None:
+            queue.bucket.refund(-jobs, state.now_ms)
+        queue.budget = queue.budget and queue.budget.pay(cost, paid, state.now_ms)
+        plan_refill(state, queue)
+
+
+def correct(state: State, job: Job, used: int, *, is_unbegun: bool = False) -> None:
+    """Replace the estimated cost of a still leased job by what the job has used, in all its limits.
+
+    is_unbegun: no handler has begun the job, so its rate limits get their tokens back, too, up to their bursts.
+    """
+    queue, group_keys, jobs, now_ms = state.queues[job.queue], job.group_keys, -is_unbegun, state.now_ms
+    pay(state, queue, jobs, used, job.cost)
+    if group_keys is not None and group_keys.shared:
+        limit = state.shared_limits[group_keys.shared]
+        if limit.bucket is not None and is_unbegun:
+            limit.bucket.refund(group_keys.weight, now_ms)
+        if limit.budget is not None and (is_unbegun or limit.settings.consumers_adjust):
+            limit.budget = limit.budget.pay(used, job.cost, now_ms)
+        update_limit(state, limit)
+    elif group_keys is not None and group_keys.limit:
+        update_key(state, queue, group_keys.limit, lambda limiter: limiter.pay(jobs, used, job.cost, now_ms))
+
+
+def pause(state: State, job: Job, pause_ms: int, *, pauses_queue: bool) -> None:
+    """Pause the limit key of a still leased job, or its shared limit if consumers may do that, or else its queue."""
+    queue, group_keys = state.queues[job.queue], None if pauses_queue else job.group_keys
+    limit = state.shared_limits[group_keys.shared] if group_keys is not None and group_keys.shared else None
+    if limit is not None and limit.settings.consumers_adjust:
+        limit.budget = paused(limit.budget, pause_ms, state.now_ms)
+        update_limit(state, limit)
+    elif group_keys is not None and group_keys.limit:
+        update_key(state, queue, group_keys.limit, lambda limiter: limiter.pause(pause_ms, state.now_ms))
+    else:
+        queue.budget = paused(queue.budget, pause_ms, state.now_ms)
+        plan_refill(state, queue)
+
+
+def limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, int]]:
+    """Yield (reason, end time) for each limit that holds back a ready job. The time is 0 if a lease must end first."""
+    if 0 < queue.settings.max_in_progress <= queue.counts[IN_PROGRESS]:
+        yield "in_progress_limit", 0
+    if queue.bucket is not None and not queue.bucket.room(state.now_ms):
+        yield "rate_limit", queue.bucket.next_ms()
+    if queue.budget is not None:
+        yield from queue.budget.reasons("", state.now_ms)
+    if job.limit_key and isinstance(queue.ready, FairQueue):
+        yield from queue.ready.keys.limiters[job.limit_key].reasons()
+    if job.group_keys is not None and job.group_keys.shared:
+        yield from state.shared_limits[job.group_keys.shared].reasons(job.group_keys.weight, state.now_ms)
+
+
+def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
+    """Count a leased job from a snapshot against its concurrency limit, without charging the rate limit."""
+    if group_keys.shared:
+        _use(state, queue, group_keys, 1)
+    elif group_keys.limit:
+        update_key(state, queue, group_keys.limit, KeyLimiter.hold)
+
+
+def release(state: State, queue: Queue, group_keys: GroupKeys) -> None:
+    """Free the share of a job whose lease has ended in the concurrency limit of its limit key or shared limit."""
+    if group_keys.shared:
+        _use(state, queue, group_keys, -1)
+        leave(state, queue, group_keys)
+    elif group_keys.limit:
+        update_key(state, queue, group_keys.limit, KeyLimiter.release)
+
+
+def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
+    """Register a job with its shared limit, before the job becomes ready or is restored as leased."""
+    limit = state.shared_limits.of(group_keys.shared)
+    queue.demand.count_shared(group_keys, 1)
+    limiter = limit.enter(group_keys.weight, queue.name)
+    if limiter is not None:
+        queue.as_fair().keys.limiters.put(limiter.key, limiter)
+        update_limit(state, limit)
+        queue.account.grow(SHARED_LIMIT_BYTES)
+
+
+def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
+    """Unregister a job from its shared limit, once the job is neither ready nor leased."""
+    limit = state.shared_limits[group_keys.shared]
+    queue.demand.count_shared(group_keys, -1)
+    if limit.leave(group_keys.weight, queue.name):
+        queue.as_fair().keys.limiters.remove(shared_key(group_keys.shared, group_keys.weight))
+        state.shared_limits.plan(limit)
+        state.shared_limits.forget_unused(limit)
+        queue.account.grow(-SHARED_LIMIT_BYTES)
+
+
+def room_for(state: State, job: Job) -> int:
+    """Estimate how many jobs like `job`, the next in line, its shared limit allows now. The result is at least 1."""
+    group_keys = job.group_keys
+    limit = state.shared_limits[group_keys.shared] if group_keys is not None and group_keys.shared else None
+    return 1 if group_keys is None or limit is None else limit.jobs_max(group_keys.weight, state.now_ms)
+
+
+def _use(state: State, queue: Queue, group_keys: GroupKeys, sign: int) -> None:
+    """Count the beginning (`sign` 1) or the end (`sign` -1) of the lease of a job with a shared limit."""
+    limit = state.shared_limits[group_keys.shared]
+    limit.in_use += sign * group_keys.weight
+    queue.demand.shares[group_keys.shared].leased += sign
+    update_limit(state, limit)
+
+
+def update_limit(state: State, limit: SharedLimit) -> None:
+    """Recompute what a shared limit allows now, and open or close its limiters in all queues accordingly.
+
+    That is cheap, unless consumers wait for jobs that may run now, and have to be woken.
+    """
+    before = limit.room
+    limit.update(state.now_ms)
+    room = ROOM_MAX if limit.room > before else 0
+    for _, name, limiter in limit.between(min(before, limit.room), max(before, limit.room)):
+        if limiter.held_back and room:
+            update_key(state, state.queues[name], limiter.key, _open)
+        else:
+            limiter.room = room
+    state.shared_limits.plan(limit)
+
+
+def _open(limiter: KeyLimiter) -> None:
+    limiter.room = ROOM_MAX
+
+
+def change_limit(state: State, name: str, settings: LimitSettings | None) -> SharedLimit:
+    """Define a shared limit or replace its settings. If `settings` is None, delete them."""
+    limit = state.shared_limits.change(name, settings, state.now_ms)
+    update_limit(state, limit)
+    state.shared_limits.forget_unused(limit)
+    return limit

@@ -1,0 +1,294 @@
+"""Checks the capacity for new jobs, and deletes finished jobs by age or by number; `eviction` does so for memory.
+
+A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
+because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
+children of a job are kept for the same reason, until the job is concluded or deleted, and are then deleted before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from cqueue.core.lifecycle.cleanups import drop_action
+from cqueue.core.memory.job_memory import (
+    BEYOND_SIZE_BYTES,
+    carried,
+    labels_bytes,
+    memory_of,
+)
+from cqueue.core.state.children import groups_of, has_passed_failures
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import (
+    CANCELLED,
+    CONCLUDED,
+    DEAD,
+    EXPIRED,
+    FINISHED,
+    REDRIVABLE,
+    WAITING,
+    Details,
+    Job,
+    Parents,
+    Status,
+)
+from cqueue.core.types.operations import NewJob, Reach, reaches
+from cqueue.core.types.results import Refusal
+
+_LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD: 2}
+"""The retention list of each final status. Lower lists are deleted first: successes first, DEAD jobs last."""
+_RANKS: Final = (0, 2, 3)
+"""The position in `Queue.lines` of each list of `Queue.finished`."""
+
+
+def _rank_of(state: State, job: Job) -> int:
+    """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
+    if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
+        return 1 if job.status == CONCLUDED else 4
+    if job.details is not None and job.status == CONCLUDED and state.rules >= V0_7 and has_passed_failures(job):
+        return _RANKS[_LINES[DEAD]]  # Otherwise its failed children would push its result out.
+    return _RANKS[_LINES[job.status]] if state.rules >= V0_5 else 0
+
+
+def make_deletable(state: State, job: Job) -> None:
+    """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
+    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue.lines[rank].add([job.id])
+    queue.account.grow_finished(rank, memory_of([job]))
+
+
+def apply_to(state: State, job: Job) -> None:
+    """Let retention delete a finished job from now on, unless another job needs it, and enforce `retention_jobs`."""
+    if is_listed(state, job):
+        make_deletable(state, job)
+        keep_newest(state, state.queues[job.queue], 1)
+
+
+def exempt(state: State, job: Job) -> None:
+    """Remove a finished job from its retention list, so that retention does not delete it."""
+    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue.lines[rank].discard(job.id)
+    queue.account.grow_finished(rank, -memory_of([job]))
+
+
+@contextmanager
+def resized(state: State, job: Job) -> Iterator[None]:
+    """Wrap a change of a job's size, to keep the memory of its retention list correct if the job is deletable."""
+    before_bytes = memory_of([job])
+    yield
+    if is_listed(state, job):
+        state.account_of(job).grow_finished(_rank_of(state, job), memory_of([job]) - before_bytes)
+
+
+def load_finished(state: State, job_ids: list[int]) -> None:
+    """Append these finished jobs to their retention lists. `job_ids` must be in the order in which they finished."""
+    for job in state.jobs.some(job_ids):
+        make_deletable(state, job)
+
+
+def plan_check(state: State, queue: Queue) -> None:
+    """Schedule the next check of the finished jobs of `queue`, according to its settings.
+
+    If its oldest finished job is deleted before that, the check finds nothing to do and schedules the next one.
+    """
+    due_ms = 0
+    if oldest := [state.jobs[line.first].finished_ms for line in queue.finished if line]:
+        is_over = queue.kept > queue.settings.retention_jobs
+        due_ms = state.now_ms if is_over else min(oldest) + queue.settings.retention_ms
+    queue.retention_due_ms = state.retention.move(queue.name, queue.retention_due_ms, due_ms)
+
+
+def check(state: State, queue: Queue) -> None:
+    """Delete the finished jobs that are too old or too many, up to `constants.SWEEP_JOBS_MAX`."""
+    settings = queue.settings
+    for _ in range(constants.SWEEP_JOBS_MAX):
+        are_too_many = queue.kept > settings.retention_jobs
+        firsts = [state.jobs[line.first] for line in queue.finished if line]
+        over = [job for job in firsts if are_too_many or job.finished_ms + settings.retention_ms <= state.now_ms]
+        if not over:
+            break
+        delete_job(state, over[0])
+    if queue.name in state.queues:
+        plan_check(state, queue)
+
+
+def keep_newest(state: State, queue: Queue, added: int) -> None:
+    """After `added` jobs finished, delete at most that many finished jobs while the queue exceeds `retention_jobs`."""
+    over = 0
+    if sum(queue.counts.values()) > queue.settings.retention_jobs:
+        over = min(queue.kept - queue.settings.retention_jobs, added)
+    for rank, line in zip(_RANKS, queue.finished, strict=True) if over > 0 else ():
+        if ids := line.take(min(over, len(line))):
+            queue.account.grow_finished(rank, -memory_of(state.jobs.some(ids)))
+            _delete(state, ids, queue)
+            over -= len(ids)
+    if not queue.retention_due_ms:
+        plan_check(state, queue)
+
+
+def keep_parents(state: State, parents: Parents, *, was_redrivable: bool = False) -> None:
+    """Exempt an unfinished job's parents from retention. `was_redrivable` is True if the job is being redriven."""
+    for parent_id in parents.ids:
+        parent = state.jobs.get(parent_id)
+        if parent is not None and is_listed(state, parent):
+            exempt(state, parent)
+        state.dependencies.count(parent_id, 1, -was_redrivable)
+        if parent is not None and (parent.details is None or not parent.details.is_parent):
+            state.writable(parent).with_details().is_parent = True
+
+
+def release_parents(state: State, job: Job) -> None:
+    """After `job` ended, subject its parents to retention again, unless other unfinished jobs depend on them."""
+    for parent_id in job.parents.ids if job.parents else ():
+        state.dependencies.count(parent_id, -1, job.status in REDRIVABLE)
+        parent = state.jobs.get(parent_id)
+        if parent is not None:
+            apply_to(state, parent)
+
+
+def _stop_sparing(state: State, parents: Parents) -> None:
+    """After a redrivable job was deleted, return to normal retention the parents that were kept only for that job."""
+    for parent_id in parents.ids:
+        parent = state.jobs.get(parent_id)
+        is_last = state.rules >= V0_6 and state.dependencies.redrivable(parent_id) == 1
+        if parent is None or not is_last or not is_listed(state, parent):
+            state.dependencies.count(parent_id, 0, -1)
+            continue
+        exempt(state, parent)
+        state.dependencies.count(parent_id, 0, -1)
+        make_deletable(state, parent)
+        # The check deletes it later. Deleting it here could go on through a chain of any length.
+        plan_check(state, state.queues[parent.queue])
+
+
+def rank_again(state: State) -> None:
+    """After a change of the feature level, move each finished job to the retention list that the new rules give it."""
+    for queue in state.queues.values():
+        for rank, line in zip(_RANKS, queue.finished, strict=True):
+            others = [job for job in state.jobs.some(list(line)) if job.details and _rank_of(state, job) != rank]
+            for job in others:
+                line.discard(job.id)
+                queue.account.grow_finished(rank, -memory_of([job]))
+                make_deletable(state, job)
+
+
+def is_listed(state: State, job: Job) -> bool:
+    """Whether a job is in a retention list: it is finished, and neither its parent nor a dependent still needs it."""
+    details = job.details
+    if details is None or job.status not in FINISHED:
+        return job.status in FINISHED
+    is_kept = (details.origin is not None and details.origin.is_kept) or job.id in state.children.retiring
+    return not is_kept and not state.dependencies.is_needed(job.id)
+
+
+def delete_job(state: State, job: Job) -> None:
+    """Delete a finished or purged job, and also its queue if that is left without jobs and has default settings."""
+    queue = state.queues[job.queue]
+    if is_listed(state, job):
+        exempt(state, job)
+    _delete(state, [job.id], queue)
+    if queue.is_forgettable:
+        delete_queue(state, queue)
+
+
+def delete_queue(state: State, queue: Queue) -> None:
+    """Delete a queue that has no jobs."""
+    state.retention.discard(queue.retention_due_ms, queue.name)
+    state.refills.discard(queue.refill_due_ms, queue.name)
+    state.queue_expiries.discard(queue.expiry_due_ms, queue.name)
+    state.switching.discard(queue.name)
+    if isinstance(queue.ready, FairQueue):
+        for limiter in queue.ready.keys.limiters.values():
+            state.key_refills.discard(limiter.planned_ms, (queue.name, limiter.key))
+    queue.account.grow(later=-labels_bytes(queue.settings.labels))
+    del state.queues[queue.name]
+    state.accounts.grow(queue.name)
+    state.settings_changed(queue)
+
+
+def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
+    """Delete jobs that were removed from all other indexes."""
+    deleted = state.jobs.take(job_ids)
+    for status, alike in grouped([job.status for job in deleted], deleted):
+        queue.count(status, alike[0].type, -len(alike))  # unfinished jobs are deleted one at a time
+    size = len(deleted) * constants.JOB_BYTES + sum([len(job.payload) + len(job.result or b"") for job in deleted])
+    queue.account.grow(-len(deleted) * BEYOND_SIZE_BYTES, size=-size)
+    for job in deleted:
+        if job.details is not None or job.group_keys is not None:
+            state.book(job, -1, carried(job) - len(job.payload) - len(job.result or b""))
+        if job.finished_index == state.index:
+            state.gone_now[job.id] = job
+        if job.details is not None:
+            _forget_links(state, job, job.details)
+
+
+def _forget_links(state: State, job: Job, details: Details) -> None:
+    """Remove a deleted job from the indexes of unique keys, children and dependencies, and delete its output."""
+    if details.unique is not None and state.rules >= V0_5:
+        state.uniques.leave(job.queue, details.unique.key, job.id)
+    if job.output_bytes:
+        state.output_ends.discard(state.outputs.pop(job.id).due_ms, job.id)
+    state.dead_debounced.discard(job)
+    state.children.note(job, is_deleted=True)
+    if details.steps and job.status != CONCLUDED:
+        state.children.plan(drop_action(state, job), groups_of(job).values())
+    if details.origin is not None and state.children.is_parent(job.id):
+        state.children.parents_to_wake.add(details.origin.parent_id)  # a clean-up may wait for its children
+    if job.parents is not None:
+        if job.status in REDRIVABLE:
+            _stop_sparing(state, job.parents)
+        state.dependencies.forget(job.id, job.parents)
+
+
+def check_capacity(
+    state: State,
+    news: list[NewJob],
+    keys: int,
+    replaced: Job | None,
+    reach: Reach | None = None,
+    *,
+    ignores_depth: bool = False,
+) -> Refusal | None:
+    """Return a refusal if the new jobs would exceed a limit on jobs, queues or unique keys; otherwise None.
+
+    keys: how many of the new jobs take a unique key.
+    replaced: a job that leaves its queue, and so makes room for the new jobs.
+    reach: the queues that the caller may access. With None, the caller's share of all queues is not checked.
+    ignores_depth: skip `max_depth`, as for children and the jobs that they enqueue. Otherwise the jobs that wait for
+    them could fill a queue for good.
+    """
+    leaves = replaced.queue if replaced is not None and replaced.status in WAITING else None
+    if state.live - (leaves is not None) + len(news) > state.max_jobs:
+        return Refusal("queue_full", f"the cluster holds its maximum of {state.max_jobs} jobs that are not finished")
+    names = []
+    for name, alike in grouped([new.queue for new in news], news):
+        queue = state.queues.get(name)
+        if queue is None:
+            names.append(name)
+        elif not ignores_depth and 0 < queue.settings.max_depth < queue.depth - (leaves == name) + len(alike):
+            return Refusal("queue_full", f"the queue {name} holds its maximum of {queue.settings.max_depth} jobs")
+    if names and (refusal := check_queues(state, names, reach)) is not None:
+        return refusal
+    if keys and len(state.uniques) + keys > constants.UNIQUE_KEYS_MAX:
+        return Refusal("queue_full", f"{constants.UNIQUE_KEYS_MAX} unique keys are taken, the most there may be")
+    return None
+
+
+def check_queues(state: State, names: list[str], reach: Reach | None) -> Refusal | None:
+    """Return a refusal if creating these queues would exceed the cluster's limit or the caller's share; else None."""
+    most, few = constants.QUEUES_MAX, constants.QUEUES_MAX // constants.SHARE
+    queues = len(state.queues) + len(names)
+    if queues > most:
+        return Refusal("too_many_queues", f"there are {most} queues, no more can be made")
+    if reach is None or queues <= most - most // constants.RESERVE or state.rules < V0_4:
+        return None
+    if len(names) + sum([reaches(reach, name) for name in state.queues]) > few:
+        detail = f"nearly {most} queues exist: the last ones are for callers with at most {few}"
+        return Refusal("too_many_queues", detail)
+    return None

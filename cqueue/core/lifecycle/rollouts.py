@@ -1,0 +1,85 @@
+"""Applies a switch, which turns the ageing or the expiry of a queue on or off, to every ready job of the queue.
+
+One log entry must not take long, however many jobs wait. So a switch is applied to the ready jobs in the order of their
+ids, `constants.SWEEP_JOBS_MAX` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
+
+A change of the limits for each key reaches the keys in the same way, by their names, from feature level 7 on.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, takewhile
+
+from cqueue.core.lifecycle import expiry
+from cqueue.core.lifecycle.job_changes import unindexed
+from cqueue.core.lifecycle.queue_limits import refresh_key
+from cqueue.core.state.queues import Queue, Switch
+from cqueue.core.state.state import State
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_6, V0_7
+from cqueue.core.types.settings import QueueSettings, key_limits_of
+
+
+def begin(state: State, queue: Queue, before: QueueSettings) -> None:
+    """Start to update the ready jobs if ageing or expiry was turned on or off since the settings `before`."""
+    if bool(queue.settings.expires_in_ms) != bool(before.expires_in_ms):
+        expiry.start_over(queue)
+        queue.unreached.pop("expiry", None)
+        if queue.settings.expires_in_ms:
+            _reach(state, queue, "expiry", range(state.next_id))
+    if bool(queue.settings.ageing_ms) != bool(before.ageing_ms):
+        _reach(state, queue, "ageing", range(state.next_id))
+    _remember(state, queue)
+
+
+def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
+    """Start to apply the queue's limits for each key to its keys, if they have changed since the settings `before`."""
+    has_changed = state.rules < V0_3 or key_limits_of(before) != key_limits_of(queue.settings)
+    if has_changed:
+        queue.unreached_keys = queue.ready.keys.change_limits()[::-1] if isinstance(queue.ready, FairQueue) else []
+        _reach_keys(state, queue)
+        _remember(state, queue)
+
+
+def _reach_keys(state: State, queue: Queue) -> None:
+    keys = queue.unreached_keys
+    for _ in range(min(len(keys), constants.SWEEP_JOBS_MAX) if state.rules >= V0_7 else len(keys)):
+        key = keys.pop()
+        if isinstance(queue.ready, FairQueue):
+            refresh_key(state, queue, key)
+
+
+def go_on(state: State) -> None:
+    """Apply one unfinished switch to its next batch of jobs, in the queue whose name sorts first."""
+    queue = state.queues[min(state.switching)]
+    if queue.unreached_keys:
+        _reach_keys(state, queue)
+    else:
+        switch = min(queue.unreached)
+        _reach(state, queue, switch, queue.unreached[switch])
+    _remember(state, queue)
+
+
+def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
+    """Apply a switch to the first ready jobs with these ids, and leave the others for later entries."""
+    count = constants.SWEEP_JOBS_MAX if state.rules >= V0_6 else len(queue.ready)
+    found = list(islice(takewhile(ids.__contains__, queue.ready.ids(ids.start)), count + 1))
+    queue.unreached.pop(switch, None)
+    if len(found) > count:
+        queue.unreached[switch] = range(found.pop(), ids.stop)
+    jobs = state.jobs.some(found)
+    if switch == "expiry":
+        expiry.enter_all(state, queue, jobs)
+        return
+    for job in jobs:
+        if job.ready_ms != job.created_ms:
+            with unindexed(state, job, is_ready=True):
+                """Putting the job back among the ready jobs makes its age count from when it became ready."""
+
+
+def _remember(state: State, queue: Queue) -> None:
+    if queue.unreached or queue.unreached_keys:
+        state.switching.add(queue.name)
+    else:
+        state.switching.discard(queue.name)

@@ -1,0 +1,532 @@
+"""Every status change of a job, with all the indexes that depend on it.
+
+The handlers (`cqueue.core.handlers`) decide what happens; these functions carry it out. Each one
+keeps ready jobs, timers, unique keys, counts and byte totals consistent.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cqueue.core.lifecycle import expiry, job_output, queue_limits, retention
+from cqueue.core.lifecycle.cleanups import new_cleanup
+from cqueue.core.lifecycle.steps import end_waits
+from cqueue.core.memory.job_memory import (
+    BEYOND_SIZE_BYTES,
+    RESERVED_FOR_NEW_BYTES,
+    add_lease,
+    carried,
+    memory_of,
+    reserved,
+)
+from cqueue.core.state.children import Sweep, groups_of
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.jobs import (
+    CANCELLED,
+    CONCLUDED,
+    DEAD,
+    EXPIRED,
+    FAILURES,
+    FINISHED,
+    IN_PROGRESS,
+    QUEUED,
+    SCHEDULED,
+    TRANSITIONS,
+    WAITING,
+    Details,
+    Event,
+    GroupKeys,
+    Job,
+)
+from cqueue.core.types.operations import Conclusion
+
+_ReadyIds = dict[tuple[str, str, int], list[int]]
+"""{(queue, type, priority): ids} of new jobs without keys."""
+_NO_KEYS = GroupKeys()
+
+
+def add_jobs(state: State, ids: list[int], jobs: list[Job]) -> None:
+    """Add new jobs, at least one, with the next ids: QUEUED, BLOCKED, or SCHEDULED until their `due_ms`.
+
+    ids: the jobs' `id` objects, which all indexes share: each object takes 32 bytes.
+    """
+    ready: _ReadyIds = {}
+    tagged: dict[tuple[str, str, int, tuple[tuple[str, str], ...]], list[int]] = {}
+    state.jobs.append(ids, jobs)
+    for name, of_queue in grouped([job.queue for job in jobs], jobs):
+        size = sum([len(job.payload) for job in of_queue]) + len(of_queue) * constants.JOB_BYTES
+        account = state.queues[name].account
+        account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size)
+        account.reserve(len(of_queue) * RESERVED_FOR_NEW_BYTES)
+    # Consecutive jobs usually share type, queue and priority: add each such run at once.
+    start, run = 0, jobs[0]
+    for at, job in enumerate(jobs):
+        if job.details is not None or job.group_keys is not None:
+            _collect(ready, run, ids[start:at])
+            start, run = at + 1, job
+            state.book(job, 1, carried(job) - len(job.payload))
+            is_ready = job.details is None or _index_details(state, job, job.details)
+            if is_ready and job.group_keys is None:
+                _collect(ready, job, [job.id])
+                tagged.setdefault((job.queue, job.type, job.priority, tuple(job.tags.items())), []).append(job.id)
+            elif is_ready:
+                # Fairness keys take turns in order of arrival: add the earlier jobs without keys first.
+                _add_ready(state, ready)
+                make_ready(state, _count_new(state, job), job)
+        elif job.type is not run.type or job.queue is not run.queue or job.priority != run.priority:
+            _collect(ready, run, ids[start:at])
+            start, run = at, job
+    state.next_id += len(jobs)
+    _collect(ready, run, ids[start:])
+    _add_ready(state, ready)
+    for (queue, _, _, _), alike in tagged.items():
+        like = state.jobs[alike[0]]
+        state.queues[queue].ready.append_tags(like, alike)
+        state.mark_ready(like)
+    state.live += len(jobs)
+    state.emit("enqueue", jobs)
+
+
+def _collect(ready: _ReadyIds, like: Job, ids: list[int]) -> None:
+    """Collect the ids of jobs that have the same queue, type and priority as `like`."""
+    if ids:
+        ready.setdefault((like.queue, like.type, like.priority), []).extend(ids)
+
+
+def _add_ready(state: State, ready: _ReadyIds) -> None:
+    """Add the collected ids of new jobs to the ready jobs of their queues, and empty `ready`."""
+    for (name, kind, priority), ids in ready.items():
+        queue = state.queues[name]
+        queue.ready.append(kind, priority, ids)
+        queue.ready_times.add(state.now_ms, len(ids))
+        if queue.first_waits is not None:
+            expiry.enter(state, queue, state.now_ms, state.jobs.some(ids))
+        state.ready_now.add((name, kind))
+        queue.counts[QUEUED] += len(ids)
+        queue.totals["enqueue"] += len(ids)
+        if state.statistics is not None:
+            state.statistics.enqueued(name, kind, len(ids))
+    ready.clear()
+
+
+def _count_new(state: State, job: Job) -> Queue:
+    queue = state.queues[job.queue]
+    queue.count(job.status, job.type, 1)
+    queue.totals["enqueue"] += 1
+    if state.statistics is not None:
+        state.statistics.enqueued(job.queue, job.type, 1)
+    return queue
+
+
+def _index_details(state: State, job: Job, details: Details) -> bool:
+    """Index the details of a new job. Returns whether it is QUEUED and still has to join the ready jobs."""
+    if details.origin is not None:
+        state.children.note(job)
+    if details.unique is not None:
+        state.uniques.take_for(job, details.unique, state.now_ms)
+        for older in state.uniques.leased(job.queue, details.unique.key):
+            state.jobs[older].with_details().superseded_by = job.id
+    if details.expires_ms:
+        state.expiries.add(details.expires_ms, [job.id])
+    if job.status != QUEUED:
+        if job.due_ms:
+            add_delay(state, job, job.due_ms)
+        _count_new(state, job)
+        return False
+    return True
+
+
+def add_delay(state: State, job: Job, due_ms: int) -> None:
+    """Set the time at which a SCHEDULED job becomes ready. The job must have no timer."""
+    job.due_ms = due_ms
+    state.due.add(due_ms, [job.id])
+    state.queues[job.queue].demand.count_scheduled(job, 1)
+
+
+def drop_timer(state: State, job: Job) -> None:
+    """Remove the timer of a job's delay or lease, if it has one."""
+    state.due.discard(job.due_ms, job.id)
+    if job.status == SCHEDULED:
+        state.queues[job.queue].demand.count_scheduled(job, -1)
+
+
+def make_ready(state: State, queue: Queue, job: Job) -> None:
+    """Add one job to the ready jobs of its queue."""
+    if (queue.settings.ageing_ms or (job.group_keys is not None and job.group_keys.late_ms)) and state.rules >= V0_5:
+        _set_late(state, queue, job)
+    queue.ready_times.add(job.ready_ms, 1)
+    queue.count_step_errors(job, 1)
+    if queue.first_waits is not None:
+        expiry.enter(state, queue, job.ready_ms, [job])
+    ready = queue.ready if job.group_keys is None else queue.as_fair()
+    if job.group_keys is not None and job.group_keys.shared:
+        queue_limits.enter(state, queue, job.group_keys)
+    ready.put_back(job)
+    state.mark_ready(job)
+
+
+def _set_late(state: State, queue: Queue, job: Job) -> None:
+    """Set the job's `late_ms`, so that ageing improves its priority from its first ready time, not its creation."""
+    group_keys = job.group_keys or _NO_KEYS
+    late_ms = job.ready_ms - job.created_ms if queue.settings.ageing_ms else 0
+    if late_ms != group_keys.late_ms and not (late_ms and job.with_details().is_taken):
+        state.book(job, -1)
+        group_keys = replace(group_keys, late_ms=late_ms)
+        job.group_keys = None if group_keys == _NO_KEYS else group_keys
+        state.book(job)
+
+
+def take_out(state: State, queue: Queue, job: Job) -> None:
+    """Remove one job from the ready jobs of its queue."""
+    queue.ready.discard(job)
+    queue.ready_times.remove(job.ready_ms, 1)
+    queue.count_step_errors(job, -1)
+    if queue.first_waits is not None:
+        expiry.leave(state, queue, [job])
+    if job.group_keys is not None and job.group_keys.shared:
+        queue_limits.leave(state, queue, job.group_keys)
+
+
+def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consumer: str | None) -> None:
+    """Lease jobs that were already removed from the ready jobs. If `lease_ms` is 0, each gets its own lease time."""
+    status = TRANSITIONS[QUEUED, "hand_out"]
+    now_ms, index = state.now_ms, state.index
+    allowed, ends_ms = queue.settings.max_attempts, now_ms + (lease_ms or queue.settings.lease_ms)
+    since = [job.created_ms if job.details is None else job.ready_ms for job in jobs]
+    if since.count(since[0]) == len(jobs):
+        queue.ready_times.remove(since[0], len(jobs))
+    else:
+        for ready_ms in since:
+            queue.ready_times.remove(ready_ms, 1)
+    if queue.first_waits is not None:
+        expiry.leave(state, queue, jobs)
+    cost = 0
+    for token, job in enumerate(jobs, state.next_token):
+        cost += job.cost
+        if job.details is not None:
+            _begin_lease(state, job, job.details)
+            queue.count_step_errors(job, -1)
+        job.status = status
+        job.attempt += 1
+        job.lease_token = token
+        job.consumer = consumer
+        job.started_ms = now_ms
+        job.started_index = index
+        job.attempts_allowed = allowed
+        job.due_ms = ends_ms if lease_ms or not job.lease_ms else now_ms + job.lease_ms
+    state.next_token += len(jobs)
+    ids = [job.id for job in jobs]
+    for due_ms, held in ((ends_ms, ids),) if lease_ms else grouped([job.due_ms for job in jobs], ids):
+        state.due.add(due_ms, held)
+    queue.counts[QUEUED] -= len(jobs)
+    queue.counts[status] += len(jobs)
+    queue.totals["hand_out"] += len(jobs)
+    if cost or queue.bucket is not None or queue.budget is not None:
+        queue_limits.pay(state, queue, len(jobs), cost)
+    if state.statistics is not None:
+        state.statistics.handed_out(queue.name, consumer, len(jobs), now_ms)
+    state.emit("hand_out", jobs)
+
+
+def _begin_lease(state: State, job: Job, details: Details) -> None:
+    if details.expires_ms or details.unique is not None:
+        _stop_waiting(state, job, details)
+        if details.unique is not None:
+            details.superseded_by = 0
+            state.uniques.lease(job, details.unique)
+    if details.progress_ms:
+        state.account_of(job).grow(size=-len(details.note or ""))
+        details.percent = details.note = None
+        details.progress_ms = 0
+    if job.output_bytes:
+        job_output.begin_lease(state, job)
+
+
+def undo_hand_out(state: State, job: Job) -> None:
+    """Release a job that no handler has begun, so that the job has used up nothing.
+
+    The job's limits get its tokens and cost back, and its wait for a first consumer continues from the original start.
+    """
+    queue_limits.correct(state, job, 0, is_unbegun=True)
+    if job.cancel_requested:
+        finish(state, job, "cancel")
+    else:
+        requeue(state, job, "release", keeps_wait=True)
+        job.attempt -= 1
+
+
+def requeue(
+    state: State, job: Job, event: Event, wait_ms: int = 0, error: str | None = None, *, keeps_wait: bool = False
+) -> None:
+    """Move a job to a waiting status, from IN_PROGRESS, DEAD, CANCELLED or another waiting one.
+
+    If `event` leads to SCHEDULED, the job becomes ready `wait_ms` from now. keeps_wait: see `undo_hand_out`.
+    """
+    before = job.status
+    queue = change_status(state, job, event, error)
+    details = job.with_details()
+    if before not in WAITING:
+        details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
+        if details.expires_ms:
+            state.expiries.add(details.expires_ms, [job.id])
+        state.uniques.take_again(job, state.now_ms)
+    if job.status == SCHEDULED:
+        add_delay(state, job, state.now_ms + wait_ms)
+    elif job.status == QUEUED:
+        if details.waits_for or details.waits:
+            end_waits(state, job)
+        if not keeps_wait:
+            details.ready_ms = state.now_ms
+        make_ready(state, queue, job)
+    if before == IN_PROGRESS and _is_superseded(state, job, details):
+        why = f"job {details.superseded_by}, which is newer, has taken its unique key"
+        finish(state, job, "cancel", why)
+
+
+def _is_superseded(state: State, job: Job, details: Details) -> bool:
+    """Whether a job that returns from its lease is redundant: a newer job took its unique key, and no job needs it."""
+    newer = state.jobs.get(details.superseded_by)
+    is_done = newer is not None and newer.status not in {CANCELLED, EXPIRED}
+    return is_done and state.rules >= V0_5 and not (job.has_steps or state.dependencies.is_needed(job.id))
+
+
+def reopen(state: State, job: Job) -> None:
+    """Undo the end of a DEAD or CANCELLED job, and what it caused. The caller then gives it another status."""
+    if retention.is_listed(state, job):
+        retention.exempt(state, job)
+    job.finished_ms = job.finished_index = 0
+    state.account_of(job).reserve(reserved(job))
+    if not job.is_dead_letter:
+        state.dead_debounced.discard(job)
+    if job.cancel_requested:
+        job.with_details().cancel_requested_ms = 0
+    job.with_details().waits_for = ""
+    if job.result is not None:  # stored by a consumer that concluded the job despite a request to cancel
+        state.account_of(job).grow(size=-len(job.result))
+        job.result = None
+    state.live += 1
+    if job.parents is not None:
+        retention.keep_parents(state, job.parents, was_redrivable=True)
+    if job.details is not None and job.details.is_parent and state.rules >= V0_3:
+        state.dependencies.redriven(job.id)
+
+
+def finish(state: State, job: Job, event: Event, error: str | None = None, result: bytes | None = None) -> None:
+    """Finish a job: CONCLUDED, DEAD, CANCELLED or EXPIRED, depending on `event`."""
+    was_leased = job.status == IN_PROGRESS
+    if event == "conclude":
+        # The job's own fields record its last lease and its conclusion.
+        queue = _move(state, job, event)
+        state.emit(event, [job])
+    else:
+        queue = change_status(state, job, event, error)
+        job.attempts_allowed = job.attempts_allowed or queue.settings.max_attempts
+        if not job.is_dead_letter:
+            state.dead_debounced.add(job)
+        if event == "expire" and state.rules >= V0_6:
+            queue.expired_ms = state.now_ms
+    queue.account.reserve(-reserved(job))
+    job.finished_ms, job.finished_index = state.now_ms, state.index
+    if event == "conclude" and state.statistics is not None:
+        state.statistics.concluded_one(job, was_leased=was_leased)
+    if result is not None:
+        job.result = result
+        queue.account.grow(size=len(result))
+    if job.details is not None and job.details.steps and job.status != DEAD:
+        groups = groups_of(job).values()
+        state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups)
+        if groups and job.status == CONCLUDED and state.rules >= V0_7:
+            state.children.add(Sweep("retire", job.id, job.id, job.id))
+    _count_finished(state, job)
+    if job.status != CONCLUDED:
+        add_cleanup(state, job, job.queue)
+    retention.apply_to(state, job)
+
+
+def add_cleanup(state: State, job: Job, queue: str) -> None:
+    """Add the clean-up of a job that has just failed in `queue`, if the job asks for one and has none yet."""
+    if job.cleanup.is_reserved:
+        cleanup = new_cleanup(state, job, job.cleanup.type, queue)
+        link_cleanup(state, job, cleanup.id)
+        job.with_details().is_parent = True
+        add_jobs(state, [cleanup.id], [cleanup])
+        state.dependencies.load(cleanup)
+        state.children.parents_to_wake.add(job.id)
+
+
+def link_cleanup(state: State, job: Job, cleanup_id: int) -> None:
+    """Record which job is the clean-up of `job`. With 0, room for a new clean-up is reserved again."""
+    state.book(job, -1)
+    job.with_details().cleanup = replace(job.cleanup, job_id=cleanup_id)
+    state.book(job)
+
+
+def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None:
+    """Conclude several distinct jobs without details, at least one, at half the cost of `finish`.
+
+    items: one for each job.
+    """
+    ids = [job.id for job in jobs]
+    for end_ms, ending in grouped([job.due_ms for job in jobs], ids):
+        state.due.discard_all(end_ms, ending)
+    if state.grace.allowed_ms:
+        for job_id in ids:
+            state.grace.allowed_ms.pop(job_id, None)
+    note_runs(state, items)
+    are_alike = _set_concluded(state, jobs, items)
+    state.live -= len(jobs)
+    state.finished_now += ids
+    state.emit("conclude", jobs)
+    if state.statistics is not None:
+        state.statistics.concluded(jobs, are_alike=are_alike)
+    for name, of_queue in ((jobs[0].queue, jobs),) if are_alike else grouped([job.queue for job in jobs], jobs):
+        queue, concluded = state.queues[name], ids if are_alike else [job.id for job in of_queue]
+        _book_concluded(queue, of_queue)
+        queue.counts[IN_PROGRESS] -= len(concluded)
+        queue.counts[CONCLUDED] += len(concluded)
+        queue.totals["conclude"] += len(concluded)
+        queue.finished[0].add(concluded)
+        if queue.is_limited:
+            state.mark_open(queue)
+        if isinstance(queue.ready, FairQueue):
+            for job in state.jobs.some(concluded):
+                if job.group_keys is not None:
+                    queue_limits.release(state, queue, job.group_keys)
+        retention.keep_newest(state, queue, len(concluded))
+
+
+def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
+    """Book the results of concluded jobs without details, and the memory of these jobs as deletable."""
+    if result_bytes := sum([len(job.result) for job in jobs if job.result is not None]):
+        queue.account.grow(size=result_bytes)
+    queue.account.reserve(-len(jobs) * RESERVED_FOR_NEW_BYTES)
+    queue.account.grow_finished(0, memory_of(jobs))
+
+
+def note_runs(state: State, items: list[Conclusion]) -> None:
+    """Pass on the run times that consumers report for jobs which are about to be concluded."""
+    runs_ms = {item.id: item.run_ms for item in items if item.run_ms is not None}
+    if runs_ms and state.rules >= V0_7:
+        state.ran_now.update(runs_ms)
+        if state.statistics is not None:
+            state.statistics.runs_ms.update(runs_ms)
+
+
+def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bool:
+    """Set the fields of concluded jobs. Returns whether these have the same queue and type and were leased together.
+
+    The check compares by identity for speed, so it may return False for jobs whose values are equal.
+    """
+    status = TRANSITIONS[IN_PROGRESS, "conclude"]
+    now_ms, index, first = state.now_ms, state.index, jobs[0]
+    queue, kind, consumer, started_ms = first.queue, first.type, first.consumer, first.started_ms
+    are_alike = True
+    for job, item in zip(jobs, items, strict=True):
+        job.status = status
+        job.due_ms = 0
+        job.finished_ms = now_ms
+        job.finished_index = index
+        job.result = item.result
+        if (
+            job.started_ms is not started_ms
+            or job.consumer is not consumer
+            or job.type is not kind
+            or job.queue is not queue
+        ):
+            are_alike = False
+    return are_alike
+
+
+def purge(state: State, job: Job) -> None:
+    """Delete a job at a client's request. If it is leased, its consumer loses it."""
+    state.emit("purge", [job])
+    state.uniques.release(job, in_window=state.rules >= V0_3)
+    if job.status not in FINISHED:
+        queue = state.queues[job.queue]
+        queue.account.reserve(-RESERVED_FOR_NEW_BYTES)
+        drop_timer(state, job)
+        if job.status == QUEUED:
+            take_out(state, queue, job)
+        elif job.status == IN_PROGRESS:
+            _release_limits(state, queue, job)
+            if state.statistics is not None:
+                state.statistics.lease_ended(job)
+        if job.details is not None:
+            _stop_waiting(state, job, job.details)
+        _count_finished(state, job)
+    retention.delete_job(state, job)
+
+
+def _count_finished(state: State, job: Job) -> None:
+    """Update counts, keys, parents and dependents after a job has finished, or was purged while unfinished."""
+    state.live -= 1
+    state.finished_now.append(job.id)
+    if job.details is not None:
+        state.uniques.release(job)
+        if job.output_bytes:
+            job_output.plan_deletion(state, job)
+        if job.order_key:
+            state.order_keys.leave(job)
+        retention.release_parents(state, job)
+        if job.details.is_parent:
+            has_failed = job.status == CONCLUDED and job.is_dead_letter and state.rules >= V0_4
+            state.dependencies.end(job.id, DEAD if has_failed else job.status if job.status in FINISHED else None)
+
+
+def change_status(state: State, job: Job, event: Event, error: str | None = None) -> Queue:
+    """Change a job's status and record the change in its history. The caller adds it to the new status's indexes."""
+    if job.status == IN_PROGRESS:
+        add_lease(job, state.account_of(job), state.rules)
+    queue = _move(state, job, event)
+    state.record(job, event, error)
+    if event in FAILURES and state.statistics is not None:
+        state.statistics.failed(job, event, error, state.now_ms, has_share=state.rules >= V0_4)
+    return queue
+
+
+def _move(state: State, job: Job, event: Event) -> Queue:
+    """Give a job its new status, and remove it from the indexes of its old one."""
+    to = TRANSITIONS[job.status, event]
+    queue = state.queues[job.queue]
+    if job.due_ms:
+        drop_timer(state, job)
+        job.due_ms = 0
+    if job.status == QUEUED:
+        take_out(state, queue, job)
+    if job.status == IN_PROGRESS:
+        _release_limits(state, queue, job)
+        if event != "conclude" and state.statistics is not None:
+            state.statistics.lease_ended(job)
+    elif job.status in WAITING and to not in WAITING and job.details is not None:
+        _stop_waiting(state, job, job.details)
+    queue.count(job.status, job.type, -1)
+    queue.count(to, job.type, 1)
+    queue.totals[event] += 1
+    job.status = to
+    if job.details is not None and job.details.origin is not None:
+        state.children.note(job)
+    return queue
+
+
+def _release_limits(state: State, queue: Queue, job: Job) -> None:
+    """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
+    state.grace.allowed_ms.pop(job.id, None)
+    if job.details is not None and job.details.unique is not None:
+        state.uniques.end_lease(job, job.details.unique)
+    if job.group_keys is not None:
+        queue_limits.release(state, queue, job.group_keys)
+    if queue.is_limited:
+        state.mark_open(queue)
+
+
+def _stop_waiting(state: State, job: Job, details: Details) -> None:
+    """Remove a job from the expiries, and free its unique key if that is only for waiting jobs."""
+    if details.expires_ms:
+        state.expiries.discard(details.expires_ms, job.id)
+    if details.unique is not None and details.unique.scope == "queued":
+        state.uniques.release(job)

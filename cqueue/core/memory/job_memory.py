@@ -1,0 +1,403 @@
+"""Counts the memory of a job, also as its history, its log and its steps grow.
+
+Changes that the job's own fields record (enqueue, last lease, conclusion) are not stored in its
+history; most jobs have no others.
+
+Memory use decides whether a job is accepted, so all replicas must compute the same value. It is
+derived from the fields of the jobs and the number of distinct keys of the ready ones. The constants
+below were measured with CPython 3.11 on x86-64; docs/reference/performance.md describes the accuracy.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from cqueue.core.memory.accounts import CHANGE_BYTES, Account
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V0_5
+from cqueue.core.types.jobs import (
+    FAILURES,
+    IN_PROGRESS,
+    TEXTS,
+    Attribute,
+    Change,
+    ChangeEvent,
+    Cleanup,
+    Details,
+    Job,
+    JobLog,
+    LogLine,
+    Options,
+    Status,
+    Step,
+    Unique,
+)
+from cqueue.core.types.operations import NewJob
+
+BASE_BYTES: Final = 305
+"""The bytes of memory counted for every job."""
+BEYOND_SIZE_BYTES: Final = BASE_BYTES - constants.JOB_BYTES
+"""The bytes added to every job's `size`, so that the job counts `BASE_BYTES` instead of `constants.JOB_BYTES`."""
+OPTIONS_BYTES: Final = 144
+"""The bytes counted for a job with tags, attributes, a unique key, an order key, a delay or an expiry."""
+TIME_BYTES: Final = 80
+"""The bytes counted for a job's delay, and again for its expiry."""
+UNIQUE_BYTES: Final = 90
+"""The bytes counted for a job with a unique key, plus the length of the key."""
+UNIQUE_KEY_BYTES: Final = 170
+"""The bytes counted for each taken unique key."""
+ORDER_BYTES: Final = 100
+"""The bytes counted for a job with an order key, plus the length of the key."""
+ORDER_KEY_BYTES: Final = 170
+"""The bytes counted for each distinct order key of the unfinished jobs of a queue."""
+LOG_LINE_BYTES: Final = 160
+"""The bytes counted for each line in the log of a job, plus its length."""
+LABEL_BYTES: Final = 200
+"""The bytes counted for each label of a queue, plus its length."""
+TAGS_BYTES: Final = 200
+"""The bytes counted once for a job that has tags."""
+TAG_BYTES: Final = 80
+"""The bytes counted for each tag of a job, plus its length."""
+ATTRIBUTES_BYTES: Final = 200
+"""The bytes counted once for a job that has attributes."""
+ATTRIBUTE_BYTES: Final = 150
+"""The bytes counted for each attribute of a job, plus its length."""
+TEXT_BYTES: Final = 60
+"""The bytes counted for each text option that the queue only passes on to consumers, plus its length."""
+STEP_BYTES: Final = 250
+"""The bytes counted for each step of a job and each name that it waits for, plus the length of name and value."""
+CHILD_BYTES: Final = 400
+"""The bytes counted for a job that is the child of another job."""
+CLEANUP_BYTES: Final = 200
+"""The bytes counted for a job with `on_failure`, plus the length of that type, and for a clean-up."""
+CLEANUP_ROOM_BYTES: Final = 1_500
+"""The bytes counted for a clean-up that has not been added, without its attributes. So a full cluster loses none."""
+TAG_KEY_BYTES: Final = 80
+"""The bytes counted for each distinct tag among the ready jobs of a queue."""
+GROUP_KEYS_BYTES: Final = 75
+"""The bytes counted for a job's fairness key, limit key and shared limit, plus their length.
+
+They count only while the job is not ready, because ready jobs share one object.
+"""
+FAIRNESS_KEY_BYTES: Final = 475
+"""The bytes counted for each distinct fairness key among the ready jobs of a queue."""
+LIMIT_KEY_BYTES: Final = 560
+"""The bytes counted for each distinct limit key among the ready and leased jobs of a queue."""
+SHARED_LIMIT_BYTES: Final = 800
+"""The bytes counted for each distinct pair of shared limit and weight among the ready and leased jobs of a queue."""
+TAG_ROW_BYTES: Final = 290
+"""The bytes counted for each distinct pair of fairness and limit key among the ready jobs with a common tag."""
+RESERVED_FOR_NEW_BYTES: Final = constants.RESERVED_HISTORY_BYTES + constants.RESERVED_STEPS_BYTES
+"""What `reserved` returns for a job without a history, steps and a clean-up."""
+
+
+def reserved(job: Job) -> int:
+    """The room that quotas keep free for the history and the first steps of a job, until the job has finished.
+
+    Without this room, the retries of a quota that is full of tiny jobs would take several times the quota.
+    """
+    if job.finished_index:
+        return 0
+    left = constants.RESERVED_HISTORY_BYTES
+    if job.details is not None and (changes := job.details.changes):
+        left -= (len(changes) + 1) * CHANGE_BYTES
+        for change in changes if left > 0 else ():
+            left -= min(len(change.error), constants.SHORT_ERROR_CHARS_MAX) if change.error else 0
+    return max(left, 0) + reserved_for_steps(job) + job.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
+
+
+def reserved_for_steps(job: Job) -> int:
+    """The part of `reserved` that is left for the steps and waits of an unfinished job."""
+    left, details = constants.RESERVED_STEPS_BYTES, job.details
+    if details is None or not (details.steps or details.waits):
+        return left
+    for name, step in islice((details.steps or {}).items(), left // STEP_BYTES + 1):
+        left -= STEP_BYTES + len(name) + len(step.value)
+    return max(left - sum([STEP_BYTES + len(name) for wait in details.waits for name in wait.names]), 0)
+
+
+def book(account: Account, job: Job, sign: int = 1, size: int = 0) -> None:
+    """Book the memory of a job's options, keys and history, and `size` bytes of its size. With `sign` -1, remove it."""
+    beyond = later = histories = 0
+    if job.group_keys is not None:
+        beyond += GROUP_KEYS_BYTES + len(job.group_keys.fairness + job.group_keys.limit + job.group_keys.shared)
+    if (details := job.details) is not None:
+        beyond += _options_bytes(details) + len(details.changes) * CHANGE_BYTES + job.output_bytes
+        histories = bool(details.changes)
+        if details.origin is not None:
+            beyond += CHILD_BYTES
+        if details.log is not None:
+            beyond += len(details.log.lines) * LOG_LINE_BYTES
+            later = sum([wide_bytes(line.text) for line in details.log.lines])
+        if details.steps:
+            beyond += sum([STEP_BYTES + wide_bytes(name) for name in details.steps])
+        for wait in details.waits:
+            beyond += sum([STEP_BYTES + wide_bytes(name) for name in wait.names])
+        if details.cleanup is not None:
+            beyond += _cleanup_bytes(details.cleanup, details.attributes)
+        if (details.changes or details.steps or details.waits or details.cleanup) and not job.finished_index:
+            account.reserve(sign * (reserved(job) - RESERVED_FOR_NEW_BYTES))
+    account.grow(sign * beyond, size=sign * size, later=sign * later, histories=sign * histories)
+
+
+def _cleanup_bytes(cleanup: Cleanup, attributes: dict[str, Attribute] | None) -> int:
+    room = CLEANUP_ROOM_BYTES
+    if attributes:
+        room += OPTIONS_BYTES + ATTRIBUTES_BYTES + len(attributes) * ATTRIBUTE_BYTES + chars_of(attributes)
+    return CLEANUP_BYTES + len(cleanup.type) + cleanup.is_reserved * room
+
+
+def _options_bytes(details: Details) -> int:
+    times = (details.run_at_ms > 0) + (details.expires_ms > 0)
+    order_key = "" if details.order is None else details.order.key
+    return _bytes_of(details, details.unique, times, order_key)
+
+
+def _bytes_of(of: Details | Options, unique: Unique | None, times: int, order_key: str) -> int:
+    tags, attributes, texts = len(of.tags or ()), len(of.attributes or ()), len(TEXTS and texts_of(of))
+    if not (tags or unique or times or order_key or attributes or texts):
+        return 0
+    taken = OPTIONS_BYTES + times * TIME_BYTES + texts * TEXT_BYTES
+    if order_key:
+        taken += ORDER_BYTES + len(order_key)
+    if tags:
+        taken += TAGS_BYTES + tags * TAG_BYTES
+    if attributes:
+        taken += ATTRIBUTES_BYTES + attributes * ATTRIBUTE_BYTES
+    return taken if unique is None else taken + UNIQUE_BYTES + len(unique.key)
+
+
+def options_needed(news: list[NewJob]) -> int:
+    """An upper limit for the memory of new jobs' options: as if none shared a tag or key with another job."""
+    taken = 0
+    for options in [new.options for new in news if new.options is not None]:
+        tags, group_keys, attributes = options.tags, options.group_keys, options.attributes
+        times = (options.run_at_ms > 0 or options.delay_ms > 0) + (options.expires_in_ms > 0)
+        taken += _bytes_of(options, options.unique, times, options.order_key)
+        taken += len("".join(TEXTS and texts_of(options)))
+        if tags:
+            taken += len(tags) * TAG_KEY_BYTES + tags_chars(tags)
+        if attributes:
+            taken += chars_of(attributes)
+        taken += UNIQUE_KEY_BYTES * (options.unique is not None) + ORDER_KEY_BYTES * bool(options.order_key)
+        if group_keys is not None:
+            taken += len(group_keys.fairness + group_keys.limit + group_keys.shared)
+            taken += FAIRNESS_KEY_BYTES * bool(group_keys.fairness)
+            taken += SHARED_LIMIT_BYTES if group_keys.shared else LIMIT_KEY_BYTES * bool(group_keys.limit)
+        if options.depends_on is not None:
+            taken += len(options.depends_on.parents) * constants.PARENT_BYTES
+        if options.on_failure:
+            taken += _cleanup_bytes(Cleanup(options.on_failure), attributes)
+    return taken
+
+
+def reserved_for(news: list[NewJob]) -> int:
+    """What quotas reserve for new jobs and their clean-ups; see `reserved`."""
+    cleanups = [new for new in news if new.options is not None and new.options.on_failure]
+    return (len(news) + len(cleanups)) * RESERVED_FOR_NEW_BYTES
+
+
+def needed_by(news: list[NewJob]) -> int:
+    """An upper limit for the memory of new jobs with their options."""
+    return len(news) * BASE_BYTES + sum([len(new.payload) for new in news]) + options_needed(news)
+
+
+def texts_of(of: Details | Options) -> list[str]:
+    """The values of the text options that the queue only passes on to consumers, without the empty ones."""
+    return [text for name in TEXTS if (text := getattr(of, name))]
+
+
+def tags_chars(tags: dict[str, str]) -> int:
+    """The total length of the tags' names and values. Joining them takes a third of the time of summing lengths."""
+    return len("".join(tags)) + len("".join(tags.values()))
+
+
+def chars_of(attributes: dict[str, Attribute]) -> int:
+    """The total length of names, types and values."""
+    return sum([len(name) + len(each.data_type) + len(each.value) for name, each in attributes.items()])
+
+
+def size(job: Job) -> int:
+    """A job's size in bytes: its variable data plus `constants.JOB_BYTES`. Feature levels 1 and 2 count only this."""
+    return constants.JOB_BYTES + carried(job)
+
+
+def memory_of(jobs: list[Job]) -> int:
+    """The bytes of memory that these finished jobs take. Finished jobs are in no index, so no index is counted."""
+    plain_bytes = len(jobs) * BASE_BYTES + sum([len(job.payload) + len(job.result or b"") for job in jobs])
+    others = [job for job in jobs if job.details is not None or job.group_keys is not None]
+    if not others:
+        return plain_bytes
+    account = Account()
+    for job in others:
+        book(account, job, size=carried(job) - len(job.payload) - len(job.result or b""))
+    return plain_bytes + account.bytes
+
+
+def carried(job: Job) -> int:
+    """The bytes of a job's variable data, such as payload, result, tags and errors, which it adds to an answer."""
+    taken, details = len(job.payload) + len(job.result or b""), job.details
+    if details is not None:
+        taken += len(details.note or "")
+        if details.tags:
+            taken += tags_chars(details.tags)
+        if details.changes:
+            taken += sum([len(change.error or "") for change in details.changes])
+        if details.parents is not None:
+            taken += len(details.parents.ids) * constants.PARENT_BYTES
+        if details.log is not None:
+            taken += sum([len(line.text) for line in details.log.lines])
+        if details.attributes:
+            taken += chars_of(details.attributes)
+        if details.steps:
+            taken += sum([len(name) + len(step.value) for name, step in details.steps.items()])
+        if details.waits:
+            taken += sum([len(name) for wait in details.waits for name in wait.names])
+        taken += len("".join(TEXTS and texts_of(details)))
+    return taken
+
+
+def carried_by_ready(jobs: list[Job]) -> list[int]:
+    """The `carried` bytes of each ready job, computed in a third of the time for jobs with little more than a payload.
+
+    A lease leaves two changes, and so do a cancellation and a redrive. A ready job with fewer has had none of them, and
+    thus has no errors, note, log or result. Only other clients may have stored steps.
+    """
+    return [
+        len(job.payload)
+        if (details := job.details) is None
+        or not (
+            len(details.changes) > 1
+            or details.tags
+            or details.parents is not None
+            or details.attributes
+            or details.steps
+            or (TEXTS and texts_of(details))
+        )
+        else carried(job)
+        for job in jobs
+    ]
+
+
+def change_of(
+    job: Job, event: ChangeEvent, status: Status, at_ms: int, index: int, *, error: str | None = None
+) -> Change:
+    """Build a history entry with the attempt, lease token and consumer of the job's last lease."""
+    return Change(event, status, at_ms, index, job.attempt, job.lease_token, job.consumer, error)
+
+
+def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
+    """Add a change to a job's history, and drop others if the history is full or a quota is exceeded.
+
+    rules: see `State.rules`.
+    """
+    details, reserved_before = job.with_details(), reserved(job)
+    account.grow(CHANGE_BYTES, size=len(change.error or ""), histories=not details.changes)
+    # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
+    details.changes += (change,)
+    is_at_quota = any(quota.is_exceeded for quota in account.quotas) if account.quotas else False
+    while len(details.changes) > (constants.QUOTA_CHANGES_KEPT_MAX if is_at_quota else constants.CHANGES_KEPT_MAX):
+        at = _least_important(details.changes) if rules >= V0_5 else 0
+        account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
+        details.changes = details.changes[:at] + details.changes[at + 1 :]
+        details.changes_forgotten += 1
+    account.reserve(reserved(job) - reserved_before)
+
+
+def _least_important(changes: tuple[Change, ...]) -> int:
+    """The position of the change to drop: the oldest that is no error or, if most are errors, the second error."""
+    errors = [at for at, change in enumerate(changes) if is_error(change)]
+    if 2 * len(errors) > len(changes):
+        return errors[1]
+    return next(at for at, change in enumerate(changes) if not is_error(change))
+
+
+def add_lease(job: Job, account: Account, rules: int) -> None:
+    """Add the current lease to the history before the job's fields change."""
+    for change in reversed(job.with_details().changes):
+        if change.event == "hand_out":
+            if change.lease_token == job.lease_token:
+                return
+            break
+    add_change(job, change_of(job, "hand_out", IN_PROGRESS, job.started_ms, job.started_index), account, rules)
+
+
+def is_error(change: Change) -> bool:
+    """Whether it is a failed attempt, or a cancellation with a reason."""
+    return change.event in FAILURES or change.error is not None
+
+
+def is_backing_off(job: Job) -> bool:
+    """Whether a waiting job has to wait because its last attempt failed."""
+    changes = job.details.changes if job.details is not None else ()
+    return next((change.event for change in reversed(changes) if change.event != "update"), None) == "retry"
+
+
+def errors_of(details: Details) -> list[Change]:
+    """The failed attempts of a job, and why it was cancelled, oldest first."""
+    return list(filter(is_error, details.changes))
+
+
+def shorten_errors(job: Job) -> int:
+    """Keep only the end of the errors in a job's history. Returns by how much `size` grows, which is never positive."""
+    details, chars_max = job.details, constants.OLD_ERROR_CHARS_MAX
+    if details is None or not any(len(change.error or "") > chars_max for change in details.changes):
+        return 0
+    before = details.changes
+    details.changes = tuple([replace(each, error=each.error and tail(each.error, chars_max)) for each in before])
+    return sum([len(change.error or "") for change in details.changes]) - sum(
+        [len(each.error or "") for each in before]
+    )
+
+
+def tail(text: str, chars_max: int) -> str:
+    """Shorten a text to `chars_max` characters by replacing its start with an ellipsis. Shorter texts are unchanged."""
+    return text if len(text) <= chars_max else f"…{text[1 - chars_max :]}"
+
+
+def wide_bytes(text: str) -> int:
+    """The memory that a text takes beyond a byte for each character."""
+    widest = "" if text.isascii() else max(text)
+    return len(text) * ((widest > "\xff") + 2 * (widest > "\uffff"))
+
+
+def log_bytes(texts: tuple[str, ...]) -> int:
+    """The memory that lines take in the log of a job."""
+    return sum([LOG_LINE_BYTES + len(text) + wide_bytes(text) for text in texts])
+
+
+def labels_bytes(labels: dict[str, str]) -> int:
+    """The memory that the labels of a queue take."""
+    return sum([LABEL_BYTES + len(text) + wide_bytes(text) for item in labels.items() for text in ("".join(item),)])
+
+
+def forget_log(job: Job, lines: int) -> None:
+    """Count `lines` log lines of a job as dropped, because there was no memory to store them."""
+    details = job.with_details()
+    log = details.log or JobLog()
+    details.log = JobLog(log.lines, log.forgotten + lines)
+
+
+def add_log(job: Job, texts: tuple[str, ...], now_ms: int, account: Account) -> None:
+    """Add lines to a job's log, and drop the oldest above the limit."""
+    details = job.with_details()
+    log = details.log or JobLog()
+    lines = log.lines + tuple([LogLine(now_ms, job.attempt, text) for text in texts])
+    dropped, kept = lines[: -constants.LOG_LINES_MAX], lines[-constants.LOG_LINES_MAX :]
+    details.log = JobLog(kept, log.forgotten + len(dropped))
+    account.grow(
+        (len(kept) - len(log.lines)) * LOG_LINE_BYTES,
+        size=sum([len(text) for text in texts]) - sum([len(line.text) for line in dropped]),
+        later=sum([wide_bytes(text) for text in texts]) - sum([wide_bytes(line.text) for line in dropped]),
+    )
+
+
+def add_step(job: Job, name: str, step: Step, account: Account) -> None:
+    """Store a result of a step that a job does not have yet."""
+    details, reserved_before = job.with_details(), reserved(job)
+    details.steps = {**(details.steps or {}), name: step}
+    account.reserve(reserved(job) - reserved_before)
+    account.grow(STEP_BYTES + wide_bytes(name), size=len(name) + len(step.value))

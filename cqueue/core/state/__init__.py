@@ -1,0 +1,1 @@
+"""The replicated state with its indexes. Start with the module `state`, which holds the other parts."""

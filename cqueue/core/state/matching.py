@@ -1,0 +1,42 @@
+"""Which of the ready jobs of a queue a dequeue asks for, by their types and tags."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from cqueue.core.state.queues import Queue
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.ready_queue import Search, Tag
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import WITH_ERRORS
+from cqueue.core.types.operations import Dequeue
+
+
+def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
+    """The values of `Job.ready_type` that the dequeue may get from a queue; None if it may get every type."""
+    types = operation.types
+    if not queue.with_step_errors:
+        return types
+    if operation.knows_step_errors:
+        return types and (*types, *[kind + WITH_ERRORS for kind in types])
+    if types is not None:
+        return types
+    return tuple(sorted([kind for kind in queue.ready.all_types() if not kind.endswith(WITH_ERRORS)]))
+
+
+def search_of(queue: Queue, operation: Dequeue) -> Search | None:
+    """The search for the tags and types that the dequeue asks for; None if the dequeue names no tags."""
+    if not operation.tags:
+        return None
+    types = None if operation.types is None else tuple(sorted(set(operation.types)))
+    tags = tuple([Tag(*tag) for tag in sorted(operation.tags.items())])
+    return Search(tags, types, skips_step_errors=queue.with_step_errors > 0 and not operation.knows_step_errors)
+
+
+def count_wanted(queue: Queue, operation: Dequeue) -> int:
+    """How many ready jobs `operation` asks for, whatever limits allow now. With tags, the count may stop at 10,000."""
+    types, search, ready = types_of(queue, operation), search_of(queue, operation), queue.ready
+    if search is None:
+        return len(ready) if types is None else sum(map(ready.size_of, set(types)))
+    plain, with_keys = (ready.plain, ready.tags.found_by(search).size) if isinstance(ready, FairQueue) else (ready, 0)
+    return with_keys + len(list(islice(plain.found_by(search), constants.LOOK_JOBS_MAX)))

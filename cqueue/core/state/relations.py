@@ -1,0 +1,437 @@
+"""Indexes of related jobs: parents and the jobs that depend on them (children), order keys, and unique keys.
+
+These are indexes: `cqueue.core.handlers.blocking` decides what follows for jobs that wait for others.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cqueue.core.memory.accounts import Accounts
+from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, UNIQUE_KEY_BYTES
+from cqueue.core.structures.containers import (
+    ById,
+    Few,
+    Ids,
+    Sharded,
+    SortedList,
+    TimerWheel,
+    add_id,
+    discard_id,
+    each_of,
+    ids_of,
+    with_id,
+    without_id,
+)
+from cqueue.core.types.jobs import DEAD, FINISHED, QUEUED, REDRIVABLE, Job, Parents, Status, Unique
+
+
+class Ended(Struct, array_like=True, frozen=True, gc=False):
+    """A job that has ended or was redriven, and whose children have not all been notified.
+
+    status: how the job ended; None if it was purged while unfinished, QUEUED if it was redriven.
+    last: the id of the newest child to notify.
+    notified: the id of the newest child notified so far.
+    """
+
+    job_id: int
+    status: Status | None
+    last: int
+    notified: int = 0
+
+
+class _Children(Struct, gc=False):
+    """The ids of the jobs that depend on one job, and how many of them are unfinished or ended without success."""
+
+    ids: Ids
+    unfinished: int = 0
+    redrivable: int = 0
+
+    @property
+    def last(self) -> int:
+        """The id of the newest child."""
+        return _last(self.ids)
+
+    def after(self, job_id: int) -> int | None:
+        """The lowest id above `job_id`, or None."""
+        if isinstance(self.ids, SortedList):
+            return self.ids.after(job_id)
+        return next((other for other in ids_of(self.ids) if other > job_id), None)
+
+
+def _last(ids: Ids) -> int:
+    return ids.last if isinstance(ids, SortedList) else ids_of(ids)[-1]
+
+
+class Dependencies:
+    """For each job, the jobs that depend on it (its children). Rebuilt from `jobs.Parents`, so not in snapshots.
+
+    ended: jobs whose children are to be notified, in order.
+    """
+
+    __slots__ = ("_children", "ended")
+
+    def __init__(self) -> None:
+        self._children: ById[_Children] = ById()
+        self.ended: deque[Ended] = deque()
+
+    def load(self, job: Job) -> None:
+        """Add a job from a snapshot, or a new clean-up. Jobs must be added in order of id."""
+        if job.parents is not None:
+            self.add(job.id, job.parents)
+            for parent_id in job.parents.ids:
+                self.count(parent_id, job.status not in FINISHED, job.status in REDRIVABLE)
+
+    def add(self, job_id: int, parents: Parents) -> None:
+        """Register a job with its parents. Add jobs in order of id, and call `count` for each parent afterwards."""
+        for parent_id in parents.ids:
+            children = self._children.get(parent_id)
+            if children is None:
+                self._children.put(parent_id, _Children(job_id))
+            else:
+                children.ids = with_id(children.ids, job_id)
+
+    def forget(self, job_id: int, parents: Parents) -> None:
+        """Remove a deleted job."""
+        for parent_id in parents.ids:
+            children = self._children[parent_id]
+            left = without_id(children.ids, job_id)
+            if left is None:
+                self._children.remove(parent_id)
+            else:
+                children.ids = left
+
+    def count(self, parent_id: int, unfinished: int, redrivable: int) -> None:
+        """Add to the numbers of a job's unfinished and redrivable children, or subtract from them."""
+        children = self._children[parent_id]
+        children.unfinished += unfinished
+        children.redrivable += redrivable
+
+    def is_needed(self, job_id: int) -> bool:
+        """Whether an unfinished job depends on the job `job_id`."""
+        children = self._children.get(job_id)
+        return children is not None and children.unfinished > 0
+
+    def redrivable(self, job_id: int) -> int:
+        """How many of the jobs that depend on it have ended without success."""
+        children = self._children.get(job_id)
+        return 0 if children is None else children.redrivable
+
+    def children(self, job_id: int) -> list[int]:
+        """The ids of the jobs that depend on it, ascending."""
+        children = self._children.get(job_id)
+        return [] if children is None else list(each_of(children.ids))
+
+    def end(self, job_id: int, status: Status | None) -> None:
+        """Schedule the notification of the job's children that it has ended."""
+        if self.is_needed(job_id):
+            self.ended.append(Ended(job_id, status, self._children[job_id].last))
+
+    def redriven(self, job_id: int) -> None:
+        """Schedule the notification of the job's children that it was redriven."""
+        children = self._children.get(job_id)
+        if children is not None:
+            self.ended.append(Ended(job_id, QUEUED, children.last))
+
+    def to_notify(self, ended: Ended) -> Iterator[int]:
+        """The ids of the children still to notify, ascending. Children may be deleted during the iteration."""
+        children = self._children.get(ended.job_id)
+        child_id = children and children.after(ended.notified)
+        while children and child_id and child_id <= ended.last:
+            yield child_id
+            child_id = children.after(child_id)
+
+
+class _Line(Struct, gc=False):
+    """The unfinished jobs with one order key: `first` may run (0 once it has ended), and the `others` wait."""
+
+    first: int
+    others: Ids | None = None
+
+
+class OrderKeys:
+    """For each queue and order key, the line of unfinished jobs: the first may run, and the others are BLOCKED.
+
+    A line is ordered by job id, also when a redriven job returns to it.
+
+    ended: names of the lines whose first job has ended, in order; empty between two operations.
+    """
+
+    __slots__ = ("_accounts", "_lines", "ended")
+
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
+        self._lines: Sharded[str, _Line] = Sharded()
+        self.ended: list[str] = []
+
+    def enter(self, job: Job) -> bool:
+        """Add an unfinished job to the line of its order key. Returns whether the job is first, and so may run."""
+        name = name_of(job.queue, job.order_key)
+        line = self._lines.get(name)
+        if line is None:
+            self._lines.put(name, _Line(job.id))
+            self._accounts.grow(job.queue, ORDER_KEY_BYTES)
+            return True
+        line.others = with_id(line.others, job.id)
+        return False
+
+    def overtake(self, job: Job) -> None:
+        """Move a job to the front of its line. The job that was first waits again."""
+        line = self._lines[name_of(job.queue, job.order_key)]
+        line.others = with_id(without_id(line.others, job.id), line.first)
+        line.first = job.id
+
+    def leave(self, job: Job) -> None:
+        """Remove a job that has ended."""
+        name = name_of(job.queue, job.order_key)
+        line = self._lines[name]
+        if line.first == job.id:
+            line.first = 0
+            self.ended.append(name)
+        else:
+            line.others = without_id(line.others, job.id)
+
+    def advance(self, name: str) -> int | None:
+        """Make the next job the first of its line, and return its id; None: the line is empty."""
+        line = self._lines[name]
+        job_id = next(iter(each_of(line.others)), None)
+        if job_id is None:
+            self._lines.remove(name)
+            self._accounts.grow(name.partition("\0")[0], -ORDER_KEY_BYTES)
+        else:
+            line.others = without_id(line.others, job_id)
+            line.first = job_id
+        return job_id
+
+    def first(self, job: Job) -> int:
+        """The id of the first job in the line that the unfinished `job` is in."""
+        return self._lines[name_of(job.queue, job.order_key)].first
+
+    def is_held_back(self, job: Job) -> bool:
+        """Whether an unfinished job has to wait for another one with its order key."""
+        return bool(job.order_key) and self.first(job) != job.id
+
+    def dump(self) -> list[int]:
+        """For a snapshot, the id of the first job of each line in which other jobs wait."""
+        return sorted(line.first for _, line in self._lines.items() if line.others is not None)
+
+    def load(self, jobs: Iterable[Job], firsts: list[int]) -> None:
+        """Rebuild the lines from the jobs of a snapshot. `firsts` is the result of `dump`."""
+        ordered = [job for job in jobs if job.order_key and job.status not in FINISHED]
+        known = frozenset(firsts)
+        for job in sorted(ordered, key=lambda job: job.id not in known):
+            self.enter(job)
+
+
+class Taken(Struct, array_like=True, frozen=True, gc=False):
+    """A unique key of a queue, and the job that holds it.
+
+    until_ms: the end of the key's time window; 0 if the key has no window.
+    is_left: the job was deleted or has moved to another queue, but the key stays taken.
+    """
+
+    queue: str
+    key: str
+    job_id: int
+    until_ms: int
+    is_left: bool = False
+
+
+class UniqueKeys:
+    """The unique keys that are taken, and the job that holds each: at most one job per key and queue.
+
+    The scope of a key (`jobs.Unique`) determines how long it is taken. A key with a window can outlive its job.
+
+    _taken: {queue and key, see `name_of`: entry}. windows: when the windows end, by the same names.
+    _left: {job id: names of the keys that stay taken although the job was deleted or has moved away}.
+    _leased: {name: ids of the jobs in progress}, for keys that only waiting jobs hold.
+    """
+
+    __slots__ = ("_accounts", "_leased", "_left", "_taken", "windows")
+
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
+        self._taken: Sharded[str, Taken] = Sharded()
+        self.windows: TimerWheel[str] = TimerWheel()
+        self._left: ById[tuple[str, ...]] = ById()
+        self._leased: Sharded[str, Few] = Sharded()
+
+    def __len__(self) -> int:
+        return len(self._taken)
+
+    def holder(self, queue: str, key: str, now_ms: int) -> int | None:
+        """The id of the job that holds `key`, or None."""
+        taken = self._taken.get(name_of(queue, key))
+        # The sweep is limited per entry, so that an expired window may still be here.
+        if taken is None or (taken.until_ms and taken.until_ms <= now_ms):
+            return None
+        return taken.job_id
+
+    def take(self, queue: str, key: str, job_id: int, until_ms: int) -> None:
+        """Let `job_id` hold `key`, which must be free, expired, or held by a job that is being replaced."""
+        name = name_of(queue, key)
+        taken = Taken(queue, key, job_id, until_ms)
+        before = self._taken.add(name, taken)
+        if before is None:
+            self._accounts.grow(queue, UNIQUE_KEY_BYTES)
+        else:
+            self.windows.discard(before.until_ms, name)
+            self._unlist(before)
+            self._taken.put(name, taken)
+        if until_ms:
+            self.windows.add(until_ms, [name])
+
+    def take_for(self, job: Job, unique: Unique, now_ms: int) -> None:
+        """Take the key of a new or redriven job."""
+        until_ms = now_ms + unique.window_ms if unique.scope == "window" else 0
+        self.take(job.queue, unique.key, job.id, until_ms)
+
+    def follow(self, job: Job, queue: str, now_ms: int, *, returns: bool = True) -> None:
+        """Let a job take its key in the queue to which it is about to move, unless another job has it there.
+
+        A key's time window continues until its end, in both queues. With `returns`, the job also takes the key in a
+        queue where the key is still taken from the job's own earlier stay.
+        """
+        unique = job.details and job.details.unique
+        if not unique:
+            return
+        taken = self._taken.get(name_of(job.queue, unique.key))
+        until_ms = taken.until_ms if taken is not None and taken.job_id == job.id else 0
+        self.release(job)
+        free_for = {None, job.id} if returns else {None}
+        if (unique.scope != "window" or until_ms > now_ms) and self.holder(queue, unique.key, now_ms) in free_for:
+            self.take(queue, unique.key, job.id, until_ms)
+
+    def take_again(self, job: Job, now_ms: int) -> None:
+        """Take the key of a job that returns to a waiting status, unless it is taken or has a window."""
+        unique = job.details and job.details.unique
+        if unique and unique.scope != "window" and self.holder(job.queue, unique.key, now_ms) is None:
+            self.take(job.queue, unique.key, job.id, 0)
+
+    def other_holder(self, job: Job, now_ms: int) -> int | None:
+        """The id of another job that holds the unique key of `job`; None if the key is free or `job` holds it."""
+        unique = job.details and job.details.unique
+        holder = self.holder(job.queue, unique.key, now_ms) if unique else None
+        return None if holder == job.id else holder
+
+    def release(self, job: Job, *, in_window: bool = False) -> None:
+        """Free a job's unique key if the job holds it. A key with a time window is freed only if `in_window` is set."""
+        unique = job.details and job.details.unique
+        if not unique or (unique.scope == "window" and not in_window):
+            return
+        taken = self._taken.get(name_of(job.queue, unique.key))
+        if taken is not None and taken.job_id == job.id:
+            self.free(taken)
+
+    def sweep(self, now_ms: int, count_max: int) -> None:
+        """Free up to `count_max` keys whose window has ended."""
+        for name in self.windows.take_due(now_ms, count_max):
+            self._remove(name)
+
+    def lease(self, job: Job, unique: Unique) -> None:
+        """Record that a job is leased, if its unique key has the scope `queued` and so is free for a newer job."""
+        if unique.scope == "queued":
+            add_id(self._leased, name_of(job.queue, unique.key), job.id)
+
+    def end_lease(self, job: Job, unique: Unique) -> None:
+        """Record that a job is no longer in progress."""
+        if unique.scope == "queued":
+            discard_id(self._leased, name_of(job.queue, unique.key), job.id)
+
+    def leased(self, queue: str, key: str) -> tuple[int, ...]:
+        """The ids of the leased jobs with this unique key in the scope `queued`, which frees it during a lease."""
+        return ids_of(self._leased.get(name_of(queue, key)))
+
+    def leave(self, queue: str, key: str, job_id: int) -> None:
+        """Mark a unique key as left behind if the job, which was deleted or has moved away, still holds it."""
+        name = name_of(queue, key)
+        taken = self._taken.get(name)
+        if taken is not None and taken.job_id == job_id and not taken.is_left:
+            self._taken.put(name, replace(taken, is_left=True))
+            self._left.put(job_id, (*(self._left.get(job_id) or ()), name))
+
+    def left_by(self, job_id: int) -> list[Taken]:
+        """The unique keys that a job still holds in queues from which it was deleted or has moved away."""
+        return [self._taken[name] for name in self._left.get(job_id) or ()]
+
+    def left_in(self, queue: str) -> list[Taken]:
+        """The unique keys of a queue that are still taken although their jobs were deleted or have moved away."""
+        names = (name for _, names in self._left for name in names if name.startswith(name_of(queue, "")))
+        return [self._taken[name] for name in sorted(names)]
+
+    def free(self, taken: Taken) -> None:
+        """Free a key, whatever its scope."""
+        name = name_of(taken.queue, taken.key)
+        self._remove(name)
+        self.windows.discard(taken.until_ms, name)
+
+    def _unlist(self, taken: Taken) -> None:
+        if taken.is_left:
+            own = name_of(taken.queue, taken.key)
+            self._left.put(taken.job_id, tuple([name for name in self._left[taken.job_id] if name != own]))
+            if not self._left[taken.job_id]:
+                self._left.remove(taken.job_id)
+
+    def _remove(self, name: str) -> None:
+        self._unlist(self._taken[name])
+        self._accounts.grow(self._taken[name].queue, -UNIQUE_KEY_BYTES)
+        self._taken.remove(name)
+
+    def dump(self) -> list[Taken]:
+        """All entries for a snapshot, by queue and key."""
+        return [taken for _, taken in sorted(self._taken.items())]
+
+    def load(self, taken: list[Taken]) -> None:
+        """Restore from a snapshot."""
+        for each in taken:
+            self.take(each.queue, each.key, each.job_id, each.until_ms)
+            if each.is_left:
+                self.leave(each.queue, each.key, each.job_id)
+
+
+class DeadDebounced:
+    """The debounced jobs that are DEAD or dead letters, by their key and the queue in which they died.
+
+    A redrive starts only the newest job of each key, because that job has the payload that was asked for last.
+    """
+
+    __slots__ = ("_ids",)
+
+    def __init__(self) -> None:
+        self._ids: Sharded[str, Ids] = Sharded()
+
+    def add(self, job: Job) -> None:
+        """Add a job to the index if it is debounced, and is DEAD or a dead letter."""
+        if name := self._name_of(job):
+            self._ids.put(name, with_id(self._ids.get(name), job.id))
+
+    def discard(self, job: Job) -> None:
+        """Remove a job from the index. Call this before the job is deleted, revived or moved."""
+        if name := self._name_of(job):
+            left = without_id(self._ids[name], job.id)
+            if left is None:
+                self._ids.remove(name)
+            else:
+                self._ids.put(name, left)
+
+    def newer_than(self, job: Job) -> int | None:
+        """The id of the newest dead debounced job with the same key as `job`; None if none is newer than `job`."""
+        newest = _last(self._ids[name]) if (name := self._name_of(job)) else job.id
+        return None if newest == job.id else newest
+
+    @staticmethod
+    def _name_of(job: Job) -> str:
+        details = job.details
+        if details is None or details.unique is None or not details.is_debounced:
+            return ""
+        died_in = details.dead_letter_source or (job.queue if job.status == DEAD else "")
+        return died_in and name_of(died_in, details.unique.key)
+
+
+def name_of(queue: str, key: str) -> str:
+    """Join a queue name and a unique or order key into one index key. Neither part contains control characters."""
+    return f"{queue}\0{key}"

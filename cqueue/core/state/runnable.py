@@ -1,0 +1,108 @@
+"""Counts the jobs of a queue that could run within the next minute. Autoscalers size their workers by this count.
+
+The count has the jobs that run now, and as many of the ready and soon due jobs as the limits let start. Over a minute a
+saturated rate limit allows a steady number of jobs, whereas the number that may start at once flips between 0 and 1.
+
+The count is an estimate in three ways: all jobs are taken to have the same cost, the jobs of a shared limit to have
+their mean weight and the limit to themselves, and each limit key to have its whole allowance left. Where a shared
+limit would then let no job start, one job still counts if it could start at best; see `_may_start_one`.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.budgets import Budget, budget_for
+from cqueue.core.structures.demand import SLOT_MS
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.limiters import ROOM_MAX, SharedLimit, TokenBucket
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED
+
+
+def count_runnable(state: State, queue: Queue, now_ms: int) -> int:
+    """How many jobs of `queue` run at `now_ms`, or could start within the minute after it."""
+    leased = queue.counts[IN_PROGRESS]
+    if queue.settings.paused or not (queue.counts[QUEUED] or queue.counts[SCHEDULED]):
+        return leased
+    minute = _Minute(state, queue, now_ms)
+    waiting = queue.counts[QUEUED] + minute.due() - minute.held_by_keys() - minute.held_by_shared_limits()
+    return leased + min(waiting, minute.starts(queue.settings.max_in_progress, queue.bucket, queue.budget, leased))
+
+
+class _Minute:
+    """What the limits allow the jobs of one queue in the minute after `now_ms`."""
+
+    def __init__(self, state: State, queue: Queue, now_ms: int) -> None:
+        self._state, self._queue = state, queue
+        self._now_ms, self._end_ms = now_ms, now_ms + constants.RUNNABLE_MS
+
+    def due(self, shared_limit: str = "") -> int:
+        """How many SCHEDULED jobs are due in the minute: all of them, or those that name a shared limit.
+
+        The slots begin a minute ago, because many jobs that are due at once take several log entries to become ready.
+        """
+        if not self._queue.counts[SCHEDULED]:
+            return 0
+        slots = range((self._now_ms - constants.RUNNABLE_MS) // SLOT_MS, self._end_ms // SLOT_MS + 1)
+        return sum([self._queue.demand.due.of((slot, shared_limit) if shared_limit else slot) for slot in slots])
+
+    def held_by_keys(self) -> int:
+        """How many ready jobs their limit keys hold back at least."""
+        settings, ready = self._queue.settings, self._queue.ready
+        if not isinstance(ready, FairQueue):
+            return 0
+        rate_milli = settings.key_rate_milli
+        bucket = TokenBucket.full(rate_milli, settings.key_rate_burst, self._now_ms) if rate_milli else None
+        budget = budget_for(settings.key_cost_milli, settings.key_cost_burst, None, self._now_ms)
+        allowed = ready.keys.waiting_keys * self.starts(settings.key_max_in_progress, bucket, budget)
+        return max(ready.keys.waiting_jobs - allowed, 0)
+
+    def held_by_shared_limits(self) -> int:
+        """How many ready and due jobs their shared limits hold back; 0 if the jobs name too many limits to visit."""
+        shares, held = self._queue.demand.shares, 0
+        if len(shares) > constants.RUNNABLE_LIMITS_MAX:
+            return 0
+        for name, share in shares.items():
+            limit = self._state.shared_limits.defined.get(name)
+            if limit is not None:
+                waiting = share.jobs - share.leased - share.scheduled + (share.scheduled and self.due(name))
+                units_max = limit.settings.max_in_progress
+                starts = self.starts(units_max, limit.bucket, limit.budget, share.leased, share.weight)
+                held += max(waiting - (starts or self._may_start_one(limit, share.leased)), 0)
+        return held
+
+    def _may_start_one(self, limit: SharedLimit, leased: int) -> bool:
+        """Whether one job starts at best: if it has the weight 1, and the running jobs give back what they have paid.
+
+        Such a job would wait for good if the estimate were 0, because no worker would be started for it.
+        """
+        budget = limit.budget
+        if budget is not None and limit.in_use and limit.settings.consumers_adjust:
+            budget = replace(budget, spent=0)
+        return self.starts(limit.settings.max_in_progress, limit.bucket, budget, leased) > 0
+
+    def starts(
+        self, max_in_progress: int, bucket: TokenBucket | None, budget: Budget | None, leased: int = 0, weight: int = 1
+    ) -> int:
+        """How many jobs with this weight one limit lets start in the minute, beside `leased` jobs that run."""
+        # A job that is heavier than the whole limit runs alone.
+        starts = max(max(max_in_progress // weight, 1) - leased, 0) if max_in_progress else ROOM_MAX
+        if bucket is not None:
+            starts = min(starts, bucket.jobs_between(self._now_ms, self._end_ms, weight))
+        if budget is not None and budget.opens_ms > self._end_ms:
+            return 0
+        if budget is not None and budget.rate_milli and self._cost:
+            starts = min(starts, budget.jobs_between(self._now_ms, self._end_ms, self._cost))
+        return starts
+
+    @cached_property
+    def _cost(self) -> int:
+        """The mean cost of the jobs that were handed out lately, or else the cost of the oldest ready job."""
+        recent, ready = self._queue.recent(), self._queue.ready
+        mean = recent["hand_out"] and max(recent["cost"], 0) // recent["hand_out"]
+        return mean or (self._state.jobs[ready.oldest()].cost if len(ready) else 0)

@@ -1,0 +1,279 @@
+"""The replicated state: all jobs, queues and schedules, with the indexes that find them.
+
+`transitions` changes the status of jobs, `retention` deletes jobs and queues, and `queue_limits`
+applies the limits of queues.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from cqueue.core.memory.accounts import CHANGE_BYTES, Account, Accounts, Usage
+from cqueue.core.memory.job_memory import add_change, book, change_of
+from cqueue.core.state.change_feed import Feed, FeedEvent
+from cqueue.core.state.children import Children
+from cqueue.core.state.deduplication import Deliveries
+from cqueue.core.state.outages import Grace
+from cqueue.core.state.output import Output
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.relations import DeadDebounced, Dependencies, OrderKeys, UniqueKeys
+from cqueue.core.state.schedules import Schedules
+from cqueue.core.state.statistics import Statistics
+from cqueue.core.structures.containers import Jobs, TimerWheel
+from cqueue.core.structures.limiters import SharedLimits
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.types.histograms import MINUTE_MS
+from cqueue.core.types.id_ranges import token_at
+from cqueue.core.types.jobs import ChangeEvent, Job
+from cqueue.core.types.results import Refusal
+from cqueue.core.types.settings import QueueSettings
+
+Ready = tuple[str, str | tuple[str | None, tuple[str, str]] | None]
+"""What became ready in a queue, so that waiting consumers can be woken.
+
+It is (queue, job type), (queue, (job type, tag)) for each tag of the job, or (queue, None) for any job. With a tag, the
+type None stands for any type.
+"""
+
+_TYPE_NAMES_MAX: Final = 10_000
+_READY_MAX: Final = 1_000
+
+
+@dataclass(slots=True, eq=False, repr=False)  # CPython 3.11 is slower with 30 attributes or more in a dictionary
+class State:
+    """The whole replicated state of jobs, queues and schedules, and the bookkeeping of the log entry being applied.
+
+    Attributes:
+        index, now_ms: index and log time of the entry being applied, in ms since the Unix epoch.
+        rules: the feature level whose rules apply to the entry, see `log_entry.RULES`. From `V0_5` on, it only rises.
+        next_id, next_token: the next job id and lease token.
+        live: number of unfinished jobs.
+        usage, accounts: the memory of the cluster, and that of each queue and quota.
+        max_jobs, max_bytes: limits of the cluster. memory_bytes: see `operations.SetBounds`.
+        due: when leases end and SCHEDULED jobs become ready.
+        grace: the time that holders get to renew their leases after an outage.
+        expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
+            queue.
+        retention: when to check the finished jobs of a queue.
+        refills: when the rate limit of a queue allows the next job.
+        key_refills: when to check the rate limit of a limit key, as (queue, key).
+        outputs: the output of the jobs that have any, by id. output_ends: when to delete it.
+        switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
+        pushed: settings of the queues with a push target, by name; replaced on every change.
+        default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
+        statistics: what happened lately; None until the first entry of feature level 3.
+        feed: records changes if enabled; not part of a snapshot.
+
+    These attributes describe only the entry being applied:
+        entry_token: the first lease token that it can give.
+        shown: ids of jobs contained in one of its results, besides those that it handed out.
+        ready_now: what it made ready.
+        finished_now: ids of jobs that finished, were purged unfinished, or became dead letters.
+        written_now: ids of jobs whose output has changed.
+        gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
+        ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
+        looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
+    """
+
+    index: int = 0
+    now_ms: int = 0
+    rules: int = LEVEL_FIRST
+    next_id: int = 1
+    next_token: int = 1
+    live: int = 0
+    usage: Usage = field(default_factory=Usage)
+    accounts: Accounts = field(init=False)
+    max_jobs: int = constants.JOBS_MAX_DEFAULT
+    max_bytes: int = constants.BYTES_MAX_DEFAULT
+    memory_bytes: int = 0
+    jobs: Jobs = field(default_factory=Jobs)
+    queues: dict[str, Queue] = field(default_factory=dict)
+    schedules: Schedules = field(default_factory=Schedules)
+    uniques: UniqueKeys = field(init=False)
+    dependencies: Dependencies = field(default_factory=Dependencies)
+    children: Children = field(default_factory=Children)
+    dead_debounced: DeadDebounced = field(default_factory=DeadDebounced)
+    order_keys: OrderKeys = field(init=False)
+    shared_limits: SharedLimits = field(default_factory=SharedLimits)
+    deliveries: Deliveries = field(default_factory=Deliveries)
+    type_names: dict[str, str] = field(default_factory=dict)
+    due: TimerWheel[int] = field(default_factory=TimerWheel)
+    grace: Grace = field(default_factory=Grace)
+    expiries: TimerWheel[int] = field(default_factory=TimerWheel)
+    queue_expiries: TimerWheel[str] = field(default_factory=TimerWheel)
+    retention: TimerWheel[str] = field(default_factory=TimerWheel)
+    refills: TimerWheel[str] = field(default_factory=TimerWheel)
+    key_refills: TimerWheel[tuple[str, str]] = field(default_factory=TimerWheel)
+    outputs: dict[int, Output] = field(default_factory=dict)
+    output_ends: TimerWheel[int] = field(default_factory=TimerWheel)
+    switching: set[str] = field(default_factory=set)
+    pushed: dict[str, QueueSettings] = field(default_factory=dict)
+    default_times: dict[str, tuple[int, int]] = field(default_factory=dict)
+    statistics: Statistics | None = None
+    feed: Feed | None = None
+    entry_token: int = 1
+    shown: set[int] = field(default_factory=set)
+    ready_now: set[Ready] = field(default_factory=set)
+    finished_now: list[int] = field(default_factory=list)
+    written_now: list[int] = field(default_factory=list)
+    gone_now: dict[int, Job] = field(default_factory=dict)
+    ran_now: dict[int, int] = field(default_factory=dict)
+    looked_now: int = 0
+    notified_now: int = 0
+
+    def __post_init__(self) -> None:
+        self.accounts = Accounts(self.usage, self.queues)
+        self.uniques, self.order_keys = UniqueKeys(self.accounts), OrderKeys(self.accounts)
+
+    def begin(self, index: int, stamp_ms: int) -> None:
+        """Begin a new entry, stamped with the leader's time."""
+        self.index = index
+        # A new leader's clock may be behind the old one's, but log time never goes backwards.
+        if stamp_ms > self.now_ms:
+            minutes = stamp_ms // MINUTE_MS - self.now_ms // MINUTE_MS
+            self.now_ms = stamp_ms
+            if minutes:
+                self._turn_minutes(minutes)
+        self.entry_token = self.next_token = token_at(self.next_token, self.now_ms)
+        self.looked_now = self.notified_now = 0
+        if self.shown:
+            self.shown = set()
+        if self.ready_now:
+            self.ready_now = set()
+        if self.finished_now:
+            self.finished_now = []
+        if self.written_now:
+            self.written_now = []
+        if self.gone_now:
+            self.gone_now = {}
+        if self.ran_now:
+            self.ran_now = {}
+
+    def _turn_minutes(self, minutes: int) -> None:
+        minute = self.now_ms // MINUTE_MS
+        if self.statistics is not None:
+            self.statistics.turn(minute, self.queues, self.now_ms)
+        elif self.rules >= V0_3:
+            self.statistics = Statistics(minute)
+        for queue in self.queues.values():
+            queue.turn_minutes(minutes)
+
+    def missing(self, job_id: int) -> Refusal:
+        """The refusal for a job id that is not stored: deleted (`gone`) or never given (`not_found`)."""
+        if 0 < job_id < self.next_id:
+            return Refusal("gone", f"job {job_id} is no longer kept")
+        return Refusal("not_found", f"there is no job {job_id}")
+
+    def writable(self, job: Job) -> Job:
+        """Return the job to modify: a stored copy if an earlier result of this log entry refers to the original."""
+        if job.lease_token < self.entry_token and job.id not in self.shown:
+            return job
+        job = replace(job, details=job.details and replace(job.details))
+        self.jobs.put(job)
+        return job
+
+    def family_line(self, job: Job) -> list[Job]:
+        """A job, its parent if the job is a child, the parent of that parent, and so on, as far as they are stored."""
+        line = [job]
+        while line[-1].origin is not None and (parent := self.jobs.get(line[-1].origin.parent_id)) is not None:
+            line.append(parent)
+        return line
+
+    def queue_of(self, name: str) -> Queue:
+        """The queue `name`, created if necessary."""
+        queue = self.queues.get(name)
+        if queue is None:
+            queue = self.queues[name] = Queue(name, self.jobs, self.accounts.of(name))
+        return queue
+
+    def new_queue(self, name: str) -> Queue:
+        """Create a queue without storing it."""
+        return Queue(name, self.jobs, Account())
+
+    def type_name(self, kind: str) -> str:
+        """Intern a job type, so that all jobs of a type normally share one string."""
+        if len(self.type_names) == _TYPE_NAMES_MAX:
+            self.type_names = {}
+        return self.type_names.setdefault(kind, kind)
+
+    def account_of(self, job: Job) -> Account:
+        """The account to which the memory of a stored job is booked."""
+        return self.queues[job.queue].account
+
+    def book(self, job: Job, sign: int = 1, size: int = 0) -> None:
+        """Book a job's options, keys and history, and `size` bytes of its size, to its queue; with -1, remove them."""
+        book(self.queues[job.queue].account, job, sign, size)
+
+    @property
+    def bytes(self) -> int:
+        """The sum of `size` over all jobs."""
+        return self.usage.size
+
+    @property
+    def deletable_bytes(self) -> int:
+        """The memory of the jobs in the retention lists."""
+        return sum(self.usage.finished_bytes)
+
+    @property
+    def taken_bytes(self) -> int:
+        """Memory taken by the jobs, as compared with `max_bytes`."""
+        rules, usage = self.rules, self.usage
+        if rules >= V0_5:
+            return usage.size + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
+        return self.bytes + (rules >= V0_3) * usage.bytes + (rules >= V0_4) * usage.later_bytes
+
+    @property
+    def due_max(self) -> int:
+        """The most due items of each kind, and the most dependents of ended jobs, that one log entry processes."""
+        return constants.SWEEP_JOBS_MAX if self.rules < V0_4 else min(constants.DUE_JOBS_MAX, constants.SWEEP_JOBS_MAX)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether earlier log entries left work for the next entry: dependents, children or ready jobs to update."""
+        return bool(self.dependencies.ended or self.switching or self.children.sweeps)
+
+    @property
+    def timers(self) -> tuple[TimerWheel[Any], ...]:
+        """All timer wheels."""
+        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills, self.output_ends
+        return self.due, self.expiries, self.queue_expiries, self.retention, self.refills, self.key_refills, *others
+
+    def emit(self, event: FeedEvent, jobs: list[Job], error: str | None = None) -> None:
+        """Add a change of these jobs to the change feed."""
+        if self.feed is not None:
+            self.feed.record(self.index, self.now_ms, event, jobs, error)
+
+    def record(self, job: Job, event: ChangeEvent, error: str | None = None) -> None:
+        """Add a change to the history of the job, and to the change feed."""
+        change = change_of(job, event, job.status, self.now_ms, self.index, error=error)
+        add_change(job, change, self.account_of(job), self.rules)
+        self.emit(event, [job], error)
+
+    def mark_ready(self, job: Job) -> None:
+        """Record in `ready_now` that a job became ready. Beyond 1,000 records, record only the job's queue."""
+        if len(self.ready_now) > _READY_MAX:
+            self.ready_now.add((job.queue, None))
+            return
+        self.ready_now.add((job.queue, job.type))
+        for tag in job.tags.items():
+            self.ready_now.add((job.queue, (job.type, tag)))
+
+    def mark_open(self, queue: Queue) -> None:
+        """Record in `ready_now` that a limit or pause of `queue` may have lifted, to wake waiting consumers."""
+        if len(queue.ready):
+            self.ready_now.add((queue.name, None))
+
+    def settings_changed(self, queue: Queue) -> None:
+        """Update `pushed` and `default_times` after `queue` has changed or was deleted."""
+        times = (queue.settings.delay_ms, queue.settings.expires_in_ms if self.rules < V0_5 else 0)
+        self.default_times.pop(queue.name, None)
+        if any(times) and queue.name in self.queues:
+            self.default_times[queue.name] = times
+        has_target = queue.name in self.queues and bool(queue.settings.push_url)
+        if has_target or queue.name in self.pushed:
+            others = {name: settings for name, settings in self.pushed.items() if name != queue.name}
+            self.pushed = {**others, queue.name: queue.settings} if has_target else others

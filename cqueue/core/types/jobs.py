@@ -1,0 +1,635 @@
+"""The data of a job, and the table of its status changes.
+
+`TRANSITIONS` is the rule: a missing key means that the event is not allowed. The diagram in docs/reference/api/jobs.md
+and an exhaustive test are generated from it. Only `lifecycle.transitions` changes the status of a stored job.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+from msgspec.structs import fields
+
+from cqueue.core.types import constants
+
+Status = Literal["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]
+Event = Literal[
+    "become_due",
+    "unblock",
+    "delay",
+    "hand_out",
+    "conclude",
+    "retry",
+    "retry_now",
+    "give_up",
+    "release",
+    "release_later",
+    "lose_lease",
+    "lose_last_lease",
+    "cancel",
+    "expire",
+    "redrive",
+    "hold_back",
+    "dead_letter",
+]
+
+SCHEDULED: Final = "SCHEDULED"
+BLOCKED: Final = "BLOCKED"
+QUEUED: Final = "QUEUED"
+IN_PROGRESS: Final = "IN_PROGRESS"
+CONCLUDED: Final = "CONCLUDED"
+DEAD: Final = "DEAD"
+CANCELLED: Final = "CANCELLED"
+EXPIRED: Final = "EXPIRED"
+
+STATUSES: Final[tuple[Status, ...]] = (SCHEDULED, BLOCKED, QUEUED, IN_PROGRESS, CONCLUDED, DEAD, CANCELLED, EXPIRED)
+FINISHED: Final[frozenset[Status]] = frozenset((CONCLUDED, DEAD, CANCELLED, EXPIRED))
+REDRIVABLE: Final[frozenset[Status]] = frozenset((DEAD, CANCELLED, EXPIRED))
+WAITING: Final[frozenset[Status]] = frozenset((SCHEDULED, BLOCKED, QUEUED))
+"""The statuses of jobs not yet handed out. They count for a queue's depth, and can be cancelled, purged or expire."""
+
+TRANSITIONS: Final[dict[tuple[Status, Event], Status]] = {
+    (SCHEDULED, "become_due"): QUEUED,
+    (SCHEDULED, "cancel"): CANCELLED,
+    (SCHEDULED, "expire"): EXPIRED,
+    (BLOCKED, "unblock"): QUEUED,
+    (BLOCKED, "delay"): SCHEDULED,
+    (BLOCKED, "cancel"): CANCELLED,
+    (BLOCKED, "expire"): EXPIRED,
+    (QUEUED, "hand_out"): IN_PROGRESS,
+    (QUEUED, "cancel"): CANCELLED,
+    (QUEUED, "expire"): EXPIRED,
+    # A client has changed the delay of the job.
+    (QUEUED, "delay"): SCHEDULED,
+    # Redriven, or moved to another queue, while another job with its order key is unfinished there.
+    (SCHEDULED, "hold_back"): BLOCKED,
+    (QUEUED, "hold_back"): BLOCKED,
+    # The job's lease had expired, and its queue accepts late conclusions.
+    (BLOCKED, "conclude"): CONCLUDED,
+    (QUEUED, "conclude"): CONCLUDED,
+    (DEAD, "conclude"): CONCLUDED,
+    (IN_PROGRESS, "conclude"): CONCLUDED,
+    (IN_PROGRESS, "retry"): SCHEDULED,
+    (IN_PROGRESS, "retry_now"): QUEUED,
+    (IN_PROGRESS, "give_up"): DEAD,
+    (IN_PROGRESS, "release"): QUEUED,
+    (IN_PROGRESS, "release_later"): SCHEDULED,
+    (IN_PROGRESS, "lose_lease"): QUEUED,
+    (IN_PROGRESS, "lose_last_lease"): DEAD,
+    (IN_PROGRESS, "cancel"): CANCELLED,
+    (DEAD, "redrive"): QUEUED,
+    # In the same operation: the job is QUEUED in the dead-letter queue, and has not finished.
+    (DEAD, "dead_letter"): QUEUED,
+    # The job stays BLOCKED until it is certain that it waits for no other job.
+    (CANCELLED, "redrive"): BLOCKED,
+    (EXPIRED, "redrive"): BLOCKED,
+}
+
+FAILURES: Final[frozenset[str]] = frozenset(("retry", "retry_now", "give_up", "lose_lease", "lose_last_lease"))
+"""Events that end an attempt without success."""
+
+BY_CONSUMERS: Final[frozenset[Event]] = frozenset(
+    ("hand_out", "conclude", "retry", "retry_now", "give_up", "release", "release_later")
+)
+"""Events that show that a queue has a consumer."""
+
+DEFAULT_QUEUE: Final = "default"
+
+
+Amount = Annotated[int, Meta(ge=0, le=2**53)]
+"""A time, a duration or a count. The limit leaves room to add several of them within 64 bits."""
+Cost = Annotated[int, Meta(ge=0, le=constants.COST_MAX)]
+"""What a job uses of the limits on cost, in a unit that its user chooses, such as the tokens of a language model."""
+
+
+class Backoff(Struct, array_like=True, frozen=True, gc=False):
+    """How long a job waits after its n-th failed attempt, in ms.
+
+    kind: `fixed`: base; `linear`: base x n; `exponential`: base x 2^(n-1); at most `cap_ms`.
+
+    jitter_percent: 0 to 100, the share of the wait that may be subtracted. The amount is derived
+    from the job's id and attempt, so that all replicas compute the same.
+    """
+
+    kind: Literal["fixed", "linear", "exponential"]
+    base_ms: Amount
+    cap_ms: Amount
+    jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 0
+
+
+BACKOFF_DEFAULT: Final = Backoff("exponential", 1_000, 3_600_000, 10)
+_MASK = (1 << 64) - 1
+_DOUBLINGS_MAX = 62
+
+
+def delay_ms(backoff: Backoff, job_id: int, attempt: int) -> int:
+    """The wait in ms after failed attempt number `attempt` (from 1); the same on every replica."""
+    if backoff.kind == "fixed":
+        wait_ms = backoff.base_ms
+    elif backoff.kind == "linear":
+        wait_ms = backoff.base_ms * attempt
+    else:
+        wait_ms = backoff.base_ms << min(attempt - 1, _DOUBLINGS_MAX)
+    wait_ms = min(wait_ms, backoff.cap_ms)
+    jitter_ms = wait_ms * backoff.jitter_percent // 100
+    return wait_ms - (_mixed(job_id, attempt) % (jitter_ms + 1))
+
+
+def _mixed(job_id: int, attempt: int) -> int:
+    """A deterministic pseudo-random number. Source: the finalizer of SplitMix64 (Steele, Lea, Flood 2014)."""
+    mixed = (job_id * 0x9E3779B97F4A7C15 + attempt) & _MASK
+    mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
+    mixed = ((mixed ^ (mixed >> 27)) * 0x94D049BB133111EB) & _MASK
+    return mixed ^ (mixed >> 31)
+
+
+class Unique(Struct, array_like=True, frozen=True, gc=False):
+    """The unique key of a job: at most one job of a queue holds the key at a time.
+
+    `scope` says how long the job holds the key. `queued`: while the job waits; `unfinished`: until the job is finished;
+    `window`: for `window_ms` after its enqueue or redrive, whatever its status, unless the job is purged.
+    """
+
+    key: str
+    scope: Literal["queued", "unfinished", "window"] = "unfinished"
+    window_ms: Amount = 0
+
+
+class GroupKeys(Struct, array_like=True, frozen=True, gc=False):
+    """The keys that group jobs within a queue. An empty string means that the job has no such key.
+
+    fairness: jobs with different fairness keys are handed out in turns.
+    limit: the queue's per-key limits (`key_*` in `QueueSettings`) apply to all jobs with the same limit key.
+    shared: the name of a limit that jobs of several queues share; it replaces a limit key.
+    weight: how many units of the shared limit the job uses.
+    late_ms: in a queue with ageing, how long after its creation the job became ready. No client sets this.
+    """
+
+    fairness: str = ""
+    limit: str = ""
+    shared: str = ""
+    weight: Annotated[int, Meta(ge=1, le=1_000)] = 1
+    late_ms: Amount = 0
+
+
+def shared_key(limit: str, weight: int) -> str:
+    """The key of the limiter that a queue keeps for its jobs with this shared limit and weight.
+
+    The result never equals a client's limit key, because limit keys contain no control characters.
+    """
+    return f"{limit}\0{weight}"
+
+
+NEVER: Final = -1
+"""Stored instead of an expiry time in ms: the job never expires, even if its queue has an expiry."""
+
+OnParentFailure = Literal["cancel", "run", "block"]
+"""What happens to a BLOCKED job when a parent ends without being CONCLUDED; see `cqueue.core.handlers.blocking`."""
+
+
+class Parents(Struct, array_like=True, frozen=True, gc=False):
+    """The jobs that a job depends on, in the order of the request.
+
+    waits_for: the parents that keep the job BLOCKED, or that still did so when the job ended.
+    """
+
+    ids: tuple[int, ...]
+    on_failure: OnParentFailure
+    waits_for: tuple[int, ...]
+
+
+ChangeEvent = Event | Literal["answer", "enqueue", "request_cancel", "update"]
+
+
+class Change(Struct, array_like=True, frozen=True, gc=False):
+    """One change in the history of a job: the event, the resulting status, the time and the log index.
+
+    attempt, lease_token, consumer: describe the lease during or after which the change happened.
+    error: the text that the consumer reported with `fail`, or why the job was cancelled.
+    """
+
+    event: ChangeEvent
+    status: Status
+    at_ms: int
+    index: int
+    attempt: int = 0
+    lease_token: int = 0
+    consumer: str | None = None
+    error: str | None = None
+
+
+class OrderKey(Struct, array_like=True, frozen=True, gc=False):
+    """The order key of a job: jobs of a queue with the same key are handed out one at a time, by id.
+
+    first_status: the status in which the job was enqueued, kept for its history.
+    """
+
+    key: str
+    first_status: Status = QUEUED
+
+
+class LogLine(Struct, array_like=True, frozen=True, gc=False):
+    """A line that the consumer of a job logged, with its time and attempt."""
+
+    at_ms: int
+    attempt: int
+    text: str
+
+
+class JobLog(Struct, array_like=True, frozen=True, gc=False):
+    """The newest `constants.LOG_LINES_MAX` lines, oldest first. forgotten: number of older lines that were dropped."""
+
+    lines: tuple[LogLine, ...] = ()
+    forgotten: int = 0
+
+
+class Step(Struct, array_like=True, frozen=True, gc=False):
+    """A named checkpoint stored with a job, so that the next attempt resumes there; see `handlers.steps`.
+
+    value: JSON text.
+    attempt: the attempt that stored the step; 0 for an outside answer or for the timeout of a wait.
+
+    kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
+    a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.state.children`.
+    """
+
+    value: bytes
+    at_ms: int
+    attempt: int = 0
+    kind: Literal["", "result", "error", "retry", "answer", "timeout", "children"] = ""
+
+    @property
+    def is_error(self) -> bool:
+        """Whether the step has failed, and the value describes the error."""
+        return self.kind in {"error", "retry"}
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether a wait has ended without an answer. Before feature level 6, an answer `null` looked the same."""
+        return self.kind == "timeout" or (not self.kind and not self.attempt and self.value == b"null")
+
+    @property
+    def is_answer(self) -> bool:
+        """Whether the step is an answer to the job, stored by an outside client and not by the job's consumer."""
+        return not self.attempt and not self.is_timeout
+
+
+class Wait(Struct, array_like=True, frozen=True, gc=False):
+    """A job's running wait for an outside answer. It ends with the first answer under one of `names`, or at `ends_ms`.
+
+    is_of_dead_letter: the wait began in a dead-letter queue, whose consumers run another program.
+    number: a wait for the same names with a higher number replaces this wait.
+    """
+
+    names: tuple[str, ...]
+    ends_ms: int
+    is_of_dead_letter: bool = False
+    number: int = 0
+
+
+class Origin(Struct, array_like=True, frozen=True, gc=False):
+    """Links a child job to the parent job that started it.
+
+    group: the id of the first child that the parent started under the same step.
+    is_kept: the parent may still read the child's outcome, so retention must not delete the child.
+    is_updated: a client has replaced the child's payload, so the parent cannot recognize the child by that payload.
+    """
+
+    parent_id: int
+    group: int
+    is_kept: bool = True
+    is_updated: bool = False
+
+
+class Cleanup(Struct, array_like=True, frozen=True, gc=False):
+    """Links a job to the job that undoes its work if it fails; see `cqueue.core.lifecycle.cleanups`.
+
+    type: the type of the job's clean-up, from its option `on_failure`. job_id: that clean-up; 0 until the job fails.
+    failed_id: in a clean-up, the job that has failed.
+    is_undone: the job was a part of work with a clean-up, and was given up: as a child, by a parent that was deleted or
+    has replaced it, or as a dependent, because of a failed parent.
+    """
+
+    type: str = ""
+    job_id: int = 0
+    failed_id: int = 0
+    is_undone: bool = False
+
+    @property
+    def is_reserved(self) -> bool:
+        """Whether the job gets a clean-up if it fails now."""
+        return bool(self.type) and not self.job_id
+
+
+NO_CLEANUP: Final = Cleanup()
+
+WITH_ERRORS: Final = "\0"
+"""The suffix of `Job.ready_type` for jobs with a failed step. No real type contains a control character."""
+
+
+class Attribute(Struct, array_like=True, frozen=True, gc=False):
+    """A value that a producer attaches to a job, as SQS clients do. value: Base64 if `data_type` begins with Binary."""
+
+    data_type: str
+    value: str
+
+
+class DependsOn(Struct, array_like=True, frozen=True, gc=False):
+    """The jobs that have to be CONCLUDED before a new one runs.
+
+    parents: ids; 0 and below: minus the position (from 0) of an earlier job in the same enqueue.
+    """
+
+    parents: Annotated[tuple[int, ...], Meta(min_length=1, max_length=constants.PARENTS_MAX)]
+    on_failure: OnParentFailure = "cancel"
+
+
+class Options(Struct, array_like=True, frozen=True, gc=False):
+    """Optional settings of a new job. Where a field is None or 0, the default of the job's queue applies.
+
+    delay_ms: from now; run_at_ms: since the Unix epoch. The later of both applies, and a time in
+    the past means at once. expires_in_ms: from now.
+
+    debounce_ms: if a waiting job holds the unique key, it gets the payload, delay and most options of the new job. Its
+    delay ends at most this long after its creation; 0 sets no such limit. With None, the waiting job is unchanged.
+    order_key: see `OrderKey`; empty if the job has none. attributes: see `Attribute`. on_failure: see `Cleanup`.
+
+    A text that the queue only carries to the consumer is a field at the end of this struct, and one with the same name
+    at the end of `Details`: see `TEXTS`.
+    """
+
+    priority: Amount | None = None
+    delay_ms: Amount = 0
+    run_at_ms: Amount = 0
+    expires_in_ms: Amount = 0
+    lease_ms: Amount = 0
+    max_attempts: Amount = 0
+    backoff: Backoff | None = None
+    unique: Unique | None = None
+    tags: dict[str, str] | None = None
+    group_keys: GroupKeys | None = None
+    depends_on: DependsOn | None = None
+    debounce_ms: Amount | None = None
+    order_key: str = ""
+    attributes: dict[str, Attribute] | None = None
+    on_failure: str = ""
+    cost: Cost = 0
+
+    @property
+    def is_ready_at_once(self) -> bool:
+        """Whether a job with these options neither has a time to start nor waits for others."""
+        return not (self.delay_ms or self.run_at_ms or self.depends_on or self.order_key)
+
+
+class Own(Struct, array_like=True, frozen=True, gc=False):
+    """Up to feature level 4: the options of a moved job that differed from the settings of its first queue.
+
+    If `lease_ms` or `max_attempts` is 0, or `expires_in_ms` is None, the job uses the setting of its queue. If
+    `expires_in_ms` is 0, the job never expires.
+    """
+
+    lease_ms: int = 0
+    max_attempts: int = 0
+    expires_in_ms: int | None = None
+
+
+class Details(Struct, array_like=True, gc=False):
+    """The rarely used fields of a job, kept apart from `Job` so that most jobs need no memory for them.
+
+    Attributes:
+        backoff: the job's own backoff; None if it uses the backoff of its queue.
+        run_at_ms: end of the delay that its request or an update has set; 0: none.
+        expires_ms: its own deadline, after which it is not handed out; 0: none.
+        changes: up to `constants.CHANGES_KEPT_MAX` changes, oldest first, without those that the job's own fields
+            record: enqueue, last lease and conclusion.
+        changes_forgotten: number of older changes that were dropped.
+        percent, note, progress_ms: the last progress report (0 to 100, text, time).
+        cancel_requested_ms: when a client asked to cancel the job during its lease; 0: never.
+        parents: the jobs it depends on.
+        is_parent: whether other jobs depend, or did, on this one.
+        slot_ms: the scheduled time for which a schedule enqueued the job; 0 for other jobs.
+        expires_in_ms: how long after its request the deadline is; 0: its queue decides when it expires; `NEVER`.
+        order: its order key, if any.
+        log: what its consumers logged; None: nothing.
+        attributes: {name: value} that its producer attached.
+        dead_letter_source: the queue in which it used up its attempts, before it was moved to that
+            queue's dead-letter queue; "": none.
+        was_dead_letter: whether the job was already a dead letter in the queue that it left last.
+        own: see `Own`; None if the job has never left a queue.
+        receives_before: how often it was handed out before `Job.attempt` last started again.
+        ready_ms: since when it is QUEUED, or was when it was handed out; 0: since its creation.
+        is_taken: whether a consumer has had it since `Job.attempt` last started again.
+        superseded_by: a newer job that took its unique key during its lease; 0: none.
+        steps: its steps and their errors by name, in the order in which they were stored; None: none.
+        waits_for: while it sleeps, the first name of the wait that ends first; "": it does not sleep.
+        waits: all waits that have begun and not ended, also while it runs or is finished.
+        has_step_errors: whether one of `steps` is an error.
+        uncounted_attempts: attempts that no longer count, because a later attempt stored a result of a step.
+        is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
+        is_debounced: whether its request would have replaced a waiting job with its unique key.
+        origin: the job whose child it is; None: it is no child.
+        cleanup: the link to its clean-up, or to the job whose clean-up it is; None: neither.
+    """
+
+    tags: dict[str, str] | None = None
+    backoff: Backoff | None = None
+    unique: Unique | None = None
+    run_at_ms: int = 0
+    expires_ms: int = 0
+    changes: tuple[Change, ...] = ()
+    changes_forgotten: int = 0
+    percent: int | None = None
+    note: str | None = None
+    progress_ms: int = 0
+    cancel_requested_ms: int = 0
+    parents: Parents | None = None
+    is_parent: bool = False
+    slot_ms: int = 0
+    expires_in_ms: int = 0
+    order: OrderKey | None = None
+    log: JobLog | None = None
+    attributes: dict[str, Attribute] | None = None
+    dead_letter_source: str = ""
+    own: Own | None = None
+    receives_before: int = 0
+    was_dead_letter: bool = False
+    ready_ms: int = 0
+    is_taken: bool = False
+    superseded_by: int = 0
+    steps: dict[str, Step] | None = None
+    waits_for: str = ""
+    waits: tuple[Wait, ...] = ()
+    has_step_errors: bool = False
+    uncounted_attempts: int = 0
+    is_postponed: bool = False
+    is_debounced: bool = False
+    origin: Origin | None = None
+    cleanup: Cleanup | None = None
+
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether the job, if it still waits, has reached its expiry time."""
+        return 0 < self.expires_ms <= now_ms
+
+
+TEXTS: Final = tuple(
+    [each.name for each in fields(Options) if each.default == "" and each.name in Details.__struct_fields__]
+)
+"""The names of the text options that the queue only passes on to consumers. `Options` and `Details` both have them."""
+
+
+class Job(Struct, array_like=True, gc=False):
+    """One job: in memory, in snapshots and in answers.
+
+    Times are integer milliseconds since the Unix epoch, in log time. Each `*_index` is the index of the log entry that
+    made the change. `payload` and `result` are JSON text exactly as sent by the client.
+
+    Attributes:
+        priority: lower is handed out first.
+        lease_ms: lease time if the consumer does not choose one; 0: its queue decides.
+        max_attempts: how often it may be handed out; 0: its queue decides.
+        due_ms: SCHEDULED: when it becomes QUEUED; IN_PROGRESS: when its lease ends; otherwise 0.
+        attempt: number of the current or last attempt, from 1; 0: never handed out.
+        lease_token: fencing token of the last lease; 0: never handed out. Kept after the end, so
+            that a consumer can repeat its conclude.
+        consumer, started_ms, started_index: of the last lease.
+        group_keys: fairness and limit key, and shared limit; None: none of them.
+        attempts_allowed: the queue's `max_attempts` when the job was last handed out or, if it never was, when it
+            ended. Only shown to clients.
+        cost: the estimate that it pays to its limits on cost each time that it is handed out.
+        output_bytes: the memory of its output, see `cqueue.core.lifecycle.job_output`; 0: it has none.
+    """
+
+    id: int
+    type: str
+    status: Status
+    queue: str
+    priority: int
+    payload: bytes
+    created_ms: int
+    created_index: int
+    max_attempts: int
+    lease_ms: int
+    due_ms: int = 0
+    attempt: int = 0
+    lease_token: int = 0
+    consumer: str | None = None
+    started_ms: int = 0
+    started_index: int = 0
+    finished_ms: int = 0
+    finished_index: int = 0
+    result: bytes | None = None
+    details: Details | None = None
+    group_keys: GroupKeys | None = None
+    attempts_allowed: int = 0
+    cost: int = 0
+    output_bytes: int = 0
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """Its tags; empty for most jobs."""
+        return (self.details and self.details.tags) or {}
+
+    @property
+    def fairness_key(self) -> str:
+        """The job's fairness key, or "" if it has none. All jobs without a key are served as if they shared one key."""
+        return "" if self.group_keys is None else self.group_keys.fairness
+
+    @property
+    def limit_key(self) -> str:
+        """The key by which the queue's per-key rate and concurrency limits group the job, or "" if it has none."""
+        return "" if self.group_keys is None else self.group_keys.limit
+
+    @property
+    def limiter_key(self) -> str:
+        """The key of the job's limiter, made from its shared limit or its limit key; "" if the job has neither."""
+        group_keys = self.group_keys
+        if group_keys is None:
+            return ""
+        return shared_key(group_keys.shared, group_keys.weight) if group_keys.shared else group_keys.limit
+
+    @property
+    def order_key(self) -> str:
+        """The job's order key, or "" if it has none. Jobs with the same order key run one at a time."""
+        return "" if self.details is None or self.details.order is None else self.details.order.key
+
+    @property
+    def ready_ms(self) -> int:
+        """The time at which the job last became QUEUED. Handing the job out does not change this time."""
+        return (self.details and self.details.ready_ms) or self.created_ms
+
+    @property
+    def awaits_first_consumer(self) -> bool:
+        """Whether the queue's expiry applies to the QUEUED job: it had no consumer yet, and has no own deadline."""
+        details = self.details
+        return details is None or not (details.is_taken or (details.expires_in_ms and not details.dead_letter_source))
+
+    @property
+    def receives(self) -> int:
+        """How often the job was handed out, over all its queues. Leases that the consumer released do not count."""
+        return self.attempt + (self.details.receives_before if self.details else 0)
+
+    @property
+    def is_dead_letter(self) -> bool:
+        """Whether the job was moved to a dead-letter queue after it failed, and has not been moved out since."""
+        return self.details is not None and bool(self.details.dead_letter_source)
+
+    @property
+    def parents(self) -> Parents | None:
+        """The jobs it depends on; None for most jobs."""
+        return None if self.details is None else self.details.parents
+
+    @property
+    def origin(self) -> Origin | None:
+        """The link to the parent job that started this job; None if the job is not a child."""
+        return None if self.details is None else self.details.origin
+
+    @property
+    def cleanup(self) -> Cleanup:
+        """The link to the job's clean-up, or to the job whose clean-up it is. It is empty for most jobs."""
+        return (self.details and self.details.cleanup) or NO_CLEANUP
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether the job has stored steps or waits from which it resumes. No newer job may replace such a job."""
+        return self.details is not None and bool(self.details.steps or self.details.waits_for or self.details.waits)
+
+    @property
+    def ready_type(self) -> str:
+        """The job's type in the ready index, with a suffix if a step failed: not all consumers may get such a job."""
+        return self.type + WITH_ERRORS if self.details is not None and self.details.has_step_errors else self.type
+
+    @property
+    def counted_attempts(self) -> int:
+        """The attempts that count for `max_attempts` and the backoff: those since a step last stored a result."""
+        return self.attempt if self.details is None else self.attempt - self.details.uncounted_attempts
+
+    @property
+    def was_cancelled_by_parent(self) -> bool:
+        """Whether it was CANCELLED because a parent failed."""
+        if self.status != CANCELLED or self.details is None or self.details.parents is None:
+            return False
+        return bool(self.details.parents.waits_for) and self.details.changes[-1].error is not None
+
+    @property
+    def cancel_requested(self) -> bool:
+        """Whether a client asked to cancel it during its lease."""
+        return self.details is not None and self.details.cancel_requested_ms > 0
+
+    def with_details(self) -> Details:
+        """Return the job's `Details`, and create them first if the job has none."""
+        details = self.details
+        if details is None:
+            details = self.details = Details()
+        return details
+
+
+def has_failed(parent: Job | None) -> bool:
+    """Whether a parent ended without being CONCLUDED, is a dead letter, or was deleted (`parent` is None)."""
+    return parent is None or parent.is_dead_letter or (parent.status in FINISHED and parent.status != CONCLUDED)
+
+
+# msgspec's own __setattr__ checks whether the garbage collector has to track the struct, which is never so with
+# gc=False. Without that check setting a field takes a sixth of the time, and each job has about two dozen set.
+Job.__setattr__ = object.__setattr__  # type: ignore[method-assign]
+Job.__delattr__ = object.__delattr__  # type: ignore[method-assign]

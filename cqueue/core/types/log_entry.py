@@ -1,0 +1,165 @@
+"""The format of a log entry, the order of the operations in it, and the division of long operations between entries.
+
+The leader can stamp its time into a batch encoded by a follower, and a batch is built by joining encoded operations
+without decoding them.
+
+    offset  bytes  what
+         0      1  format (1 to FORMAT): the rules that apply to the entry
+         1      8  stamp_ms: leader's time at the append, ms since the Unix epoch; 0 until then
+         9      8  session: the replica process that proposed the batch; 0 for a tick
+        17      8  number: of the batch within the session, from 1
+        25      8  done_below: the session no longer waits for any batch below this number
+        33      …  operations: a msgpack array
+
+All integers are unsigned and big-endian.
+
+All replicas must apply an entry by the same rules, even if they run different versions or replay an old log. So the
+entry names its rules: the leader writes the newest format that all members support. `State.rules` has the feature level
+that introduced them.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect
+from typing import Any, Final, TypeVar, get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.operations import Operation
+
+RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7)
+"""The feature level that introduced each entry format, from format 1 on. Older versions cannot read the format."""
+FORMAT: Final = len(RULES)
+"""The newest format."""
+
+_HEADER = struct.Struct(">BQQQQ")
+_STAMP = struct.Struct(">BQ")
+STAMP_BYTES = _STAMP.size
+"""The length of an entry's prefix that the leader overwrites with format and time. The rest stays as proposed."""
+_ARRAY = struct.Struct(">BI")
+_decode_operations = msgspec.msgpack.Decoder(list[Operation]).decode
+
+TICK = _HEADER.pack(1, 0, 0, 0, 0) + b"\x90"
+"""An entry without operations: it advances log time, so that due changes happen."""
+
+
+class UnreadableEntry(Exception):
+    """This version cannot read a log entry. The node must stop, never skip it."""
+
+
+def encode(session: int, number: int, done_below: int, operations: list[bytes]) -> bytes:
+    """Join encoded operations into one entry, without a time."""
+    return b"".join((_HEADER.pack(1, 0, session, number, done_below), _ARRAY.pack(0xDD, len(operations)), *operations))
+
+
+def stamp(entry: bytes, stamp_ms: int, level: int = LEVEL_FIRST) -> bytes:
+    """Set the leader's time, and the format for the feature level that the members have agreed on."""
+    return _STAMP.pack(bisect(RULES, level), stamp_ms) + entry[STAMP_BYTES:]
+
+
+def decode(entry: bytes, operations: list[Operation] | None = None) -> tuple[int, int, int, int, list[Operation]]:
+    """Split an entry into `(stamp_ms, session, number, done_below, operations)`.
+
+    operations: those of the entry, if the caller has decoded them already.
+
+    Raises:
+        UnreadableEntry: the entry has an unknown format or is damaged.
+    """
+    try:
+        layout, stamp_ms, session, number, done_below = _HEADER.unpack_from(entry)
+        if not 1 <= layout <= FORMAT:
+            raise UnreadableEntry(f"log entry format {layout}, this version reads up to {FORMAT}")
+        return (
+            stamp_ms,
+            session,
+            number,
+            done_below,
+            _decode_operations(memoryview(entry)[_HEADER.size :]) if operations is None else operations,
+        )
+    except (struct.error, msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise UnreadableEntry(f"damaged log entry: {error}") from error
+
+
+_FIRST: Final = (ops.Extend, ops.EndLease, ops.Progress, ops.Release, ops.Fail, ops.Conclude)
+_LAST: Final = (ops.Enqueue, ops.Dequeue)
+_TAGS: Final = 256
+
+RANK_MAX: Final = len(_FIRST) + _TAGS + len(_LAST)
+"""A value above the sort key (`rank`) of every operation."""
+
+
+def _tag(operation: type) -> int:
+    tag: int = operation.__struct_config__.tag  # type: ignore[attr-defined] # every msgspec struct has it
+    return tag
+
+
+_ranks: Final = [len(_FIRST) + tag for tag in range(_TAGS)]
+for _place, _operation in enumerate(_FIRST):
+    _ranks[_tag(_operation)] = _place
+for _place, _operation in enumerate(_LAST):
+    _ranks[_tag(_operation)] = len(_FIRST) + _TAGS + _place
+
+
+def rank(operation: bytes) -> int:
+    """The sort key that orders an encoded operation within a log entry, by its type tag, which is its second byte.
+
+    Operations of one type end up adjacent, because the state machine applies them together at less cost. Reports on a
+    job come before its end, and dequeues last, so that they find the jobs that the entry adds or returns.
+    """
+    return _ranks[operation[1]]
+
+
+T = TypeVar("T", bound=ops.Operation)
+
+JOBS_MAX: Final = {
+    **dict.fromkeys(get_args(ops.PerJob), 250),
+    **dict.fromkeys((ops.Conclude, ops.Extend, ops.Progress), 1_000),
+}
+"""For each operation that can be split over several log entries, the most jobs in one part.
+
+Changing 16 tags and the queue costs 0.2 ms for each job; a conclusion costs at most a tenth of that.
+"""
+
+
+def count_of(operation: ops.Operation) -> int:
+    """The number of jobs that an operation names, if it can be divided; otherwise 0."""
+    inner = inner_of(operation)
+    return len(_jobs(inner)) if type(inner) in JOBS_MAX else 0
+
+
+def is_long(operation: ops.Operation) -> bool:
+    """Whether an operation names too many jobs for one log entry, and has to be split."""
+    return count_of(operation) > JOBS_MAX.get(type(inner_of(operation)), 0)
+
+
+def part_of(operation: T, begin: int) -> T:
+    """The part of a long operation from the job at position `begin` on.
+
+    It becomes a log entry of its own, which takes a few milliseconds: other requests are served in between. Each part
+    has its own idempotency key, and the fingerprint of the whole operation. The first one has the key of the whole, so
+    that another request with that key is refused.
+    """
+    if isinstance(operation, ops.Idempotent | ops.Scoped):
+        part = replace(operation, operation=part_of(operation.operation, begin))
+        if begin and isinstance(part, ops.Idempotent):
+            # No client can send a line break; see `cqueue.web.schemas.parameters.NEXT`.
+            part = replace(part, key=f"{part.key}\n\n{begin}")
+        return part
+    jobs = _jobs(operation)[begin : begin + JOBS_MAX[type(operation)]]
+    return replace(operation, **{"ids" if hasattr(operation, "ids") else "jobs": jobs})
+
+
+def inner_of(operation: ops.Operation) -> ops.Operation:
+    """The operation without its idempotency key and scope."""
+    while isinstance(operation, ops.Idempotent | ops.Scoped):
+        operation = operation.operation
+    return operation
+
+
+def _jobs(operation: Any) -> list[Any]:
+    jobs: list[Any] = operation.ids if hasattr(operation, "ids") else operation.jobs
+    return jobs

@@ -1,0 +1,421 @@
+"""The answers of the state machine to operations and queries, refusals included.
+
+They are msgpack arrays that start with an integer tag. They are never written to the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from cqueue.core.types import constants
+from cqueue.core.types.histograms import FiguresFound
+from cqueue.core.types.jobs import Change, Job, Status
+from cqueue.core.types.queries import Position
+from cqueue.core.types.schedules import Schedule
+from cqueue.core.types.settings import LimitSettings, PushNote, QueueSettings
+
+
+class Refusal(Struct, array_like=True, frozen=True, tag=1):
+    """An operation or query was refused. `code`: see docs/reference/errors.md."""
+
+    code: str
+    detail: str
+
+
+class Enqueued(Struct, array_like=True, frozen=True, tag=2):
+    """The answer to an enqueue: the job ids, in the order of the request.
+
+    duplicates: positions (from 0) of jobs that were not added because their unique key was taken. At these positions,
+    `ids` has the job that holds the key.
+    replaced: positions of the duplicates whose payload and options were given to the job that holds the key.
+    """
+
+    ids: list[int]
+    duplicates: list[int] = []
+    replaced: list[int] = []
+
+
+class Dequeued(Struct, array_like=True, frozen=True, tag=3):
+    """The leased jobs, in the order in which they were taken; possibly none."""
+
+    jobs: list[Job]
+
+
+class Done(Struct, array_like=True, frozen=True, tag=2):
+    """The status of one job after a successful operation on it.
+
+    cancel_requested: a client asked to cancel the job, so its consumer should stop.
+    dependents: how many other jobs are CANCELLED because this job was.
+    skipped: after a redrive, how many failed children do not run again because of a clean-up.
+    enqueued: the ids of the new jobs that the consumer sent with its report, in the order of the request.
+    """
+
+    status: Status
+    cancel_requested: bool = False
+    dependents: int = 0
+    enqueued: tuple[int, ...] = ()
+    skipped: int = 0
+
+
+Outcome = Done | Refusal
+
+
+class Settled(Struct, array_like=True, frozen=True, tag=4):
+    """The answer to an operation on jobs by id, such as conclude or cancel: one outcome per job, in request order.
+
+    job: the job itself if the request named exactly one, it succeeded and the job is still stored.
+    """
+
+    outcomes: list[Outcome]
+    job: Job | None = None
+
+
+class Found(Struct, array_like=True, frozen=True, tag=5):
+    """One job."""
+
+    job: Job
+
+
+class Stats(Struct, array_like=True, frozen=True, tag=6):
+    """Statistics of the stored jobs.
+
+    counts: jobs by status, over all queues. queues: the same for each queue, if requested. totals:
+    number of events by name, over all existing queues. oldest_ms, ready_ms: as in `QueueState`.
+    """
+
+    counts: dict[Status, int]
+    queues: dict[str, dict[Status, int]]
+    totals: dict[str, int]
+    oldest_ms: int
+    ready_ms: int
+
+
+class Page(Struct, array_like=True, frozen=True, tag=7):
+    """One page of a list of jobs, limited in size by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`.
+
+    next: the id to pass as `after` for the next page; None on the last page.
+    newest: the newest job id given so far.
+    matched: the number of matching jobs, if the query asked only for a count.
+    gone: the ids of deleted jobs: all deleted parents in a list of parents, those of this page in a list of children.
+    unfinished: in a list of children, how many children of all pages are unfinished.
+    """
+
+    jobs: list[Job]
+    next: int | None
+    newest: int = 0
+    matched: int = 0
+    gone: list[int] = []
+    unfinished: int = 0
+
+
+class History(Struct, array_like=True, frozen=True, tag=8):
+    """The stored changes of a job, oldest first. forgotten: number of older changes that were dropped."""
+
+    changes: list[Change]
+    forgotten: int = 0
+
+
+class Tally(Struct, array_like=True, frozen=True):
+    """The number of a job's children, by outcome. Children that were deleted count only in `total`.
+
+    first_failed: the lowest ids of the failed children.
+    """
+
+    total: int
+    concluded: int
+    failed: int
+    unfinished: int
+    first_failed: list[int]
+
+
+class Explanation(Struct, array_like=True, frozen=True, tag=9):
+    """Explains why a job is not running.
+
+    reasons: codes listed in docs/reference/api/jobs.md.
+    until_ms: when the last of the reasons ends by itself; 0 if none ends by itself.
+    ahead: the number of earlier jobs in the same queue with the same type and keys.
+    waits_for: ids of the jobs that block this job.
+    unset_limit: the shared limit that the job names, if that limit does not exist.
+    attended_ms: for a QUEUED job, the latest time at which a consumer may have held jobs of its queue.
+    children: the job's children by outcome; None if it has no children.
+    gathers: the same for each step with children, by the name of the step.
+    paused_queues: the paused queues in which the children wait that the job waits for.
+    """
+
+    status: Status
+    reasons: list[str]
+    until_ms: int = 0
+    ahead: int = 0
+    waits_for: tuple[int, ...] = ()
+    unset_limit: str = ""
+    attended_ms: int = 0
+    children: Tally | None = None
+    gathers: dict[str, Tally] = {}
+    paused_queues: tuple[str, ...] = ()
+
+
+class QueueState(Struct, array_like=True, frozen=True, tag=10):
+    """The settings and statistics of a queue.
+
+    totals: the number of events since the queue was created, by name.
+    recent: the number of events in the last `recent_ms`, which cover the current minute and the one before.
+    oldest_ms: the creation time of the oldest QUEUED job; 0 if no job is QUEUED.
+    now_ms: the current log time.
+    push: the state of the push target; None without a target, or before the first report.
+    ready_ms: the earliest time at which one of the QUEUED jobs became ready; 0 if no job is QUEUED.
+    expired_ms: when a job last expired; 0 if none ever did.
+    bytes: the memory that the queue takes.
+    limited_by: {reason: end, or 0} for the limits that hold back the oldest QUEUED job; see `Explanation`.
+    runnable: how many jobs run now or could start within a minute; see `cqueue.core.state.runnable`.
+    secret_digest: the SHA-256 of the push secret in hexadecimal, which `settings` lacks; empty if there is no secret.
+    """
+
+    queue: str
+    settings: QueueSettings
+    counts: dict[Status, int]
+    totals: dict[str, int]
+    recent: dict[str, int]
+    recent_ms: int
+    oldest_ms: int
+    now_ms: int
+    push: PushNote | None = None
+    ready_ms: int = 0
+    expired_ms: int = 0
+    bytes: int = 0
+    limited_by: dict[str, int] = {}
+    runnable: int = 0
+    secret_digest: str = ""
+
+
+class Queues(Struct, array_like=True, frozen=True, tag=11):
+    """One page of queues, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
+
+    queues: list[QueueState]
+    next: str | None
+
+
+class NamesInUse(Struct, array_like=True, frozen=True, tag=27):
+    """The names of the queues and schedules that are in use in this cluster.
+
+    names: the queues with ready jobs, and all schedules.
+    later: the other queues with jobs that may still run.
+    """
+
+    names: list[str]
+    later: list[str]
+
+
+class LimitState(Struct, array_like=True, frozen=True, tag=20):
+    """The settings and current use of a rate or concurrency limit that jobs of several queues share.
+
+    in_use: the sum of the weights (units) of the leased jobs.
+    until_ms: when the rate, the balance of cost and a pause allow the next unit; 0 if they do so now.
+    is_set: False if jobs name the limit although it was not defined.
+    """
+
+    limit: str
+    settings: LimitSettings
+    in_use: int
+    until_ms: int = 0
+    is_set: bool = True
+
+
+class Limits(Struct, array_like=True, frozen=True, tag=21):
+    """One page of shared limits, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
+
+    limits: list[LimitState]
+    next: str | None
+
+
+class QuotaState(Struct, array_like=True, frozen=True):
+    """A quota and its use; see `cqueue.client.models.Quota`."""
+
+    pattern: str
+    max_bytes: int
+    bytes: int
+    deletable_bytes: int
+    reserved_bytes: int
+
+
+class Quotas(Struct, array_like=True, frozen=True, tag=29):
+    """Quotas by pattern. max_bytes: the limit of the cluster."""
+
+    quotas: list[QuotaState]
+    max_bytes: int
+
+
+class Accepted(Struct, array_like=True, frozen=True, tag=12):
+    """The operation was done; there is nothing to return."""
+
+
+class Node(Struct, array_like=True, frozen=True):
+    """One job in a graph of jobs that are connected by dependencies or as parent and child.
+
+    depends_on: the ids of the jobs that it depends on. parent_id: the job whose child it is; 0: none. Some of these
+    jobs may not be in the graph.
+    """
+
+    id: int
+    type: str
+    status: Status
+    queue: str
+    depends_on: tuple[int, ...] = ()
+    parent_id: int = 0
+    children: Tally | None = None
+
+
+class Graph(Struct, array_like=True, frozen=True, tag=19):
+    """Connected jobs by ascending id: parents come before their children. is_whole: False if some were left out."""
+
+    jobs: list[Node]
+    is_whole: bool
+
+
+class ScheduleFound(Struct, array_like=True, frozen=True, tag=16):
+    """One schedule."""
+
+    schedule: Schedule
+
+
+class SchedulesFound(Struct, array_like=True, frozen=True, tag=17):
+    """One page of schedules, by name. Pass `next` as `after` to get the next page; it is None on the last page."""
+
+    schedules: list[Schedule]
+    next: str | None
+
+
+class FailureGroup(Struct, array_like=True, frozen=True):
+    """Failed attempts of one type with the same error, as `statistics.Failure`, in one or several queues."""
+
+    id: str
+    type: str
+    error: str
+    attempts: int
+    dead: int
+    first_ms: int
+    last_ms: int
+    queues: list[str]
+    jobs: list[int]
+
+
+class FailuresFound(Struct, array_like=True, frozen=True, tag=25):
+    """One page of failure groups. Pass `next` as `after` to get the next page; it is None on the last page."""
+
+    failures: list[FailureGroup]
+    next: tuple[int, str] | None
+
+
+class ConsumerState(Struct, array_like=True, frozen=True):
+    """The activity of one consumer. All consumers that give no name are counted together, with `name` None.
+
+    in_progress: the number of jobs that the consumer holds.
+    since_ms: when the consumer got the first of these jobs; 0 if it holds none. Times are exact to the second.
+    concluded, failed: the number of concluded jobs and of failed attempts since the consumer is known.
+    seen_ms: when the consumer last got, extended, concluded or failed a job.
+    """
+
+    name: str | None
+    queues: list[str]
+    in_progress: int
+    since_ms: int
+    concluded: int
+    failed: int
+    seen_ms: int
+
+
+class ConsumersFound(Struct, array_like=True, frozen=True, tag=26):
+    """The answer to `ListConsumers`: the activity of each known consumer."""
+
+    consumers: list[ConsumerState]
+
+
+class Left(Struct, array_like=True, frozen=True, tag=28):
+    """The number of unfinished jobs that remain in the queues that a dequeue names, by status.
+
+    ready: the QUEUED jobs that the dequeue asks for, also if a limit holds them back. paused: the same in paused
+    queues. The other numbers are those of all jobs in the queues.
+    """
+
+    ready: int
+    paused: int
+    scheduled: int
+    blocked: int
+    in_progress: int
+
+
+class OutputFound(Struct, array_like=True, frozen=True, tag=30):
+    """What follows a reader's position in the output of a job.
+
+    start: the position before `lines`. keep: unless None, the reader first drops all but so many of its chunks.
+    is_cut: whether chunks are missing. status: how the job has ended; None while more output may follow.
+    """
+
+    start: Position
+    keep: int | None
+    lines: bytes
+    is_cut: bool
+    status: Status | None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether there is anything to tell the reader."""
+        return bool(self.lines or self.status or self.keep is not None or self.is_cut > self.start.knows_cut)
+
+
+StatisticsResult = FiguresFound | FailuresFound | ConsumersFound
+QueryResult = (
+    Found
+    | Stats
+    | Page
+    | History
+    | Explanation
+    | Queues
+    | NamesInUse
+    | Left
+    | Graph
+    | SchedulesFound
+    | Limits
+    | Quotas
+    | OutputFound
+    | StatisticsResult
+)
+Result = Refusal | Enqueued | Dequeued | Settled | QueueState | LimitState | ScheduleFound | Accepted | QueryResult
+
+
+T = TypeVar("T")
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Room:
+    """Tracks how many bytes are left in one answer, which may have `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
+
+    __slots__ = ("_is_empty", "_left")
+
+    def __init__(self) -> None:
+        self._left = constants.DEQUEUE_PAYLOAD_BYTES_MAX
+        self._is_empty = True
+
+    def admits(self, item_bytes: int) -> bool:
+        """Subtract the bytes of one more item, and return whether the item fits. The first item always fits."""
+        self._left -= item_bytes
+        fits = self._left >= 0 or self._is_empty
+        self._is_empty = False
+        return fits
+
+
+def first_page(
+    items: Iterable[T], count: int = constants.PAGE_JOBS_MAX, size: Callable[[T], int] = lambda item: len(_encode(item))
+) -> tuple[list[T], bool]:
+    """Up to `count` of the first items, as many as fit into one answer, and whether there are more."""
+    page: list[T] = []
+    room = Room()
+    for item in items:
+        if len(page) == count or not room.admits(size(item)):
+            return page, True
+        page.append(item)
+    return page, False

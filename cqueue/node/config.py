@@ -1,0 +1,475 @@
+"""The settings of a node: their declarations, and how they are read and validated.
+
+Each field of `Settings` defines the flag (`--raft-addr`), the environment variable (`CQUEUE_RAFT_ADDR`), the key of
+the TOML file (`raft_addr`) and the documentation. Flags override the environment, which overrides the file, which
+overrides the default.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields, replace
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Any, Final
+
+from cqueue.addresses import PORT_MAX, is_address
+from cqueue.core.types import constants
+from cqueue.errors import Unusable
+from cqueue.logs import LOG_LEVELS
+from cqueue.node.metrics import LABELS_MAX_DEFAULT
+from cqueue.text_input import UnreadableText, parse_toml, to_text
+
+ENV_PREFIX: Final = "CQUEUE_"
+LOG_FORMATS: Final = ("auto", "console", "json")
+FSYNC_MODES: Final = ("always", "interval", "never")
+SECRET_CHARS_MIN: Final = 32
+
+ENV_PREFIX_ORIGINAL: Final = "CFQUEUE_"
+"""The variable prefix of cqueue's predecessor. Accepted only for `SETTINGS_ORIGINAL`; `CQUEUE_` overrides it."""
+SETTINGS_ORIGINAL: Final = ("addr", "port", "log_level")
+
+ANY_ORIGIN: Final = "*"
+EXIT_CONFIG: Final = 2
+"""Exit code for an invalid setting, as for an invalid flag."""
+EXIT_PORT_TAKEN: Final = 3
+EXIT_NOT_YET: Final = 69
+"""Exit code when a file named by a setting cannot be used. The file may be replaced, so a later start may succeed."""
+
+_ORIGIN = re.compile(r"(?P<scheme>[a-z][a-z0-9+.-]*)://(?:\[[0-9a-f:.]+\]|[a-z0-9._-]+)(?::(?P<port>[1-9][0-9]{0,4}))?")
+_HOST = re.compile(r"\*|(?:\*\.)?[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*")
+_PORT_DEFAULTS: Final = {"http": 80, "https": 443}
+_SWITCH: Final = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False, "": False}
+
+
+def _setting(
+    default: Any,
+    text: str,
+    *,
+    low: int | None = None,
+    high: int | None = None,
+    choices: tuple[str, ...] = (),
+    metavar: str = "",
+    see: str = "",
+) -> Any:
+    """Define a field of `Settings`.
+
+    `text` is its help, and `see` the page in docs/ that docs/reference/settings.md links to.
+    """
+    spec = {"help": text, "low": low, "high": high, "choices": choices, "metavar": metavar, "see": see}
+    return field(default=default, metadata=spec)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """The settings of one node.
+
+    Names end with their unit; `make manual` writes docs/reference/settings.md from this class.
+    """
+
+    addr: str = _setting("127.0.0.1", "Address the HTTP API listens on.", metavar="HOST")
+    port: int = _setting(3000, "Port the HTTP API listens on; 0 picks a free one.", low=0, high=PORT_MAX)
+    log_level: str = _setting("info", "Minimum severity of log messages.", choices=LOG_LEVELS)
+    log_format: str = _setting(
+        "auto",
+        "Format of log lines: console, json, or auto: console in a terminal, otherwise json.",
+        choices=LOG_FORMATS,
+        see="reference/operations.md#the-log",
+    )
+    access_log: bool = _setting(default=False, text="Log each request, which can halve the throughput.")
+    workers: int = _setting(0, "Web processes; 0 means one up to two cores, then cores - 1.", low=0, high=256)
+    clusters: str = _setting(
+        "",
+        "TOML file with all clusters that answer as one, and their queues, the same on every node; needs --cluster.",
+        metavar="FILE",
+        see="reference/clusters.md",
+    )
+    cluster: str = _setting("", "The cluster in that file that this node is in.", metavar="NAME")
+    raft_addr: str = _setting(
+        "", "This node's own host:port for the other nodes.", metavar="HOST:PORT", see="reference/operations.md#members"
+    )
+    peers: tuple[str, ...] = _setting(
+        (), "The other nodes' host:port, comma-separated; none: a single node.", metavar="HOST:PORT,..."
+    )
+    cluster_secret: str = _setting(
+        "",
+        f"Secret all nodes share, at least {SECRET_CHARS_MIN} characters, needed with --peers; prefer the file.",
+        metavar="SECRET",
+        see="reference/links.md",
+    )
+    cluster_secret_file: str = _setting("", "File with the cluster secret.", metavar="FILE")
+    raft_tls_cert: str = _setting(
+        "",
+        "PEM file with this node's certificate, for TLS between nodes; needs key and CA too.",
+        metavar="FILE",
+        see="reference/links.md#tls",
+    )
+    raft_tls_key: str = _setting("", "PEM file with the key of --raft-tls-cert.", metavar="FILE")
+    raft_tls_ca: str = _setting("", "PEM file with the CA that signed the certificates of all nodes.", metavar="FILE")
+    tls_cert: str = _setting(
+        "",
+        "PEM file with the HTTP port's certificate; it then speaks TLS; needs its key, too.",
+        metavar="FILE",
+        see="reference/security.md#tls",
+    )
+    tls_key: str = _setting("", "PEM file with the key of --tls-cert.", metavar="FILE")
+    tls_client_ca: str = _setting(
+        "",
+        "PEM file with the CA that must have signed the certificates of HTTP clients; none: they need none.",
+        metavar="FILE",
+        see="reference/security.md#certificates-of-clients",
+    )
+    tls_hsts_s: int = _setting(
+        0,
+        "Seconds for which browsers must use TLS for this host (Strict-Transport-Security); 0: no header.",
+        low=0,
+        high=63_072_000,
+    )
+    tokens: str = _setting(
+        "",
+        "TOML file with the API tokens of callers; this or JWTs are required if others can reach --addr.",
+        metavar="FILE",
+        see="reference/security.md#api-tokens",
+    )
+    jwt_issuer: str = _setting(
+        "", "Issuer of the JWTs of callers; needs audience and JWKS.", metavar="URL", see="reference/security.md#jwts"
+    )
+    jwt_audience: str = _setting("", "Audience that those JWTs must name.", metavar="TEXT")
+    jwt_jwks: str = _setting("", "JWKS file with the public keys they are signed with.", metavar="FILE")
+    jwt_role_claim: str = _setting("cqueue_roles", "Their claim with the caller's roles.", metavar="NAME")
+    jwt_queues_claim: str = _setting("cqueue_queues", "Their claim with the caller's queues.", metavar="NAME")
+    insecure: bool = _setting(
+        default=False,
+        text="Serve without authentication on an address that others can reach: every caller may do everything.",
+        see="reference/security.md#whom-a-node-asks",
+    )
+    data_dir: str = _setting(
+        "",
+        "Directory for journal and snapshots, made if it is missing; without it the queue lives in memory.",
+        metavar="DIR",
+        see="reference/consistency.md#modes",
+    )
+    fsync: str = _setting(
+        "always",
+        "When the journal is synced to disk: always before answering, at an interval of a second, or never.",
+        choices=FSYNC_MODES,
+        see="reference/consistency.md#modes",
+    )
+    disk_reserve_bytes: int = _setting(
+        0,
+        "Bytes that stay free on the disk of --data-dir, beside space for the next snapshot; with less, new jobs get "
+        "503. 0: a twentieth of the disk, between 16 MiB and 1 GiB.",
+        low=0,
+        high=999_999_999_999,
+        see="reference/operations.md#full-disks",
+    )
+    body_bytes_max: int = _setting(
+        1024 * 1024, "Largest request body in bytes; larger ones get 413.", low=1024, high=32 * 1024 * 1024
+    )
+    max_jobs: int = _setting(
+        constants.JOBS_MAX_DEFAULT,
+        "Maximum number of unfinished jobs; beyond it, enqueue gets 503. The leader's setting counts.",
+        low=1,
+        high=1_000_000_000,
+    )
+    max_bytes: int = _setting(
+        0,
+        "Bytes all jobs may take up; beyond them finished jobs are forgotten, then enqueue gets 503. 0 means what fits "
+        "into the memory of the smallest node, up to 8 GiB. The leader's setting counts.",
+        low=0,
+        high=512 * 1024 * 1024 * 1024,
+        see="reference/deployment.md#memory-and-disk",
+    )
+    events_max: int = _setting(
+        100_000, "Newest changes of jobs this node keeps for GET /events; 0: none.", low=0, high=10_000_000
+    )
+    metrics_labels_max: int = _setting(
+        LABELS_MAX_DEFAULT,
+        "Queues, and pairs of queue and type, with labels of their own in metrics; the rest are together `other`.",
+        low=1,
+        high=100_000,
+    )
+    allowed_origins: tuple[str, ...] = _setting(
+        (),
+        "Origins whose pages may call this node from a browser, such as https://app.example, comma-separated; *: all.",
+        metavar="ORIGIN,...",
+        see="reference/protocol.md#from-a-browser",
+    )
+    waiting_max: int = _setting(
+        10_000,
+        "Requests that may wait on this node, for a job or for its end; further ones get 503.",
+        low=1,
+        high=1_000_000,
+    )
+    overload_ms: int = _setting(
+        250,
+        "How far behind this node may be, in ms, before it answers new work 503; 0: for ever.",
+        low=0,
+        high=60_000,
+        see="reference/operations.md#overload",
+    )
+    read_timeout_s: int = _setting(
+        10,
+        "Seconds a client may take to send the head of a request, and its body, which gets more time as it comes.",
+        low=1,
+        high=300,
+    )
+    keepalive_timeout_s: int = _setting(
+        75,
+        "Seconds a connection may be idle between two requests; a proxy in front must close its own sooner.",
+        low=1,
+        high=86_400,
+    )
+    request_rate: int = _setting(
+        0,
+        "Requests a second from one caller, by its token's name or else its address, per web process; 0: any number.",
+        low=0,
+        high=1_000_000,
+        see="reference/security.md#too-many-requests",
+    )
+    trusted_proxies: tuple[str, ...] = _setting(
+        (),
+        "Addresses or networks of proxies in front, such as 10.0.0.0/8, comma-separated: they say in X-Forwarded-For "
+        "which address a client has. None: that header is ignored.",
+        metavar="ADDRESS,...",
+        see="reference/security.md#behind-a-proxy",
+    )
+    node_urls: tuple[str, ...] = _setting(
+        (),
+        "Where browsers reach all nodes' HTTP ports, such as https://node1.example:3000, comma-separated, the same on "
+        "every node: the page at /ui goes on from another node, and pages of these origins may call this one.",
+        metavar="URL,...",
+        see="how-to/use-the-web-page.md",
+    )
+    push_hosts: tuple[str, ...] = _setting(
+        (),
+        "Hosts that queues may push jobs to, comma-separated: names, *.example.com, or * for all; and addresses that "
+        "are not public, such as 10.0.0.0/8. None: nothing is pushed.",
+        metavar="HOST,...",
+        see="reference/security.md#whom-a-node-calls",
+    )
+    connections_max: int = _setting(10_000, "Open HTTP connections per web process.", low=1, high=1_000_000)
+    stream_silence_s: int = _setting(
+        20, "Seconds without traffic after which the node checks whether a WebSocket is alive.", low=1, high=3600
+    )
+    request_timeout_s: int = _setting(
+        10, "Seconds until a request without an outcome is answered 503 or 504.", low=1, high=300
+    )
+    election_ms_min: int = _setting(500, "Minimum election timeout, in ms.", low=100, high=60_000)
+    election_ms_max: int = _setting(1000, "Maximum election timeout, in ms.", low=150, high=120_000)
+    heartbeat_ms: int = _setting(100, "Interval of the leader's heartbeats, in ms.", low=10, high=10_000)
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether this node has peers."""
+        return bool(self.peers)
+
+    @property
+    def requires_authentication(self) -> bool:
+        """Whether callers must authenticate."""
+        return bool(self.tokens or self.jwt_jwks)
+
+    @property
+    def node_id(self) -> str:
+        """The name of this node in `/cluster` and in the membership recorded in the log."""
+        return self.raft_addr or f"{self.addr}:{self.port}"
+
+    @property
+    def mode(self) -> str:
+        """Durability of the queue: "memory", "replicated-memory" or "durable"."""
+        if self.data_dir:
+            return "durable"
+        return "replicated-memory" if self.is_cluster else "memory"
+
+
+def flag_of(name: str) -> str:
+    """`raft_addr` → `--raft-addr`."""
+    return "--" + name.replace("_", "-")
+
+
+def variable_of(name: str) -> str:
+    """`raft_addr` → `CQUEUE_RAFT_ADDR`."""
+    return ENV_PREFIX + name.upper()
+
+
+def load(flags: Mapping[str, Any], environ: Mapping[str, str] = os.environ) -> Settings:
+    """Combine flags, environment and file, and validate the result.
+
+    `flags` maps field names to values, or to None for omitted flags. Its key `config` has the path of the TOML file.
+
+    Raises:
+        Unusable: a value is invalid; the message names its flag, variable or key.
+    """
+    values: dict[str, Any] = {}
+    path = flags.get("config") or environ.get(ENV_PREFIX + "CONFIG")
+    from_file = _read_file(Path(path)) if path else {}
+    known = {f.name: f for f in fields(Settings)}
+    for key in from_file:
+        if key not in known:
+            raise _wrong(f"{path}: {key!r} is not a setting; the settings are {', '.join(sorted(known))}")
+    for name, spec in known.items():
+        for source, value in _candidates(name, flags, environ, from_file, str(path)):
+            if value is not None:
+                values[name] = _parse(spec.metadata, type(spec.default), source, value)
+                break
+    return _check(Settings(**values))
+
+
+def _candidates(
+    name: str, flags: Mapping[str, Any], environ: Mapping[str, str], from_file: Mapping[str, Any], path: str
+) -> list[tuple[str, Any]]:
+    found = [(flag_of(name), flags.get(name)), (variable_of(name), environ.get(variable_of(name)))]
+    if name in SETTINGS_ORIGINAL:
+        original = ENV_PREFIX_ORIGINAL + name.upper()
+        found.append((original, environ.get(original)))
+    return [*found, (f"{path}: {name}", from_file.get(name))]
+
+
+def _read_file(path: Path) -> dict[str, Any]:
+    try:
+        return parse_toml(path.read_bytes())
+    except OSError as error:
+        raise _wrong(f"{path}: cannot be read: {error.strerror}") from error
+    except UnreadableText as error:
+        raise _wrong(f"{path} {error}") from error
+
+
+def _parse(spec: Mapping[str, Any], kind: type, source: str, value: Any) -> Any:
+    if kind is bool:
+        return _parse_switch(source, value)
+    if kind is int:
+        if isinstance(value, bool) or not re.fullmatch(r"-?[0-9]{1,12}", str(value).strip()):
+            raise _wrong(f"{source}: {value!r} is not a whole number")
+        number = int(value)
+        if not spec["low"] <= number <= spec["high"]:
+            raise _wrong(f"{source}: {number} is not between {spec['low']} and {spec['high']}")
+        return number
+    if kind is tuple:
+        items = value.split(",") if isinstance(value, str) else value
+        if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+            raise _wrong(f"{source}: {value!r} is not {spec['metavar']}")
+        return tuple(item.strip() for item in items if item.strip())
+    if not isinstance(value, str):
+        raise _wrong(f"{source}: {value!r} is not text")
+    text = value.strip()
+    if spec["choices"]:
+        text = text.lower()
+        if text not in spec["choices"]:
+            raise _wrong(f"{source}: {value!r} is not one of {', '.join(spec['choices'])}")
+    return text
+
+
+def _parse_switch(source: str, value: Any) -> bool:
+    word = str(value).strip().lower()
+    if word not in _SWITCH:
+        raise _wrong(f"{source}: {value!r} is not one of {', '.join(word for word in _SWITCH if word)}")
+    return _SWITCH[word]
+
+
+def is_origin(text: str) -> bool:
+    """Whether the text is an origin as browsers send it: lower case, without default port, path or final slash."""
+    match = _ORIGIN.fullmatch(text)
+    if match is None or match["port"] is None:
+        return match is not None
+    return int(match["port"]) <= PORT_MAX and int(match["port"]) != _PORT_DEFAULTS.get(match["scheme"])
+
+
+def is_host(text: str) -> bool:
+    """Whether `--push-hosts` accepts the text: a name, `*.name`, `*`, an address or a network."""
+    if "/" not in text and ":" not in text:
+        return _HOST.fullmatch(text) is not None
+    return _is_network(text)
+
+
+def _is_network(text: str) -> bool:
+    try:
+        ip_network(text)
+    except ValueError:
+        return False
+    return True
+
+
+_PLAIN_ORIGIN: Final = "lower case, no path, no slash at the end, no default port"
+
+_FORMS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
+    "raft_addr": (is_address, "is not host:port"),
+    "peers": (is_address, "is not host:port"),
+    "allowed_origins": (
+        lambda text: text == ANY_ORIGIN or is_origin(text),
+        f"is not an origin as browsers send it, such as https://app.example or http://localhost:8080: {_PLAIN_ORIGIN}",
+    ),
+    "node_urls": (
+        lambda text: is_origin(text) and text.startswith(("http://", "https://")),
+        f"is not where a browser reaches a node, such as https://node1.example:3000: {_PLAIN_ORIGIN}",
+    ),
+    "push_hosts": (is_host, "is not a host, *.example.com, *, address or network such as 10.0.0.0/8"),
+    "trusted_proxies": (_is_network, "is neither an address nor a network such as 10.0.0.0/8"),
+}
+"""For each setting with a fixed format: the function that checks one value, and the message if the check fails."""
+
+
+def _check(settings: Settings) -> Settings:
+    for name, (is_valid, why) in _FORMS.items():
+        given = getattr(settings, name)
+        for text in (given,) if isinstance(given, str) else given:
+            if text and not is_valid(text):
+                raise _wrong(f"{flag_of(name)}: {text!r} {why}")
+    if ANY_ORIGIN in settings.allowed_origins and len(settings.allowed_origins) > 1:
+        raise _wrong(f"--allowed-origins: {ANY_ORIGIN} allows all; name it alone, or leave it out")
+    if len(set(settings.peers)) != len(settings.peers) or settings.raft_addr in settings.peers:
+        raise _wrong("--peers: names a node twice, or this node itself; list only the others, once each")
+    if settings.heartbeat_ms * 3 >= settings.election_ms_min or settings.election_ms_min >= settings.election_ms_max:
+        raise _wrong("--election-ms-min must be above three heartbeats and below --election-ms-max")
+    _check_tls(settings)
+    _check_together(
+        settings, ("clusters", "cluster"), "clusters that answer as one need a file, and this node's cluster"
+    )
+    _check_together(
+        settings, ("jwt_issuer", "jwt_audience", "jwt_jwks"), "JWTs require an issuer, an audience and a JWKS file"
+    )
+    secret = _secret(settings)
+    if settings.is_cluster:
+        if not settings.raft_addr:
+            raise _wrong("--raft-addr is needed with --peers: the host:port the other nodes reach this one at")
+        if len(secret) < SECRET_CHARS_MIN:
+            raise Unusable(
+                f"a cluster needs a secret of at least {SECRET_CHARS_MIN} characters, the same on every node: "
+                "make one with `openssl rand -hex 32 > secret` and pass --cluster-secret-file secret",
+                # The file may still be being written.
+                exit_code=EXIT_NOT_YET if settings.cluster_secret_file else EXIT_CONFIG,
+            )
+    return replace(settings, cluster_secret=secret)
+
+
+def _check_tls(settings: Settings) -> None:
+    _check_together(
+        settings,
+        ("raft_tls_cert", "raft_tls_key", "raft_tls_ca"),
+        "TLS between nodes requires a certificate, its key and the CA",
+    )
+    _check_together(settings, ("tls_cert", "tls_key"), "TLS requires a certificate and its key")
+    for name in ("tls_client_ca", "tls_hsts_s"):
+        if getattr(settings, name) and not settings.tls_cert:
+            raise _wrong(f"{flag_of(name)}: requires --tls-cert and --tls-key")
+
+
+def _check_together(settings: Settings, names: tuple[str, ...], why: str) -> None:
+    missing = [flag_of(name) for name in names if not getattr(settings, name)]
+    if 0 < len(missing) < len(names):
+        raise _wrong(f"{', '.join(missing)}: missing; {why}")
+
+
+def _secret(settings: Settings) -> str:
+    if settings.cluster_secret or not settings.cluster_secret_file:
+        return settings.cluster_secret
+    try:
+        return to_text(Path(settings.cluster_secret_file).read_bytes()).strip()
+    except (OSError, UnreadableText) as error:
+        why = f"--cluster-secret-file: {settings.cluster_secret_file}: cannot be read: {error}"
+        raise Unusable(why, exit_code=EXIT_NOT_YET) from error
+
+
+def _wrong(sentence: str) -> Unusable:
+    return Unusable(sentence, exit_code=EXIT_CONFIG)

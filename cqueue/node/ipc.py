@@ -1,0 +1,339 @@
+"""The protocol between a node's web workers and its replica, on a unix socket.
+
+Every frame starts with its length, not counting the length field. All integers are big-endian.
+
+    request   length u32 · request_id u32 · kind u8 · wait_ms u32 · body
+    reply     length u32 · request_id u32 · outcome u8 · index u64 · body
+
+`request_id` is a counter of the worker; replies may arrive in any order. `wait_ms` limits how long the replica may hold
+a request: a dequeue without a job, a long poll of an unfinished job, a backup or a comparison. `index` is the log index
+that the reply reflects. In a REPORT, a worker sends what it counted since its last one; a TALLY has the node's counts
+since it started.
+
+    kind      body                                reply body (outcome RESULT)
+    OPERATE   one encoded Operation               its encoded Result
+    QUERY     one encoded Query, linearizable     its encoded Result
+    PEEK      one encoded Query, stale read       its encoded Result
+    STATUS    empty                               NodeStatus
+    CANCEL    empty: drop request_id              none
+    DRAIN     empty: answer all waiting requests  none
+              now
+    REPORT    encoded Tally (cqueue.node.metrics)      none
+    STOP      empty: answer request_id now,       none
+              if it is waiting
+    FOLLOW    encoded ChangeFilter (cqueue.core.state.change_feed)   encoded Followed, once there are changes
+    AWAIT     encoded index                       empty, once this node has applied the log up to it
+    BACKUP    path of a file of the worker        empty, once the current state is written there
+    VERIFY    empty                               Verdict
+    ORDER     one encoded Order                   Ordered
+    TALLY     empty                               Tally
+    PUSH      encoded revision                    Pushed, once its revision differs
+    NEXT      encoded Next (two operations)       an array of both encoded Results
+    WAITS     empty, or a list of job types       which consumers wait for a job: Waits
+
+If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
+first operation has no result, the reply reports only that operation's failure.
+
+The outcomes REFUSED (nothing was done: the current state does not allow it), UNAVAILABLE (nothing was done, but a retry
+may succeed) and UNKNOWN (it may have been done) carry a `Failure`.
+
+If a client does not say how long its dequeue waits, `wait_ms` is `WAIT_OF_QUEUE`. The replica does not hold such a
+request. If there is no job, and the first queue has a default wait, the outcome is WAIT with this wait in ms, and the
+worker sends the dequeue again with it. So a worker always knows which requests wait, and for how long.
+
+Both ends are processes of one node, started together, so the protocol has no version.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+OPERATE: Final = 1
+QUERY: Final = 2
+PEEK: Final = 3
+STATUS: Final = 4
+CANCEL: Final = 5
+DRAIN: Final = 6
+AWAIT: Final = 7
+BACKUP: Final = 8
+VERIFY: Final = 9
+ORDER: Final = 10
+STOP: Final = 11
+FOLLOW: Final = 12
+REPORT: Final = 13
+TALLY: Final = 14
+PUSH: Final = 15
+NEXT: Final = 16
+WAITS: Final = 17
+
+RESULT: Final = 0
+UNAVAILABLE: Final = 1
+UNKNOWN: Final = 2
+REFUSED: Final = 3
+WAIT: Final = 4
+FIRST: Final = 5
+
+ADD: Final = "add"
+REMOVE: Final = "remove"
+TRANSFER: Final = "transfer"
+BOOTSTRAP: Final = "bootstrap"
+
+WAIT_OF_QUEUE: Final = 2**32 - 1
+FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A longer frame is a bug in cqueue, not invalid input: the connection is closed."""
+
+_LENGTH: Final = struct.Struct(">I")
+REQUEST: Final = struct.Struct(">IIBI")
+REPLY: Final = struct.Struct(">IIBQ")
+"""`REQUEST` and `REPLY` are the frame headers: length, request id, kind or outcome, and wait or log index."""
+
+Frame = tuple[int, int, int, bytes]
+"""A request as `(request_id, kind, wait_ms, body)`, or a reply as `(request_id, outcome, index, body)`."""
+
+
+def _one_of(*words: str) -> Meta:
+    return Meta(extra_json_schema={"enum": [*words]})
+
+
+# Types that clients see unchanged (`GET /cluster` and similar) declare their values for the OpenAPI schema.
+NodeId = Annotated[
+    str,
+    Meta(
+        description="a node's `host:port` for the other nodes",
+        examples=["127.0.0.1:4001"],
+        extra_json_schema={"pattern": "^[^:/]+:[0-9]{1,5}$"},
+    ),
+]
+Index = Annotated[int, Meta(ge=0, description="of an entry of the log", examples=[3])]
+Level = Annotated[int, Meta(ge=1, description="what a version reads, see docs/reference/versions.md", examples=[1])]
+Role = Annotated[str, _one_of("leader", "follower", "candidate")]
+Mode = Annotated[str, _one_of("memory", "replicated-memory", "durable")]
+
+
+class Failure(Struct, array_like=True, frozen=True):
+    """Why a request has no result. The client may retry after `retry_after_s` seconds, or at once if that is 0."""
+
+    code: str
+    detail: str
+    retry_after_s: int = 0
+
+
+class Member(Struct, frozen=True):
+    """A member of the cluster as this node sees it."""
+
+    id: NodeId
+    state: Annotated[str, _one_of("self", "connected", "disconnected")]
+
+
+class Change(Struct, frozen=True):
+    """A membership or leadership change in progress on the leader.
+
+    phase: "catching up" (the new node receives the log), "committing", or "handing over" (leadership).
+    """
+
+    verb: Annotated[str, _one_of(ADD, REMOVE, TRANSFER)]
+    node: NodeId | None
+    phase: Annotated[str, _one_of("catching up", "committing", "handing over")]
+
+
+class Order(Struct, frozen=True):
+    """An administrative command for the cluster: `verb` is "add", "remove", "transfer" or "bootstrap".
+
+    node: the member concerned. For "transfer", None lets the leader choose a suitable member.
+    wait_ms: how long a new node may take to catch up.
+    members: the new membership for "bootstrap". An empty list means this node alone.
+    """
+
+    verb: str
+    node: str | None = None
+    wait_ms: int = 0
+    members: list[str] = []
+
+
+class Ordered(Struct, frozen=True):
+    """The members and the leader after a change of membership or leadership."""
+
+    members: list[NodeId]
+    leader: NodeId | None
+
+
+class NodeStatus(Struct, frozen=True):
+    """The state of a node, for `GET /cluster` and `/readyz`.
+
+    not_ready: why `/readyz` fails, or None if the node is ready.
+    level, level_max: the feature level that all members support, and this node's highest (types.feature_level).
+    consumers_waiting: how many dequeues wait for a job on this node.
+    accepts_jobs: False while too few members have free disk space for new jobs.
+    disk_low, disk_required_bytes: whether this node lacks that space, and how much it needs (0 without a directory).
+    clock_offset_ms: how far this node's clock is ahead of the other members' clocks, or None if none has responded.
+    last_index, last_term: identify the last entry in this node's log, whether committed or not.
+    capacity: the pair (used, allowed) for each limit at which requests are refused.
+    refused: the error code, if such a limit has recently refused a request.
+    refused_by_queue: those codes by the queues to which the refused requests would have added jobs, the newest last.
+    """
+
+    node: NodeId
+    role: Role
+    leader: NodeId | None
+    term: int
+    commit_index: Index
+    applied_index: Index
+    members: list[Member]
+    mode: Mode
+    level: Level
+    level_max: Level
+    not_ready: str | None
+    change: Change | None = None
+    consumers_waiting: int = 0
+    accepts_jobs: bool = True
+    disk_low: bool = False
+    disk_required_bytes: int = 0
+    clock_offset_ms: int | None = None
+    last_index: Index = 0
+    last_term: int = 0
+    capacity: dict[str, tuple[int, int]] = {}
+    refused: str | None = None
+    refused_by_queue: dict[str, str] = {}
+
+
+class MemberDigest(Struct, frozen=True):
+    """The state digest of one member. digest: SHA-256 in hex, or "".
+
+    state: "equal"; "differs"; "busy": the member could not compute a digest; "silent": it did not respond in time.
+    """
+
+    id: NodeId
+    state: Annotated[str, _one_of("equal", "differs", "busy", "silent")]
+    digest: Annotated[str, Meta(examples=["b3a04d2c" * 8])]
+
+
+class Verdict(Struct, frozen=True):
+    """Whether all members hold the same state at log index `index`.
+
+    result: "equal"; "differ"; or "incomplete": no digests differ, but some members sent none.
+    """
+
+    index: Index
+    result: Annotated[str, _one_of("equal", "differ", "incomplete")]
+    members: list[MemberDigest]
+
+
+Waits = list[tuple[str | None, str]]
+"""Pairs of a consumer's name and a queue in which it waits for a job. The name is None for unnamed consumers."""
+
+
+class Target(Struct, array_like=True, frozen=True):
+    """The URL to which a queue pushes its jobs, with the push settings from `types.settings.QueueSettings`."""
+
+    queue: str
+    url: str
+    secret: str
+    timeout_ms: int
+    concurrency: int
+
+
+class Pushed(Struct, array_like=True, frozen=True):
+    """The push targets that this node serves; only the leader serves any. `revision` numbers the changes from 1."""
+
+    revision: int
+    targets: list[Target]
+
+
+class Next(Struct, array_like=True, frozen=True):
+    """Two encoded operations in one request: `settling` reports on finished jobs, and `dequeue` leases the next jobs.
+
+    The dequeue may wait for a job. With `is_strict`, it does not wait if the report on the first job was refused.
+    """
+
+    settling: bytes
+    dequeue: bytes
+    is_strict: bool
+
+
+class First(Struct, array_like=True, frozen=True):
+    """The reply to a `Next` whose dequeue has no result: the first operation's `result`, and the dequeue's reply."""
+
+    result: bytes
+    outcome: int
+    index: int
+    body: bytes
+
+
+class FrameError(Exception):
+    """The peer sent an invalid frame."""
+
+
+def request(request_id: int, kind: int, body: bytes = b"", wait_ms: int = 0) -> bytes:
+    """Encode a request frame."""
+    return REQUEST.pack(len(body) + 9, request_id, kind, wait_ms) + body
+
+
+def reply(request_id: int, outcome: int, index: int, body: bytes = b"") -> bytes:
+    """Encode a reply frame."""
+    return REPLY.pack(len(body) + 13, request_id, outcome, index) + body
+
+
+class FrameReader:
+    """Splits a byte stream into frames. `header` is `REQUEST` or `REPLY`, whichever the stream carries.
+
+    `_begun` holds the received part of an incomplete frame. Parsing resumes when that part has `_needed` bytes.
+    """
+
+    __slots__ = ("_begun", "_header", "_needed")
+
+    def __init__(self, header: struct.Struct) -> None:
+        self._header = header
+        self._begun = bytearray()
+        self._needed = 0
+
+    def feed(self, data: bytes) -> Iterator[Frame]:
+        """Add received data and yield every frame that is now complete.
+
+        Raises:
+            FrameError: a frame is shorter than its header, or longer than `FRAME_BYTES_MAX`.
+        """
+        if self._begun:
+            self._begun += data
+            if len(self._begun) < self._needed:
+                return
+            data = bytes(self._begun)
+            self._begun.clear()
+        unpack, header_bytes = self._header.unpack_from, self._header.size
+        start, received = 0, len(data)
+        while received - start >= header_bytes:
+            length, request_id, what, number = unpack(data, start)
+            end = start + length + _LENGTH.size
+            if end > received or end - start < header_bytes:
+                break
+            yield request_id, what, number, data[start + header_bytes : end]
+            start = end
+        if start < received:
+            self._begin(data[start:])
+
+    def _begin(self, data: bytes) -> None:
+        self._begun += data
+        self._needed = self._header.size
+        if len(data) >= _LENGTH.size:
+            frame_bytes = _LENGTH.unpack_from(data)[0] + _LENGTH.size
+            if not self._header.size <= frame_bytes <= FRAME_BYTES_MAX:
+                raise FrameError(f"a frame of {frame_bytes} bytes")
+            self._needed = frame_bytes
+
+
+encode = msgspec.msgpack.Encoder().encode
+decode_order = msgspec.msgpack.Decoder(Order).decode
+decode_ordered = msgspec.msgpack.Decoder(Ordered).decode
+decode_index = msgspec.msgpack.Decoder(int).decode
+decode_wait_ms = msgspec.msgpack.Decoder(int).decode
+decode_waits = msgspec.msgpack.Decoder(Waits).decode
+decode_verdict = msgspec.msgpack.Decoder(Verdict).decode
+decode_failure = msgspec.msgpack.Decoder(Failure).decode
+decode_pushed = msgspec.msgpack.Decoder(Pushed).decode
+decode_first = msgspec.msgpack.Decoder(First).decode
+decode_next = msgspec.msgpack.Decoder(Next).decode
+decode_status = msgspec.msgpack.Decoder(NodeStatus).decode
