@@ -1,9 +1,8 @@
 """The fields of a job: what an enqueue can set (`JobOptions`), and what answers show (`Job`).
 
 Client and server share these declarations: nodes derive their request and response structs from them, and
-`cqueue enqueue` derives its options. The job of a schedule also has the `RunOptions`. To add a text field that the
-queue only carries from producer to consumer, declare it in `RunOptions` with its length and an example, in `Job`, and
-in `Options` and `Details` of `cqueue.core.types.jobs`.
+`cqueue enqueue` derives its options. The job of a schedule also has the `RunOptions`. docs/architecture.md lists the
+steps to add a field.
 
 Times are aware datetimes in UTC; payloads and results are Python values. Fields that do not apply are None or empty.
 Unknown fields are ignored, because a newer node may send more.

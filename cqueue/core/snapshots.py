@@ -33,8 +33,9 @@ from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
 from cqueue.core.types import id_ranges
-from cqueue.core.types.feature_level import V0_4, V0_5
+from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
+from cqueue.core.types.rules import rules_at
 from cqueue.core.types.schedules import Schedule
 
 SNAPSHOT_FORMAT: Final = 3
@@ -120,7 +121,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.shared_limits.dump(),
         None if state.statistics is None else state.statistics.dump(),
         state.deliveries.dump(),
-        state.rules,
+        state.rules.level,
         keys.dump_sessions(),
         state.memory_bytes,
         list(state.children.sweeps),
@@ -191,7 +192,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state.index, state.now_ms = snapshot.applied_index, snapshot.now_ms
     state.next_id, state.next_token = snapshot.next_id, snapshot.next_token
     state.max_jobs, state.max_bytes, state.memory_bytes = snapshot.max_jobs, snapshot.max_bytes, snapshot.memory_bytes
-    state.rules, state.grace = snapshot.rules, snapshot.grace
+    state.rules, state.grace = rules_at(snapshot.rules), snapshot.grace
     state.statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)
@@ -327,7 +328,7 @@ def _load_group_keys(state: State, queue: Queue, job: Job, group_keys: GroupKeys
 def _load_plans(state: State, queue: Queue) -> None:
     if queue.retention_due_ms:
         state.retention.add(queue.retention_due_ms, [queue.name])
-    if state.rules >= V0_5:
+    if state.rules.jobs_follow_queue_settings:
         expiry.build(state, queue)
     if queue.unreached or queue.unreached_keys:
         state.switching.add(queue.name)

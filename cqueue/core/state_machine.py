@@ -45,7 +45,6 @@ from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_6
 from cqueue.core.types.jobs import IN_PROGRESS, SCHEDULED
 from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.types.queries import Query
@@ -209,13 +208,13 @@ class StateMachine:
         stamp_ms, session, number, done_below, operations = log_entry.decode(data, operations)
         self.keys.repeated = 0
         self.slot_outcomes = []
-        state, rules = self.state, log_entry.RULES[data[0] - 1]
-        if rules != state.rules:
-            change_rules(state, rules)
+        state, level = self.state, log_entry.RULES[data[0] - 1]
+        if level != state.rules.level:
+            change_rules(state, level)
         if operations and type(operations[0]) is ops.Outage:
             state.grace.begin(operations[0], state.now_ms)
         state.begin(index, stamp_ms)
-        if state.rules >= V0_6:
+        if state.rules.results_cause_eviction:
             eviction.trim_results(state)
         if self.due_from_ms() <= state.now_ms:
             run_due(state)

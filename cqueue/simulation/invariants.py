@@ -369,7 +369,7 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
     state = machine.state
     accounts = state.accounts.by_queue
     taken = sum(account.bytes for account in accounts.values())
-    if state.rules >= V0_6 and taken != state.taken_bytes:
+    if state.rules.level >= V0_6 and taken != state.taken_bytes:
         yield f"the queues take {taken} bytes, the cluster says {state.taken_bytes}"
     for name, account in accounts.items():
         lines = state.queues[name].lines if name in state.queues else [()] * LINES
@@ -533,7 +533,7 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     if weight != machine.keys.weight:
         yield f"keys weigh {weight}, but are counted as {machine.keys.weight}"
     unknown = max([listed_bytes(each.receipt) for each in remembered], default=0) + SESSION_BYTES * bool(sessions)
-    most = constants.KEYS_BYTES_MAX if machine.state.rules >= V0_6 else weight_max(machine.state)
+    most = constants.KEYS_BYTES_MAX if machine.state.rules.idempotency_counts_bytes else weight_max(machine.state)
     if weight - unknown > most:
         yield f"keys weigh {weight}, more than {most}"
 
@@ -651,7 +651,9 @@ def _expected_of(state: State, job: Job) -> Iterator[str]:
     elif job.status in FINISHED:
         is_retiring = any(sweep.action == "retire" and sweep.first == job.id for sweep in state.children.sweeps)
         if not (state.dependencies.is_needed(job.id) or (job.origin and job.origin.is_kept) or is_retiring):
-            children = state.jobs.some(state.dependencies.children(job.id)) if state.rules >= V0_6 else []
+            children = (
+                state.jobs.some(state.dependencies.children(job.id)) if state.rules.redrivable_jobs_keep_parents else []
+            )
             is_spared = any(child.status != CONCLUDED for child in children)
             yield f"job {job.id} {'spared' if is_spared else 'finished'} in {job.queue}"
     elif job.status != BLOCKED:

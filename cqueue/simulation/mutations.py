@@ -14,16 +14,15 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any, Final
 
-from cqueue.core.handlers import enqueue, queue_settings, schedules, settle, update
-from cqueue.core.handlers import update as moves
+from cqueue.core.handlers import queue_settings, settle, update
 from cqueue.core.lifecycle import expiry, retention, transitions
 from cqueue.core.memory import job_memory
 from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
-from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import DEAD, Job
+from cqueue.core.types.rules import Rules
 from cqueue.raft import log_replication, membership, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.configuration import Configuration, decode_members, majority
@@ -319,16 +318,16 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "age-since-ready": (Job, "ready_ms", property(lambda job: job.created_ms)),
     "ageing-since-ready": (transitions, "_set_late", _always(None)),
     "backoff-despite-debounce": (update, "is_backing_off", lambda job: job.attempt),
-    "duplicates-are-not-owned": (schedules, "V0_5", LEVEL + 1),
+    "duplicates-are-not-owned": (Rules, "schedule_skips_duplicates", False),
     "expired-before-taken": (Job, "awaits_first_consumer", property(lambda job: not job.with_details().expires_in_ms)),
     "forgotten-keys-are-freed": (UniqueKeys, "left_by", _always(())),
     "found-anywhere": (ReadyJobs, "found_by", _find_among_first),
     "errors-stay": (job_memory, "_least_important", _always(0)),
     "letters-return": (settle, "_returns_to_source", _always(False)),
-    "moves-are-counted": (moves, "V0_5", LEVEL + 1),
+    "moves-are-counted": (Rules, "moves_count_as_arrivals", False),
     "newest-request-counts": (transitions, "_is_superseded", _always(False)),
     "no-circles": (queue_settings, "closes_circle", _always(False)),
-    "own-values-only": (enqueue, "V0_5", LEVEL + 1),
+    "own-values-only": (Rules, "jobs_follow_queue_settings", False),
     "pauses-stop-expiry": (expiry, "ends_ms", lambda queue, ready_ms: ready_ms + queue.settings.expires_in_ms),
     "successes-go-first": (retention, "_LINES", dict.fromkeys(retention._LINES, 0)),
     "time-to-renew": (Grace, "prolong", _always(0)),

@@ -10,7 +10,6 @@ from operator import itemgetter
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_5, V0_6
 from cqueue.core.types.jobs import DEAD, FINISHED, IN_PROGRESS, QUEUED, GroupKeys, Job
 from cqueue.core.types.operations import (
     Conclude,
@@ -189,7 +188,7 @@ def _could_move(machine: StateMachine, job: Job) -> bool:
     passed = [name]
     while (following := next_of.get(passed[-1], "")) not in passed:
         passed.append(following)
-    comes_back = job.queue in passed and machine.state.rules >= V0_5
+    comes_back = job.queue in passed and machine.state.rules.dead_letter_cycles_are_refused
     return name not in {"", job.queue} and not comes_back and (name in queues or len(queues) < constants.QUEUES_MAX)
 
 
@@ -299,7 +298,7 @@ class Policies:
     def _note_refunds(self, machine: StateMachine, operations: Operations, leased: list[Job]) -> None:
         """If the entry may have released jobs that no handler began, refund rate tokens for every lease it ended."""
         before, self._leased = self._leased, {job.lease_token: copy(job) for job in leased}
-        if machine.state.rules < V0_6 or not any(map(_may_refund, operations)):
+        if not machine.state.rules.unbegun_jobs_use_nothing or not any(map(_may_refund, operations)):
             return
         for job in [job for token, job in before.items() if token not in self._leased]:
             for whose in _all_of(job):

@@ -18,7 +18,6 @@ from cqueue.core.types.jobs import (
     DEAD,
     DEFAULT_QUEUE,
     EXPIRED,
-    TEXTS,
     WAITING,
     Attribute,
     Backoff,
@@ -371,7 +370,6 @@ class OperationGenerator:
         rng = self._rng
         if self._chance(0.3):
             return None
-        texts: Any = {name: rng.choice(("", "", "some text")) for name in TEXTS}
         return Options(
             priority=rng.choice((None, None, 0, 900)),
             delay_ms=rng.choice((0, 0, 0, 300, 2_000)),
@@ -387,7 +385,6 @@ class OperationGenerator:
             attributes=rng.choice(ATTRIBUTES),
             on_failure=rng.choice(("", "", "B")) if self._with_children else "",
             cost=rng.choice((0, 5, 5, 40)) if self._with_children else 0,
-            **texts,
         )
 
     def _depends_on(self, position: int) -> DependsOn:

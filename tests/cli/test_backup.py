@@ -15,6 +15,7 @@ import pytest
 from cqueue.core.snapshots import skip_given_numbers
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import STATUSES
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.errors import Unusable
@@ -35,7 +36,7 @@ def given_backup(path: Path, count: int = 3) -> bytes:
     """Write a backup of `count` jobs, one of them IN_PROGRESS, to `path`. Returns its bytes."""
     machine = StateMachine()
     operations = [encode(Enqueue([NewJob("A", b'"x"')] * count)), encode(Dequeue(1, 300_000))]
-    machine.apply(INDEX, log_entry.stamp(log_entry.encode(1, 1, 1, operations), NOW_MS))
+    machine.apply(INDEX, log_entry.stamp(log_entry.encode(1, 1, 1, operations), NOW_MS, LEVEL))
     backup = images.encode(INDEX, TERM, machine.snapshot())
     path.write_bytes(backup)
     return backup

@@ -48,7 +48,6 @@ def test_a_route_without_a_specification_is_reported() -> None:
 def test_generated_files_are_up_to_date() -> None:
     """`make contract` regenerates it."""
     assert documents.COPY.read_bytes() == documents.made()
-    assert documents.JOBS.read_text(encoding="utf-8") == documents.jobs_page()
     assert {path: path.read_text(encoding="utf-8") for path in client_settings.made()} == client_settings.made()
 
 

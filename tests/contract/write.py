@@ -1,4 +1,4 @@
-"""Regenerates docs/openapi.json, parts of docs/reference/api/jobs.md, and the client's queue settings.
+"""Regenerates docs/openapi.json and the client's queue settings.
 
 `python -m tests.contract.write` does it.
 """
@@ -6,10 +6,9 @@
 from __future__ import annotations
 
 from tests.contract import client_settings
-from tests.contract.documents import COPY, JOBS, jobs_page, made
+from tests.contract.documents import COPY, made
 
 if __name__ == "__main__":
     COPY.write_bytes(made())
-    JOBS.write_text(jobs_page(), encoding="utf-8")
     for path, text in client_settings.made().items():
         path.write_text(text, encoding="utf-8")

@@ -13,6 +13,7 @@ from cqueue.core import state_machine
 from cqueue.core.memory.job_memory import TIME_BYTES
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import IN_PROGRESS, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Conclude,
@@ -106,7 +107,7 @@ def test_a_batch_has_the_same_results_as_single_operations(random: Random) -> No
         operations = [random.choice(VERBS)(random, at_once) for _ in range(random.randint(1, 8))]
         operations.sort(key=lambda operation: type(operation).__name__)
         now_ms += random.choice((0, 1, 20, 60_000))
-        data = log_entry.stamp(batch(index, *operations), now_ms)
+        data = log_entry.stamp(batch(index, *operations), now_ms, LEVEL)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(state_machine, "_BATCH_HANDLERS", {})
             answers = encode(in_turn.apply(index, data))

@@ -9,11 +9,10 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.handlers import enqueue
 from cqueue.core.memory import job_memory
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures import containers
-from cqueue.core.types.jobs import Attribute, DependsOn, Details, GroupKeys, Unique
+from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
@@ -261,29 +260,3 @@ def test_the_counted_memory_includes_the_tag_index_of_jobs_with_keys(
         assert check(queue.machine) == []
         queue.purge(job_id)
     assert queue.machine.state.usage.bytes == 0
-
-
-def test_a_text_that_the_queue_only_carries_reaches_the_consumer(
-    queue: Driver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It is a field of `Options` and of `Details`, which needs no code of its own. Its memory is counted."""
-
-    class MoreOptions(Options, array_like=True, frozen=True, gc=False):
-        memo: str = ""
-
-    class MoreDetails(Details, array_like=True, gc=False):
-        memo: str = ""
-
-    monkeypatch.setattr("cqueue.core.types.jobs.Details", MoreDetails)
-    for module in (enqueue, job_memory):
-        monkeypatch.setattr(module, "TEXTS", ("memo",))
-    queue.pass_time(1)
-    state, taken = queue.machine.state, []
-    for memo in ("", "a", "abc"):
-        before = state.taken_bytes
-        enqueue.enqueue(state, Enqueue([NewJob("mail", b"1", options=MoreOptions(memo=memo))]))
-        taken.append(state.taken_bytes - before)
-    assert taken[2] - taken[1] == 2
-    assert taken[1] - taken[0] > job_memory.TEXT_BYTES
-    assert [getattr(job.details, "memo", "") for job in queue.dequeue(3)] == ["", "a", "abc"]
-    assert check(queue.machine) == []

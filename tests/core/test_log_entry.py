@@ -141,6 +141,7 @@ SAMPLE = log_entry.stamp(
         done_below=2,
     ),
     1_000_000,
+    LEVEL,
 )
 
 
@@ -151,14 +152,14 @@ def test_a_stamped_entry_is_decoded_to_what_was_encoded(
     """Over the whole range of the header, for every kind of operation."""
     unstamped = batch(number, *operations, session=session, done_below=done_below)
     assert log_entry.decode(unstamped) == (0, session, number, done_below, operations)
-    stamped = log_entry.stamp(unstamped, stamp_ms)
+    stamped = log_entry.stamp(unstamped, stamp_ms, LEVEL)
     assert log_entry.decode(stamped) == (stamp_ms, session, number, done_below, operations)
     assert len(stamped) == len(unstamped)
 
 
 def test_a_new_timestamp_replaces_the_old_one() -> None:
     """A leader stamps entries that another leader has stamped but could not commit."""
-    assert log_entry.stamp(log_entry.stamp(SAMPLE, 5), 7) == log_entry.stamp(SAMPLE, 7)
+    assert log_entry.stamp(log_entry.stamp(SAMPLE, 5, LEVEL), 7, LEVEL) == log_entry.stamp(SAMPLE, 7, LEVEL)
 
 
 @pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 6)])
@@ -170,7 +171,7 @@ def test_the_format_of_an_entry_follows_the_agreed_feature_level(level: int, lay
 
 def test_a_tick_has_no_session_and_no_operations() -> None:
     """It only advances the time."""
-    assert log_entry.decode(log_entry.stamp(TICK, 12)) == (12, 0, 0, 0, [])
+    assert log_entry.decode(log_entry.stamp(TICK, 12, LEVEL)) == (12, 0, 0, 0, [])
 
 
 def test_encoded_operations_are_copied_into_a_batch() -> None:
@@ -232,7 +233,7 @@ def test_an_unreadable_entry_changes_nothing(queue: Driver) -> None:
     queue.enqueue("mail")
     before = queue.machine.snapshot()
     with pytest.raises(UnreadableEntry):
-        queue.machine.apply(2, log_entry.stamp(batch(2), queue.now_ms + 60_000) + b"\x00")
+        queue.machine.apply(2, log_entry.stamp(batch(2), queue.now_ms + 60_000, LEVEL) + b"\x00")
     assert queue.machine.snapshot() == before
 
 

@@ -23,6 +23,7 @@ from cqueue.core.snapshots import (
 )
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import STATUSES, DependsOn, Unique
 from cqueue.core.types.operations import (
     Cancel,
@@ -113,7 +114,7 @@ def given_a_long_log() -> list[bytes]:
             Idempotent(f"key {n % 50}", b"", Enqueue([NewJob("mail", b"1", f"queue {n % 5}")])),
         ]
         data = batch(1 + n // 9, *operations[: 1 + n % 8], session=1 + n % 9, done_below=n // 20)
-        log.append(log_entry.stamp(data, START_MS + 300 * n))
+        log.append(log_entry.stamp(data, START_MS + 300 * n, LEVEL))
     return log
 
 

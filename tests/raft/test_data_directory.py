@@ -17,6 +17,7 @@ import pytest
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import SetQueue
 from cqueue.errors import Unusable
 from cqueue.node.ipc import encode
@@ -233,7 +234,7 @@ def test_files_are_restricted_to_their_owner_at_start(open_directory: Path) -> N
 def state_named(name: str) -> bytes:
     """A state that has a queue of this name."""
     machine = StateMachine()
-    machine.apply(1, log_entry.stamp(log_entry.encode(1, 1, 1, [encode(SetQueue(name, max_depth=1))]), 1))
+    machine.apply(1, log_entry.stamp(log_entry.encode(1, 1, 1, [encode(SetQueue(name, max_depth=1))]), 1, LEVEL))
     return machine.snapshot()
 
 

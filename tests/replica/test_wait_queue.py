@@ -76,7 +76,7 @@ class Driver:
     def apply(self, *operations: Operation, after_ms: int = 0) -> None:
         """Apply one entry with these operations."""
         data = log_entry.encode(0, 0, 0, [_encode(operation) for operation in operations])
-        self.machine.apply(self.machine.applied_index + 1, log_entry.stamp(data, self.machine.now_ms + after_ms))
+        self.machine.apply(self.machine.applied_index + 1, log_entry.stamp(data, self.machine.now_ms + after_ms, LEVEL))
         self.waiting.add_ready(self.machine.state.ready_now)
 
     def given_jobs(self, count: int = 1, queue: str = "default", kind: str = "A", **options: Any) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import (
     Dequeue,
     DropLimit,
@@ -49,7 +50,9 @@ class Recorded:
     def append(self, what: Operation) -> Result:
         """Append one more entry to the log."""
         number = len(self.log) + 1
-        self.log[number] = log_entry.stamp(log_entry.encode(SESSION, number, number, [encode(what)]), 1_000 * number)
+        self.log[number] = log_entry.stamp(
+            log_entry.encode(SESSION, number, number, [encode(what)]), 1_000 * number, LEVEL
+        )
         [result] = self._machine.apply(number, self.log[number]).results or []
         return result
 

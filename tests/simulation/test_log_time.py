@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.simulation.cluster import LogTime
 
 
@@ -24,7 +25,7 @@ def _violations(
     for cluster.world.now_s, index, term, stamp_s in entries:
         if cluster.world.now_s > forked[0]:
             log_time.fork(forked[1])
-        log_time.check(index, term, log_entry.stamp(log_entry.TICK, int(stamp_s * 1000)))
+        log_time.check(index, term, log_entry.stamp(log_entry.TICK, int(stamp_s * 1000), LEVEL))
         node.consensus.log_ms = 0
         node.consensus.term = max(term, later_term)
     return cluster.violations

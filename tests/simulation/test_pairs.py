@@ -12,9 +12,7 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.handlers import blocking, settle
-from cqueue.core.lifecycle import job_changes
-from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, RULES_OF, JobChange, Property
+from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, JobChange, Property
 from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.types.feature_level import LEVEL, V0_3, V0_4
 from cqueue.core.types.jobs import WAITING, Attribute, Backoff, DependsOn, GroupKeys, Job, Status, Unique
@@ -34,6 +32,7 @@ from cqueue.core.types.operations import (
     Update,
 )
 from cqueue.core.types.queries import GetJob
+from cqueue.core.types.rules import Rules
 from cqueue.simulation.model import show
 from tests.core.driver import word
 from tests.simulation.compared import Compared
@@ -275,19 +274,24 @@ def test_an_upgrade_lets_no_job_wait_for_a_dead_letter() -> None:
 
 
 OLD_RULES: Final = {
-    "jobs that depend on a dead letter wait": (settle, "type", "dead letter", "CANCELLED"),
-    "a job with a delay can expire before it is due": (job_changes, "delay_seconds", "lost lease", "expires_ms"),
-    "redriven jobs run in the order of the request": (blocking, "order_key", "redrive", "BLOCKED"),
-    "the last attempt cannot be concluded late": (settle, "type", "lost lease", "lease_lost"),
+    "jobs that depend on a dead letter wait": ("dead_letter_fails_dependents", "type", "dead letter", "CANCELLED"),
+    "a job with a delay can expire before it is due": (
+        "copied_expiry_starts_when_due",
+        "delay_seconds",
+        "lost lease",
+        "expires_ms",
+    ),
+    "redriven jobs run in the order of the request": ("older_job_overtakes_unbegun", "order_key", "redrive", "BLOCKED"),
+    "the last attempt cannot be concluded late": ("late_conclude_undoes_failure", "type", "lost lease", "lease_lost"),
 }
-"""{what was wrong: (the module with the rule, a property and a change that show it, a word of the difference)}."""
+"""{what was wrong: (the rule, a property and a change that show it, a word of the difference)}."""
 
 
 @pytest.mark.parametrize("fault", OLD_RULES)
 def test_the_model_finds_an_old_rule(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
-    """For entries of version 0.4, one module goes back to the rules of version 0.3."""
-    module, given, change, difference = OLD_RULES[fault]
-    monkeypatch.setattr(module, "V0_4", LEVEL + 1)
+    """For entries of version 0.4, one rule goes back to version 0.3."""
+    rule, given, change, difference = OLD_RULES[fault]
+    monkeypatch.setattr(Rules, rule, False)
     with pytest.raises(AssertionError, match=difference):
         meet(given, change, V0_4)
 
@@ -311,7 +315,7 @@ def test_the_model_finds_an_old_row_in_the_table(
     monkeypatch: pytest.MonkeyPatch, change: JobChange, given: Property, difference: str
 ) -> None:
     """A dead letter lost its own lease time when it moved back, and a debounced job kept most of the first request."""
-    monkeypatch.setitem(RULES_OF, V0_4, RULES_OF[V0_4] | {change: RULES_OF[V0_3][change]})
+    monkeypatch.setattr(Rules, "debounce_replaces_options" if change == "debounce" else "moves_keep_own_values", False)
     with pytest.raises(AssertionError, match=difference):
         meet(given, change, V0_4)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
 from cqueue.core.types.results import Accepted
 from cqueue.node import cron, ipc
@@ -66,7 +67,7 @@ def test_wrong_plans_and_duplicate_slots_are_detected() -> None:
     """A missing slot, an additional one, and one with two jobs."""
     machine, first_ms = StateMachine(), 1_000_000
     for index, operation in enumerate((OFTEN, Plan([Planned("s", 1, first_ms, (first_ms + 1_000,))])), 1):
-        data = log_entry.stamp(log_entry.encode(0, 0, 0, [ipc.encode(operation)]), first_ms)
+        data = log_entry.stamp(log_entry.encode(0, 0, 0, [ipc.encode(operation)]), first_ms, LEVEL)
         applied = machine.apply(index, data)
     assert applied.results == [Accepted()]
     plan = Plan([Planned("s", 1, first_ms, (first_ms + 1_000,))])
@@ -74,7 +75,7 @@ def test_wrong_plans_and_duplicate_slots_are_detected() -> None:
     odd = Plan([Planned("s", 1, first_ms, (first_ms + 3, first_ms + 1_000))])
     assert "slots that its rule does not have" in " ".join(Slots().check(machine, [odd], []))
     assert next(cron.slots(OFTEN.settings.rule, first_ms)) == first_ms + EVERY_MS
-    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + constants.SLOT_LATE_MS))
+    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + constants.SLOT_LATE_MS, LEVEL))
     seen = Slots()
     assert list(seen.check(machine, [], [])) == []
     seen.first_id = 1

@@ -23,10 +23,9 @@ from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.lifecycle import cleanups
 from cqueue.core.lifecycle.job_changes import JobChange, renew
 from cqueue.core.lifecycle.retention import keep_parents
-from cqueue.core.lifecycle.transitions import finish, link_cleanup, reopen, requeue
+from cqueue.core.lifecycle.transitions import finish, join_line, link_cleanup, reopen, requeue
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5
 from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
 from cqueue.core.types.operations import NewJob, Reach, reaches
 from cqueue.core.types.results import Refusal
@@ -70,25 +69,6 @@ def cancel_cleanup(state: State, cleanup_id: int, why: str) -> None:
         finish(state, state.writable(cleanup), "cancel", why)
 
 
-def join_line(state: State, job: Job) -> None:
-    """Put a redriven or moved job in line for its order key, ahead of a newer job that has not begun or is BLOCKED."""
-    if not job.order_key or state.order_keys.enter(job):
-        return
-    first = state.jobs.get(state.order_keys.first(job))
-    # A BLOCKED first job may depend on the older job; if it stayed first, neither would ever run.
-    has_begun = first is not None and (first.attempt > 0 or first.has_steps or state.rules < V0_4)
-    gives_way = first is not None and (first.status == BLOCKED or not has_begun)
-    if first is not None and job.id < first.id and gives_way:
-        state.order_keys.overtake(job)
-        job = state.writable(first)
-    if job.status != BLOCKED:
-        # Its delay goes on while it is held back.
-        state.book(job, -1)
-        job.with_details().run_at_ms = job.due_ms or job.with_details().run_at_ms
-        state.book(job)
-        requeue(state, job, "hold_back")
-
-
 def start_next(state: State) -> None:
     """Unblock the next job of each order key whose first job has ended."""
     ended, state.order_keys.ended = state.order_keys.ended, []
@@ -126,7 +106,7 @@ def find_parents(
             job = state.jobs.get(parent_id)
             # Jobs of this request are not stored yet. They can be named by position only, not by their future id.
             if job is None and (named > 0 or parent_id < state.next_id):
-                if named <= 0 < parent_id and state.rules >= V0_5:
+                if named <= 0 < parent_id and state.rules.deleted_duplicate_is_no_parent:
                     continue  # It holds the unique key of the job that is meant, and was deleted since.
                 return Refusal("parent_not_found", state.missing(parent_id).detail)
             if job is not None and not reaches(reach, job.queue):
@@ -153,7 +133,7 @@ def _ended(state: State, parents: Parents) -> dict[int, Status | None]:
     for parent_id in parents.waits_for:
         parent = state.jobs.get(parent_id)
         status = None if parent is None else parent.status
-        if parent is not None and parent.is_dead_letter and state.rules >= V0_4:
+        if parent is not None and parent.is_dead_letter and state.rules.dead_letter_fails_dependents:
             status = DEAD
         if status is None or status in FINISHED:
             ended[parent_id] = status
@@ -194,7 +174,7 @@ def notify_dependents(state: State) -> None:
     while pending:
         ended = pending[0]
         for child_id in state.dependencies.to_notify(ended):
-            if state.looked_now == constants.LOOK_JOBS_MAX and state.rules >= V0_4:
+            if state.looked_now == constants.LOOK_JOBS_MAX and state.rules.dependent_scan_is_bounded:
                 pending[0] = replace(ended, notified=child_id - 1)
                 return
             state.looked_now += 1
@@ -205,7 +185,7 @@ def notify_dependents(state: State) -> None:
             if not (child.was_cancelled_by_parent if ended.status == QUEUED else child.status == BLOCKED):
                 continue
             if state.notified_now == state.due_max:
-                pending[0] = ended if state.rules < V0_4 else replace(ended, notified=child_id - 1)
+                pending[0] = replace(ended, notified=child_id - 1) if state.rules.dependent_scan_is_bounded else ended
                 return
             state.notified_now += 1
             ended = replace(ended, notified=child_id)

@@ -32,7 +32,6 @@ from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.ready_queue import ReadyJobs, Search
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_5, V0_6
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import Dequeue, DequeueKey, Held, Release
 from cqueue.core.types.results import Dequeued, Refusal
@@ -80,7 +79,7 @@ def deliver_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | No
 def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Job]) -> None:
     state.deliveries.remember(delivered, key, state.now_ms, state.index, jobs)
     excess = len(delivered.answers) - constants.UNSEEN_ANSWERS_MAX
-    if excess > 0 or state.rules < V0_5:  # earlier rules forget all but 4 of 6 answers: the excess is negative
+    if excess > 0 or not state.rules.unseen_answers_are_kept:  # the old rule also passes a negative excess
         state.deliveries.forget(delivered, excess)
 
 
@@ -166,7 +165,7 @@ class _LeasedJobs:
             jobs = self._fitting(queue.ready, _take(state, queue, queue.ready, operation, wanted))
         if jobs:
             hand_out(state, queue, jobs, operation.lease_ms, operation.consumer)
-            has_expiry = queue.first_waits is not None and state.rules >= V0_6
+            has_expiry = queue.first_waits is not None and state.rules.leases_show_queue_expiry
             self.jobs += [with_expiry_of_queue(queue, job) for job in jobs] if has_expiry else jobs
         return len(jobs) == count
 

@@ -16,8 +16,7 @@ from cqueue.core.lifecycle.transitions import add_jobs
 from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, TIME_BYTES
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
-from cqueue.core.types.jobs import QUEUED, SCHEDULED, TEXTS, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
+from cqueue.core.types.jobs import QUEUED, SCHEDULED, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
 from cqueue.core.types.operations import Enqueue, NewJob, Reach
 from cqueue.core.types.results import Enqueued, Refusal
 
@@ -53,10 +52,11 @@ def enqueue(
     new_ids = list(range(state.next_id, state.next_id + len(news)))
     ids = _ids(len(requested), known, new_ids) if known else new_ids
     debounced = _debounced(requested, known) if known else {}
-    refusal = _check_debounce(state, requested, known, debounced) if debounced and state.rules >= V0_4 else None
+    replaces_options = debounced and state.rules.debounce_replaces_options
+    refusal = _check_debounce(state, requested, known, debounced) if replaces_options else None
     if refusal is None and news:
         refusal = check_capacity(state, news, keys - len(known), replaced, reach, ignores_depth=ignores_depth)
-    if refusal is None and state.rules < V0_7 and any(each.on_failure for each in options):
+    if refusal is None and not state.rules.jobs_have_cleanups and any(each.on_failure for each in options):
         refusal = Refusal("not_upgraded", "the cluster is about to change to feature level 7: try again")
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
@@ -176,7 +176,7 @@ def _new_jobs(state: State, ids: list[int], news: list[NewJob], origin: Origin |
             of = state.queue_of(new.queue)
             queue, kind = of.name, state.type_names.get(new.type) or state.type_name(new.type)
             priority = of.settings.priorities.get(kind, constants.PRIORITY_DEFAULT)
-            if state.rules < V0_5:
+            if not state.rules.jobs_follow_queue_settings:
                 max_attempts, lease_ms = of.settings.max_attempts, of.settings.lease_ms
         job = Job(job_id, kind, QUEUED, queue, priority, new.payload, now_ms, index, max_attempts, lease_ms)
         if new.options is not None:
@@ -192,7 +192,7 @@ def _spread(state: State, jobs: list[Job]) -> None:
 
     Jobs with the same tags as the one before are indexed together.
     """
-    if len(jobs) <= constants.INDEX_JOBS_MAX or state.rules < V0_4:
+    if len(jobs) <= constants.INDEX_JOBS_MAX or not state.rules.large_enqueue_is_spread:
         return
     indexed = 0
     tags: dict[str, str] = {}
@@ -220,22 +220,15 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
         job.group_keys = options.group_keys
     if run_at_ms or expires_ms or unique is not None or options.tags or options.backoff is not None:
         job.details = Details(options.tags or None, options.backoff, unique, run_at_ms, expires_ms)
-        if state.rules >= V0_4:
+        if state.rules.jobs_store_expiry_duration:
             job.details.expires_in_ms = wait_max_ms
-        job.details.is_debounced = options.debounce_ms is not None and state.rules >= V0_6
-    _apply_rare_options(state, job, options)
-
-
-def _apply_rare_options(state: State, job: Job, options: Options) -> None:
+        job.details.is_debounced = options.debounce_ms is not None and state.rules.only_newest_debounced_returns
     if options.order_key:
         job.with_details().order = OrderKey(options.order_key)
     if options.attributes:
         job.with_details().attributes = options.attributes
     if options.on_failure:
         job.with_details().cleanup = Cleanup(state.type_name(options.on_failure))
-    for name in TEXTS:
-        if text := getattr(options, name):
-            setattr(job.with_details(), name, text)
 
 
 def _find_duplicates(state: State, news: list[NewJob], replaced: Job | None) -> dict[int, int]:

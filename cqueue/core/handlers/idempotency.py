@@ -27,7 +27,6 @@ from cqueue.core.handlers.receipts import Receipt, listed_bytes, receipt_of, rep
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import Counts, Sharded, TimerWheel
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_6
 from cqueue.core.types.log_entry import inner_of
 from cqueue.core.types.operations import ClientOperation, Idempotent, OnHeldJob
 from cqueue.core.types.results import Refusal, Result
@@ -104,7 +103,7 @@ class IdempotencyStore:
     def perform_once(self, state: State, keyed: Idempotent, perform: Callable[[ClientOperation], Result]) -> Result:
         """Call `perform` with the operation, or repeat its result if the key is known."""
         self.forget_expired(state.now_ms)
-        session, number = self._session_of(keyed, state.now_ms) if state.rules >= V0_6 else (None, 0)
+        session, number = self._session_of(keyed, state.now_ms) if state.rules.idempotency_has_sessions else (None, 0)
         if session is not None and number < session.awaited:
             detail = f"the key {keyed.key!r} is outdated: its session awaits answers from number {session.awaited} on"
             return Refusal("key_reused", detail)
@@ -117,7 +116,7 @@ class IdempotencyStore:
                 return Refusal("key_reused", f"the key {keyed.key!r} was used for another request")
             self.repeated += 1
             return replay_result(state, known.receipt, keyed.operation)
-        counts_bytes = state.rules >= V0_6
+        counts_bytes = state.rules.idempotency_counts_bytes
         weight = KEY_BYTES + len(own) if counts_bytes else keyed.weight
         has_room = self._has_room(weight, keyed.caller, state)
         if not has_room or (session is not None and len(session.keys) >= constants.SESSION_KEYS_MAX):
@@ -127,7 +126,7 @@ class IdempotencyStore:
         result = perform(keyed.operation)
         receipt = receipt_of(result)
         if receipt is not None:
-            key = own if state.rules >= V0_3 else keyed.key
+            key = own if state.rules.idempotency_keys_per_caller else keyed.key
             weight += listed_bytes(receipt) if counts_bytes else 0
             self._remember(Remembered(key, keyed.fingerprint, state.now_ms, weight, receipt, number), session)
         return result
@@ -162,7 +161,7 @@ class IdempotencyStore:
         The last tenth of the store is reserved for callers that use little of it; see `constants.SHARE`.
         """
         total, most = self.weight + weight, weight_max(state)
-        if total <= most - most // constants.RESERVE or not caller or state.rules < V0_4:
+        if total <= most - most // constants.RESERVE or not caller or not state.rules.idempotency_keys_have_reserve:
             return total <= most
         return total <= most and self._weights.of(caller) + weight <= most // constants.SHARE
 
@@ -258,7 +257,7 @@ class IdempotencyStore:
 
 def weight_max(state: State) -> int:
     """The size limit of the idempotency store: a quarter of the byte limit for jobs, capped by the members' memory."""
-    if state.rules < V0_6:
+    if not state.rules.idempotency_counts_bytes:
         return constants.KEYS_WEIGHT_MAX
     most = min(max(state.max_bytes // 4, constants.KEYS_BYTES_MIN), constants.KEYS_BYTES_MAX)
     return min(most, state.memory_bytes // constants.KEYS_MEMORY_SHARE) if state.memory_bytes else most

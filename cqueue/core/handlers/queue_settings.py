@@ -11,7 +11,6 @@ from cqueue.core.lifecycle.retention import check_queues, delete_job, delete_que
 from cqueue.core.memory.job_memory import labels_bytes, tags_chars
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from cqueue.core.types.operations import (
     DropLimit,
@@ -42,12 +41,12 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         return refusal
     queue = state.queue_of(name)
     before = queue.settings
-    queue.change(operation, state.now_ms, is_explicit=state.rules >= V0_3)
+    queue.change(operation, state.now_ms, is_explicit=state.rules.configured_queue_stays)
     plan_check(state, queue)
     plan_refill(state, queue)
     if queue.settings.ageing_ms:
         queue.as_fair()
-    if state.rules >= V0_5:
+    if state.rules.jobs_follow_queue_settings:
         expiry.follow_pauses(state, queue)
         rollouts.begin(state, queue, before)
         expiry.plan(state, queue)
@@ -72,7 +71,7 @@ def closes_circle(state: State, queue: str, target: str) -> bool:
 
 
 def _check_circle(state: State, name: str, target: str) -> Refusal | None:
-    if target in {"", name} or state.rules < V0_5 or not closes_circle(state, name, target):
+    if target in {"", name} or not state.rules.dead_letter_cycles_are_refused or not closes_circle(state, name, target):
         return None
     return Refusal(
         "invalid_field", f"dead_letter_queue: the dead letters of {name} would come back to it from {target}"
@@ -89,7 +88,7 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
     grown_bytes = labels_bytes(labels) - labels_bytes(known)
     if grown_bytes > 0 and (refusal := eviction.check_quotas(state, {name: grown_bytes}, eviction.MARGIN)):
         return refusal
-    if grown_bytes > 0 and state.rules >= V0_4 and not eviction.make_room(state, grown_bytes):
+    if grown_bytes > 0 and state.rules.memory_counts_labels_and_logs and not eviction.make_room(state, grown_bytes):
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")
     state.accounts.of(name).grow(later=grown_bytes)
     return labels
@@ -108,9 +107,9 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
     if listed > constants.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
     # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.
-    for job_id in sorted(queue.finished_ids()) if state.rules >= V0_6 else queue.finished_ids():
+    for job_id in sorted(queue.finished_ids()) if state.rules.redrivable_jobs_keep_parents else queue.finished_ids():
         job = state.jobs[job_id]
-        state.uniques.release(job, in_window=state.rules >= V0_3)
+        state.uniques.release(job, in_window=state.rules.purge_frees_unique_window)
         delete_job(state, job)
     if queue.name in state.queues:
         delete_queue(state, queue)
@@ -133,7 +132,7 @@ def note_push(state: State, operation: NotePush) -> Accepted:
 def set_bounds(state: State, operation: SetBounds) -> Accepted:
     """Set the limits of the cluster; existing jobs stay even if they exceed them."""
     state.max_jobs, state.max_bytes = operation.max_jobs, operation.max_bytes
-    if state.rules >= V0_6:
+    if state.rules.idempotency_counts_bytes:
         state.memory_bytes = operation.memory_bytes
     if operation.first_id:
         state.next_id = max(state.next_id, operation.first_id)

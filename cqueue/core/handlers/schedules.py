@@ -17,7 +17,6 @@ from cqueue.core.lifecycle import eviction
 from cqueue.core.memory.job_memory import needed_by
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.types.jobs import FINISHED
 from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
 from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound
@@ -30,7 +29,7 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     known = schedules.get(name)
     if known is None and len(schedules) >= constants.SCHEDULES_MAX:
         return Refusal("too_many_schedules", f"there are {constants.SCHEDULES_MAX} schedules, no more can be made")
-    if known is None and state.rules >= V0_7 and _exceeds_share(state, operation.reach):
+    if known is None and state.rules.schedules_have_reserve and _exceeds_share(state, operation.reach):
         detail = f"nearly {constants.SCHEDULES_MAX} schedules exist: the last ones are for callers that have few"
         return Refusal("too_many_schedules", detail)
     if known is None:
@@ -134,7 +133,7 @@ def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
     started = _start(state, schedule, slot_ms)
     if isinstance(started, Refusal):
         return replace(schedule, due_ms=state.now_ms + constants.SLOT_AGAIN_MS), "refused"
-    if started.duplicates and state.rules >= V0_5:
+    if started.duplicates and state.rules.schedule_skips_duplicates:
         return replace(after, skipped_ms=slot_ms, skipped="duplicate"), "duplicate"
     [job_id] = started.ids
     after = replace(after, last_id=job_id, last_ms=slot_ms)
@@ -146,7 +145,7 @@ def _run(state: State, schedule: Schedule) -> Enqueued | Refusal:
     if schedule.settings.overlap == "skip" and _has_unfinished(state, schedule):
         return Refusal("last_unfinished", f"job {schedule.last_id}, the last one of {schedule.name}, is not finished")
     started = _start(state, schedule, 0)
-    if isinstance(started, Enqueued) and not (started.duplicates and state.rules >= V0_5):
+    if isinstance(started, Enqueued) and not (started.duplicates and state.rules.schedule_skips_duplicates):
         state.schedules.put(replace(schedule, last_id=started.ids[0], last_ms=0))
     return started
 
@@ -157,9 +156,9 @@ def _start(state: State, schedule: Schedule, slot_ms: int) -> Enqueued | Refusal
     With the overlap `replace`, the previous job is cancelled only after the new job was added.
     """
     replaces = schedule.settings.overlap == "replace" and _has_unfinished(state, schedule)
-    if replaces and state.rules < V0_3:
+    if replaces and not state.rules.schedule_enqueues_before_cancel:
         settle(state, Cancel([schedule.last_id]))
-    replaced = state.jobs[schedule.last_id] if replaces and state.rules >= V0_3 else None
+    replaced = state.jobs[schedule.last_id] if replaces and state.rules.schedule_enqueues_before_cancel else None
     started = enqueue(state, Enqueue([schedule.settings.job]), replaced=replaced)
     if isinstance(started, Enqueued) and not started.duplicates:
         if slot_ms:
@@ -175,4 +174,4 @@ def _has_unfinished(state: State, schedule: Schedule) -> bool:
     if last is None or last.status in FINISHED or last.is_dead_letter:
         return False
     has_left = last.details is not None and last.details.own is not None
-    return not has_left or last.queue == schedule.settings.job.queue or state.rules < V0_4
+    return not has_left or last.queue == schedule.settings.job.queue or not state.rules.schedule_ignores_moved_job

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, join_line, may_restart, redrive, restart
+from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.spawn import bring
@@ -26,9 +26,9 @@ from cqueue.core.handlers.steps import (
     store_report,
     wanted_waits,
 )
-from cqueue.core.handlers.update import change_queue, check_moved_memory, check_newest, update, wake
+from cqueue.core.handlers.update import check_moved_memory, check_newest, update, wake
 from cqueue.core.lifecycle import cleanups, eviction, job_output, queue_limits, transitions
-from cqueue.core.lifecycle.expiry import as_answer, left
+from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.lifecycle.job_changes import expire_when_due
 from cqueue.core.lifecycle.retention import resized
 from cqueue.core.lifecycle.steps import steps_of
@@ -48,7 +48,6 @@ from cqueue.core.state.state import State
 from cqueue.core.structures.containers import follow_each_other
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import Done, Outcome, Refusal, Settled
@@ -70,12 +69,12 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
     items: list[Any]
     if isinstance(operation, ops.Conclude) and (reach is None or reaches_all(state, reach, operation)):
         items, outcomes = operation.jobs, _conclude_all(state, operation, reach)
-    elif isinstance(operation, ops.Redrive) and state.rules >= V0_5:
+    elif isinstance(operation, ops.Redrive) and state.rules.redrive_goes_by_id:
         items, outcomes = operation.ids, _redrive_all(state, operation, reach)
     else:
         items = operation.ids if isinstance(operation, _ById) else operation.jobs
         outcomes = [settle_one(state, operation, item, reach) for item in items]
-        if isinstance(operation, ops.Cancel) and state.rules >= V0_5:
+        if isinstance(operation, ops.Cancel) and state.rules.cancel_counts_dependents:
             outcomes = _with_dependents(state, operation.ids, outcomes)
     job = None
     if len(outcomes) == 1 and isinstance(outcomes[0], Done):
@@ -184,9 +183,10 @@ def _is_accessible(state: State, operation: ops.PerJob, job: Job, item: Any, rea
     if reaches(reach, job.queue) and reaches(reach, (job := _current(state, job)).queue):
         returns = isinstance(operation, ops.Redrive) and _returns_to_source(state, job)
         return not returns or reaches(reach, job.with_details().dead_letter_source)
-    if not isinstance(item, ops.Conclusion) or item.lease_token != job.lease_token or state.rules < V0_4:
+    concludes_last_lease = isinstance(item, ops.Conclusion) and item.lease_token == job.lease_token
+    if not (concludes_last_lease and state.rules.late_conclude_undoes_failure):
         return False
-    if job.status == IN_PROGRESS and state.rules >= V0_5:
+    if job.status == IN_PROGRESS and state.rules.dead_letter_lease_needs_access:
         return False  # the lease is one of the dead-letter queue
     lost_in = _lost_in(state.jobs[job.id])
     return lost_in is not None and reaches(reach, lost_in)
@@ -232,7 +232,7 @@ def _may_conclude(state: State, job: Job, token: int | None) -> bool:
     if job.status == CONCLUDED or token is None or job.cleanup.job_id:
         return job.status == CONCLUDED
     lost_in = _lost_in(job)
-    if lost_in is not None and state.rules < V0_4:
+    if lost_in is not None and not state.rules.late_conclude_undoes_failure:
         lost_in = job.queue if job.status != DEAD else None
     return lost_in in state.queues and state.queues[lost_in].settings.accept_late_conclude
 
@@ -338,29 +338,18 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     name = source.settings.dead_letter_queue
     can_move = name in state.queues or len(state.queues) < constants.QUEUES_MAX
     can_move = can_move and not job.cleanup.failed_id and not check_moved_memory(state, job, name, eviction.MARGIN)
-    if name in {"", source.name} or not can_move or (state.rules >= V0_5 and closes_circle(state, source.name, name)):
+    is_cycle = name and state.rules.dead_letter_cycles_are_refused and closes_circle(state, source.name, name)
+    if name in {"", source.name} or not can_move or is_cycle:
         transitions.finish(state, job, event, error)
-        return
-    state.dead_debounced.discard(job)
-    transitions.change_status(state, job, event, error)
-    if job.output_bytes:
-        job_output.plan_deletion(state, job)
-    change_queue(state, job, name)
-    job.with_details().dead_letter_source = source.name
-    state.dead_debounced.add(job)
-    state.finished_now.append(job.id)
-    transitions.requeue(state, job, "dead_letter")
-    join_line(state, job)
-    if state.rules >= V0_4:
-        state.dependencies.end(job.id, DEAD)
-    transitions.add_cleanup(state, job, source.name)
+    else:
+        transitions.dead_letter(state, job, event, error)
 
 
 def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
     if job.status == CONCLUDED:
         return
-    if job.status != IN_PROGRESS and state.rules >= V0_4:
-        _undo_failure(state, job)
+    if job.status != IN_PROGRESS and state.rules.late_conclude_undoes_failure:
+        transitions.undo_failure(state, job, _lost_in(job))
     _correct_cost(state, job, item.used)
     if not job.cancel_requested:
         if job.output_bytes:
@@ -371,30 +360,18 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
 
 def _correct_cost(state: State, job: Job, used: int | None) -> None:
     """Apply the cost in a report that is about to end a lease. A lease that was lost keeps its charge."""
-    if used is not None and job.status == IN_PROGRESS and state.rules >= V0_7:
+    if used is not None and job.status == IN_PROGRESS and state.rules.reports_correct_costs:
         queue_limits.correct(state, job, used)
-
-
-def _undo_failure(state: State, job: Job) -> None:
-    """Undo the failure that an expired lease caused, so that a late conclusion counts as if it had come in time."""
-    if job.status == DEAD:
-        transitions.reopen(state, job)
-        if job.order_key:
-            state.order_keys.enter(job)
-    elif job.is_dead_letter and _lost_in(job) != job.queue and not job.with_details().was_dead_letter:
-        state.dead_debounced.discard(job)
-        with left(state, job):
-            job.with_details().dead_letter_source = ""
-        state.dependencies.redriven(job.id)
 
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     _correct_cost(state, job, item.used)
-    if item.run_ms is not None and state.rules >= V0_7 and state.statistics is not None and not job.cancel_requested:
+    counts_run = state.rules.reports_give_run_times and not job.cancel_requested
+    if counts_run and item.run_ms is not None and state.statistics is not None:
         state.statistics.runs_ms[job.id] = item.run_ms
-    if item.error and state.rules >= V0_3:
+    if item.error and state.rules.old_errors_are_shortened:
         state.account_of(job).grow(size=shorten_errors(job))
-    if item.error and state.rules >= V0_6 and not _has_room_for_error(state, job, len(item.error)):
+    if item.error and state.rules.errors_need_memory and not _has_room_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
     if job.cancel_requested:
         transitions.finish(state, job, "cancel", item.error)
@@ -415,14 +392,14 @@ def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
-    if item.is_unbegun and state.rules >= V0_6:
+    if item.is_unbegun and state.rules.unbegun_jobs_use_nothing:
         transitions.undo_hand_out(state, job)
         return None
     waits = () if job.cancel_requested else wanted_waits(item)
     wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
     if isinstance(wait_ms, Refusal):
         return wait_ms
-    is_throttled = item.pause_ms > 0 and state.rules >= V0_7
+    is_throttled = item.pause_ms > 0 and state.rules.throttling_pauses_limits
     _correct_cost(state, job, (item.used or 0) if is_throttled else item.used)
     if is_throttled:
         queue_limits.pause(state, job, item.pause_ms, pauses_queue=item.pauses_queue)
@@ -436,7 +413,7 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
 
 
 def _spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> Outcome:
-    if state.rules < V0_6:
+    if not state.rules.jobs_spawn_jobs:
         return Refusal("not_upgraded", "the cluster is about to change to feature level 6: try again")
     ends_lease = item.conclusion is not None or item.held is not None
     adds_nothing = job.status == CONCLUDED or (job.cancel_requested and ends_lease)
@@ -455,7 +432,7 @@ def _extend(state: State, job: Job, item: ops.Extension) -> None:
     # Counted from now, not from the old deadline: otherwise a consumer could accumulate lease time.
     due_ms = state.now_ms + (item.lease_ms or state.queues[job.queue].lease_ms(job))
     job.due_ms = state.due.move(job.id, job.due_ms, due_ms)
-    if state.rules >= V0_7:
+    if state.rules.grace_follows_last_extension:
         state.grace.allowed_ms[job.id] = due_ms - state.now_ms, 0
     state.emit("extend", [job])
     if state.statistics is not None:
@@ -481,7 +458,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
         details.note = item.note
     if item.log:
         _log(state, job, item.log)
-    if state.rules >= V0_7:
+    if state.rules.jobs_have_output:
         job_output.write(state, job, item)
     if not item.is_only_output:  # Several reports a second from each job would push all other events out.
         state.emit("progress", [job])
@@ -494,7 +471,7 @@ def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
     """Add lines to the log of a job, or drop them if its quota or the cluster has no room."""
     added_bytes = log_bytes(lines)
     is_at_quota = eviction.check_quotas(state, {job.queue: added_bytes}, eviction.FULL) is not None
-    if is_at_quota or (state.rules >= V0_4 and not eviction.make_room(state, added_bytes)):
+    if is_at_quota or (state.rules.memory_counts_labels_and_logs and not eviction.make_room(state, added_bytes)):
         forget_log(job, len(lines))
     else:
         add_log(job, lines, state.now_ms, state.account_of(job))
@@ -503,7 +480,7 @@ def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
 
 def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
     """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer."""
-    if state.rules >= V0_7 and (refusal := check_answerable(job, operation.name)):
+    if state.rules.gathers_refuse_answers and (refusal := check_answerable(job, operation.name)):
         return refusal
     if is_repeated(state, job, operation):
         return None
@@ -514,7 +491,7 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     is_woken = may_go_on and bool(details.waits_for) and job.status in WAITING
     if may_go_on:
         details.waits_for = ""
-    if not is_woken or state.rules < V0_6:
+    if not is_woken or not state.rules.answers_are_in_history:
         state.emit("answer", [job])
     if is_woken:
         wake(state, job)
@@ -534,7 +511,7 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
         transitions.finish(state, job, "cancel")
     elif job.status != CANCELLED:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
-    elif job.was_cancelled_by_parent and state.rules >= V0_5:
+    elif job.was_cancelled_by_parent and state.rules.cancel_outlasts_parent_redrive:
         with resized(state, job):
             state.record(job, "cancel")  # Redriving the parent no longer revives the job.
     return None
@@ -544,14 +521,14 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if _returns_to_source(state, job):
         changes = ops.Changes(queue=job.with_details().dead_letter_source, from_step=operation.from_step)
         return update(state, job, ops.Update([job.id], changes), force=operation.force)
-    if state.rules >= V0_7 and job.status in WAITING and not may_restart(state, job):
+    if state.rules.redrive_takes_waiting_jobs and job.status in WAITING and not may_restart(state, job):
         return _redrive_waiting(state, job, operation.from_step)
     refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=operation.force)
     if refusal := refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job):
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)
-    if state.rules < V0_5:
+    if not state.rules.redrive_takes_all_stopped_jobs:
         redrive(state, job, "redrive")
     else:
         restart(state, job)
@@ -571,11 +548,11 @@ def _redrive_waiting(state: State, job: Job, from_step: str) -> Refusal | None:
 
 
 def _check_restart(state: State, job: Job) -> Refusal | None:
-    if state.rules < V0_5 and job.status != DEAD:
+    if not state.rules.redrive_takes_all_stopped_jobs and job.status != DEAD:
         return Refusal("not_dead", f"job {job.id} is {job.status}, only a dead job can be redriven")
-    if state.rules >= V0_5 and not may_restart(state, job):
+    if state.rules.redrive_takes_all_stopped_jobs and not may_restart(state, job):
         return Refusal("not_dead", f"job {job.id} is {job.status}, and waits for no job that has ended")
-    holder = state.uniques.other_holder(job, state.now_ms) if state.rules >= V0_3 else None
+    holder = state.uniques.other_holder(job, state.now_ms) if state.rules.redrive_checks_unique_key else None
     if holder is not None:
         return Refusal("unique_key_taken", f"the unique key of job {job.id} was taken by job {holder} meanwhile")
     return check_newest(state, job)
@@ -583,7 +560,7 @@ def _check_restart(state: State, job: Job) -> Refusal | None:
 
 def _returns_to_source(state: State, job: Job) -> bool:
     """Whether the job is a waiting dead letter, which a redrive moves back to the queue in which it failed."""
-    return state.rules >= V0_5 and job.is_dead_letter and job.status in WAITING
+    return state.rules.redrive_returns_dead_letters and job.is_dead_letter and job.status in WAITING
 
 
 def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from cqueue.core.lifecycle import eviction
 from cqueue.core.lifecycle.cleanups import drop_action
-from cqueue.core.lifecycle.job_changes import unindexed
 from cqueue.core.lifecycle.retention import resized
 from cqueue.core.lifecycle.steps import (
     NULL,
@@ -36,11 +35,11 @@ from cqueue.core.lifecycle.steps import (
     waits_of,
     with_step,
 )
+from cqueue.core.lifecycle.transitions import unindexed
 from cqueue.core.memory.job_memory import STEP_BYTES, add_step
 from cqueue.core.state.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7
 from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job, Step, Wait
 from cqueue.core.types.operations import AnswerStep, Held, NewWait, Report
 from cqueue.core.types.results import Refusal
@@ -71,7 +70,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     else:
         for name, step in new.items():
             add_step(job, name, step, state.account_of(job))
-    if state.rules >= V0_6 and not all(step.is_error for step in new.values()):
+    if state.rules.steps_renew_attempts and not all(step.is_error for step in new.values()):
         details.uncounted_attempts = job.attempt - 1
     return None
 
@@ -125,11 +124,11 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
     """Begin the waits of a leased job. Returns the ms until its first wait ends, or 0 if one is already answered."""
     steps, details = steps_of(job), job.with_details()
     waits = {wait.names: wait for wait in details.waits}
-    is_answered = False
+    is_answered, skips_timeouts = False, state.rules.timeout_is_no_answer
     for wait in wanted:
-        names = [name for name in wait.names if state.rules < V0_7 or not ranges_of(steps.get(name))]
+        names = [name for name in wait.names if not (state.rules.gathers_refuse_answers and ranges_of(steps.get(name)))]
         outcomes = [steps[each] for name in names for each in outcomes_of(steps, name)]
-        answers = [each for each in outcomes if each.kind != "children" and (state.rules < V0_6 or not each.is_timeout)]
+        answers = [each for each in outcomes if each.kind != "children" and not (skips_timeouts and each.is_timeout)]
         if len(answers) > wait.answers_seen or has_gathered(state, job, wait.names):
             is_answered = True
         elif wait.names not in waits or waits[wait.names].number < wait.number:
@@ -137,7 +136,7 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
     if tuple(waits.values()) != details.waits:
         if refusal := check_room(job, steps, [NULL for names in waits for _ in names]):
             return refusal
-        if state.rules >= V0_6:
+        if state.rules.waits_are_stored:
             replace_steps(state, job, steps, tuple(waits.values()))
     if is_answered:
         return 0
@@ -160,7 +159,7 @@ def check_answerable(job: Job, name: str) -> Refusal | None:
 def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     """Whether the job has this answer already. A web hook that is delivered twice must not count twice."""
     steps = steps_of(job)
-    if state.rules < V0_6:
+    if not state.rules.timeout_is_no_answer:
         return answer.name in steps and steps[answer.name].value == answer.value
     earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
     return any(not step.is_timeout and _is_same(state, step.value, answer.value) for step in earlier)
@@ -168,13 +167,13 @@ def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
 
 def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     """Store an outside client's new answer as a step. Returns whether it ended a wait or replaced a step's error."""
-    if job.status == CONCLUDED or (job.status in FINISHED and state.rules < V0_6):
+    if job.status == CONCLUDED or (job.status in FINISHED and not state.rules.failed_jobs_take_answers):
         return Refusal("already_finished", f"job {job.id} is {job.status}")
     steps = steps_of(job)
-    name = next_outcome(steps, answer.name) if state.rules >= V0_6 else answer.name
+    name = next_outcome(steps, answer.name) if state.rules.timeout_is_no_answer else answer.name
     ended = [wait for wait in waits_of(job) if name in [next_outcome(steps, each) for each in wait.names]]
     earlier = outcomes_of(steps, answer.name)
-    is_closed = earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules >= V0_6)
+    is_closed = earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules.timeout_is_no_answer)
     if is_closed or ranges_of(steps.get(answer.name)):
         return step_exists(job, answer.name)
     if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
@@ -185,7 +184,7 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
     if not eviction.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
         return eviction.cluster_full(state)
-    step = Step(answer.value, state.now_ms, kind="answer" if state.rules >= V0_6 else "")
+    step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "")
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
     change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
@@ -195,7 +194,7 @@ def check_step(state: State, job: Job, name: str) -> Refusal | None:
     """Return a refusal if a job neither has the step `name` nor waits for it. An empty name is always accepted."""
     if not name or name in steps_of(job) or name in awaited_names(job):
         return None
-    if state.rules >= V0_7 and name in map(gathered_name, groups_of(job)):
+    if state.rules.rewind_redrives_children and name in map(gathered_name, groups_of(job)):
         return None
     return Refusal("step_not_found", f"job {job.id} has no step {name}")
 
@@ -210,7 +209,7 @@ def forget_steps(state: State, job: Job, first: str) -> None:
     # A step that had failed before it got its result begins with that error.
     starts = {first, *(name for name in names if steps[name].is_error and name == errors_name(first))}
     later = list(dropwhile(lambda name: name not in starts, names))
-    forgotten = {first, *(name for name in later if state.rules < V0_6 or not steps[name].is_answer)}
+    forgotten = {first, *(name for name in later if not state.rules.rewind_keeps_answers or not steps[name].is_answer)}
     renamed: dict[str, str] = {}
     for outcomes in [outcomes_of(steps, name) for name in names]:
         if not forgotten.isdisjoint(outcomes):
@@ -226,7 +225,7 @@ def redrive_children(state: State, job: Job) -> None:
     """Let the failed children of a job run again, with a new timeout, unless the job has used their outcomes."""
     groups, steps = open_groups(job), steps_of(job)
     state.children.plan("redrive", groups.values())
-    if state.rules >= V0_7 and (timeouts := steps.keys() & map(timeout_name, groups)):
+    if state.rules.gathers_time_out and (timeouts := steps.keys() & map(timeout_name, groups)):
         kept = {name: step for name, step in steps.items() if name not in timeouts}
         change_steps(state, job, kept, job.with_details().waits)
 
@@ -261,7 +260,7 @@ def change_steps(state: State, job: Job, steps: StoredSteps, waits: tuple[Wait, 
 
 def _is_same(state: State, one: bytes, other: bytes) -> bool:
     """Whether two JSON texts are equal, apart from white space between their tokens."""
-    if one == other or state.rules < V0_6:
+    if one == other or not state.rules.steps_ignore_white_space:
         return one == other
     try:
         return msgspec.json.format(one, indent=-1) == msgspec.json.format(other, indent=-1)

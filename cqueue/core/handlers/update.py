@@ -6,46 +6,23 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.handlers.blocking import join_line, unblock, withdraw_cleanup
+from cqueue.core.handlers.blocking import unblock, withdraw_cleanup
 from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
 from cqueue.core.lifecycle import cleanups, eviction, expiry
 from cqueue.core.lifecycle.job_changes import (
-    RULES_OF,
-    JobChange,
+    effect_of,
     expire_by_old_rules,
     expire_when_due,
     options_of,
-    own_of,
     renew,
-    unindexed,
     wait_max_ms,
 )
-from cqueue.core.lifecycle.retention import check_capacity, delete_queue
-from cqueue.core.lifecycle.transitions import add_delay, drop_timer, make_ready, requeue, take_out
-from cqueue.core.memory.job_memory import (
-    BEYOND_SIZE_BYTES,
-    RESERVED_FOR_NEW_BYTES,
-    is_backing_off,
-    memory_of,
-    reserved,
-    size,
-)
+from cqueue.core.lifecycle.retention import check_capacity
+from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_timer, join_line, requeue, unindexed
+from cqueue.core.memory.job_memory import is_backing_off, memory_of, reserved
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
-from cqueue.core.types.jobs import (
-    BLOCKED,
-    DEAD,
-    FINISHED,
-    IN_PROGRESS,
-    NEVER,
-    QUEUED,
-    SCHEDULED,
-    ChangeEvent,
-    Job,
-    Options,
-    Own,
-)
+from cqueue.core.types.jobs import BLOCKED, FINISHED, IN_PROGRESS, NEVER, SCHEDULED, ChangeEvent, Job, Options
 from cqueue.core.types.operations import Changes, NewJob, Update
 from cqueue.core.types.results import Refusal
 
@@ -95,18 +72,17 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
 
 def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name: str) -> None:
     """Change a job, and move it to the queue `name`."""
-    if state.rules < V0_4 and name in state.default_times and changes.expires_in_ms is None and not wait_max_ms(job):
+    takes_expiry = not state.rules.moves_keep_own_values and name in state.default_times
+    if takes_expiry and changes.expires_in_ms is None and not wait_max_ms(job):
         changes = replace(changes, expires_in_ms=state.default_times[name][1] or None)
-    if job.is_dead_letter and state.rules >= V0_6:
+    if job.is_dead_letter and state.rules.move_back_ends_waits:
         if job.with_details().waits_for and changes.delay_ms is None and changes.run_at_ms is None:
             changes = replace(changes, delay_ms=0)
         end_waits_of_dead_letter(state, job)
-    state.dead_debounced.discard(job)
     was_dead_letter = job.is_dead_letter
     change_queue(state, job, name)
     _change(state, job, changes, which_wait)
     if was_dead_letter:
-        state.children.note(job)
         redrive_children(state, job)
         withdraw_cleanup(state, job)
     join_line(state, job)
@@ -116,7 +92,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
 
 def wake(state: State, job: Job) -> None:
     """End the sleep of a waiting job that has got its answer, or whose children have ended."""
-    _set(state, job, {}, state.now_ms, None, event="answer" if state.rules >= V0_6 else "update")
+    _set(state, job, {}, state.now_ms, None, event="answer" if state.rules.answers_are_in_history else "update")
 
 
 def _check_move(state: State, job: Job, name: str) -> Refusal | None:
@@ -155,7 +131,7 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
     given: dict[str, Any] = {name: value for name in _FIELDS if (value := getattr(changes, name)) is not None}
     given |= {name: None if name == "backoff" else 0 for name in _FIELDS if name in changes.of_queue}
     expires_in_ms = 0 if "expires_in_ms" in changes.of_queue else changes.expires_in_ms
-    if state.rules >= V0_5 and changes.expires_in_ms == 0:
+    if state.rules.jobs_follow_queue_settings and changes.expires_in_ms == 0:
         expires_in_ms = NEVER
     run_at_ms = None
     if changes.delay_ms is not None or changes.run_at_ms is not None:
@@ -165,13 +141,13 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
         if details.waits_for and run_at_ms is None:
             run_at_ms = state.now_ms
         forget_steps(state, job, changes.from_step)
-        if state.rules >= V0_7:
+        if state.rules.rewind_redrives_children:
             redrive_children(state, job)
-    if changes.payload is not None and details.origin is not None and state.rules >= V0_7:
+    if changes.payload is not None and details.origin is not None and state.rules.updated_children_are_marked:
         details.origin = replace(details.origin, is_updated=True)
     if run_at_ms is not None:
         run_at_ms = max(move_wait(job, which_wait, run_at_ms), state.now_ms)
-    if details.own is not None and state.rules < V0_5:
+    if details.own is not None and not state.rules.jobs_follow_queue_settings:
         own = {"max_attempts": changes.max_attempts, "expires_in_ms": changes.expires_in_ms}
         details.own = replace(details.own, **{name: value for name, value in own.items() if value is not None})
     _set(state, job, given, run_at_ms, expires_in_ms)
@@ -182,23 +158,23 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
 
     debounce_ms: the delay of `job` ends at most this long after its creation; 0 sets no limit.
     """
-    replaced, queue = RULES_OF[state.rules]["debounce"].of_request, state.queues[job.queue]
+    replaced, queue = effect_of("debounce", state.rules).of_request, state.queues[job.queue]
     given = options_of(new, replaced)
     if job.cleanup.job_id:
         del given["cleanup"]  # a dead letter keeps the clean-up that it already has
     run_at_ms = new.due_ms or state.now_ms
     if debounce_ms:
         run_at_ms = max(min(run_at_ms, job.created_ms + debounce_ms), state.now_ms)
-    if is_backing_off(job) if state.rules >= V0_5 else job.attempt:
+    if is_backing_off(job) if state.rules.debounce_keeps_backoff else job.attempt:
         run_at_ms = max(run_at_ms, job.due_ms)  # a failed attempt is not retried earlier
     queue.count(job.status, job.type, -1)
     queue.count(job.status, given.get("type", job.type), 1)
-    if state.statistics is not None and state.rules >= V0_6:
+    if state.statistics is not None and state.rules.statistics_know_debounced_type:
         state.statistics.enqueued(job.queue, new.type, 0)  # the history has a depth only for types that it knows
     job.with_details().own = None
     with expiry.left(state, job):
         renew(state, job, "debounce")
-    expires_in_ms = new.with_details().expires_in_ms if state.rules >= V0_5 else wait_max_ms(new)
+    expires_in_ms = new.with_details().expires_in_ms if state.rules.jobs_follow_queue_settings else wait_max_ms(new)
     _set(state, job, given, run_at_ms, expires_in_ms if "expires_in_seconds" in replaced else None)
 
 
@@ -223,9 +199,9 @@ def _set(
         elif run_at_ms is not None and details.run_at_ms:
             # Never 0 here: the history shows that the job was enqueued with a delay.
             details.run_at_ms = run_at_ms
-        elif run_at_ms is not None and run_at_ms > state.now_ms and not details.waits_for and state.rules >= V0_6:
+        elif run_at_ms and run_at_ms > state.now_ms and not details.waits_for and state.rules.updated_delay_is_stored:
             details.run_at_ms, details.is_postponed = run_at_ms, True  # so that a redrive keeps the delay
-    if expires_in_ms is not None and state.rules >= V0_5:
+    if expires_in_ms is not None and state.rules.jobs_follow_queue_settings:
         expiry.expire_in(state, job, expires_in_ms)
     elif expires_in_ms is not None:
         expire_by_old_rules(state, job, expires_in_ms, run_at_ms)
@@ -246,53 +222,3 @@ def _reschedule(state: State, job: Job, run_at_ms: int) -> None:
         requeue(state, job, "become_due")
     elif wait_ms > 0:
         requeue(state, job, "delay", wait_ms)
-
-
-def change_queue(state: State, job: Job, name: str) -> None:
-    """Move a job that is not leased to another queue, which is created if necessary.
-
-    The job leaves all indexes of its old queue, except that a unique key with a time window stays taken there. In the
-    new queue, the job does not take its unique key if another job holds that key.
-
-    The caller records the move, and then lets the job join the line of its order key (`blocking.join_line`).
-    """
-    old, new, details = state.queues[job.queue], state.queue_of(name), job.with_details()
-    change: JobChange = "dead letter" if job.status == DEAD else "move back" if job.is_dead_letter else "move"
-    if state.rules >= V0_4:
-        own = Own() if state.rules >= V0_5 else own_of(job, old.settings)
-        details.own, details.was_dead_letter = details.own or own, job.is_dead_letter
-        state.uniques.follow(job, new.name, state.now_ms, returns=state.rules >= V0_5)
-        if state.rules >= V0_5 and details.unique is not None:
-            state.uniques.leave(old.name, details.unique.key, job.id)
-        if change == "move back":
-            state.dependencies.redriven(job.id)
-    else:
-        state.uniques.release(job, in_window=True)
-    if job.status == QUEUED:
-        take_out(state, old, job)
-    if job.order_key:
-        state.order_keys.leave(job)
-    old.count(job.status, job.type, -1)
-    new.count(job.status, job.type, 1)
-    arrived = int(state.rules >= V0_5)
-    new.totals["enqueue"] += arrived
-    if state.statistics is not None:
-        state.statistics.enqueued(new.name, job.type, arrived)  # also for its depth
-    _book_whole(state, job, -1)
-    job.queue, details.dead_letter_source = new.name, ""
-    _book_whole(state, job, 1)
-    renew(state, job, change)
-    if state.rules >= V0_5:
-        details.ready_ms = state.now_ms
-    if job.status == QUEUED:
-        make_ready(state, new, job)
-    if old.is_forgettable:
-        delete_queue(state, old)
-
-
-def _book_whole(state: State, job: Job, sign: int) -> None:
-    state.account_of(job).grow(sign * BEYOND_SIZE_BYTES)
-    state.account_of(job).reserve(sign * RESERVED_FOR_NEW_BYTES)
-    state.book(job, sign, size(job))
-    if job.status == SCHEDULED:
-        state.queues[job.queue].demand.count_scheduled(job, sign)

@@ -6,7 +6,7 @@
     is redriven, also from a dead-letter queue       is cancelled. If it has begun, the redrive needs `force`
     is purged, which needs `force` until then        is cancelled
 
-A clean-up depends on its job, so retention keeps the job. `transitions.add_cleanup` adds clean-ups, and
+A clean-up depends on its job, so retention keeps the job. `transitions` adds clean-ups, and
 `handlers.blocking` starts and cancels them.
 """
 

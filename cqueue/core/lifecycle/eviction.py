@@ -25,7 +25,6 @@ from cqueue.core.memory.job_memory import (
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import grouped
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_7
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
@@ -57,10 +56,10 @@ def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return True
     lines = _CONCLUDED if only_concluded else _ALL
-    if state.rules >= V0_7 and not _can_fit(state, added_bytes, lines):
+    if state.rules.eviction_is_decided_first and not _can_fit(state, added_bytes, lines):
         return False
     _delete(state, state.queues, lines, lambda: state.taken_bytes + added_bytes > state.max_bytes)
-    return state.rules >= V0_7 or state.taken_bytes + added_bytes <= state.max_bytes
+    return state.rules.eviction_is_decided_first or state.taken_bytes + added_bytes <= state.max_bytes
 
 
 def _can_fit(state: State, added_bytes: int, lines: int = _ALL) -> bool:
@@ -76,7 +75,7 @@ def check_memory(
     """
     extra_bytes = are_children * CHILD_BYTES
     added_bytes = needed(state, news) + len(news) * extra_bytes
-    if has_options and state.rules >= V0_3:
+    if has_options and state.rules.memory_counts_options:
         added_bytes += options_needed(news)
     is_near = state.accounts.quotas and not has_space(
         state, {new.queue for new in news}, added_bytes + reserved_for(news)
@@ -85,7 +84,8 @@ def check_memory(
         return refusal
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return None
-    return None if (_can_fit if state.rules >= V0_7 else make_room)(state, added_bytes) else cluster_full(state)
+    fits = _can_fit if state.rules.eviction_is_decided_first else make_room
+    return None if fits(state, added_bytes) else cluster_full(state)
 
 
 def cluster_full(state: State) -> Refusal:
@@ -95,7 +95,7 @@ def cluster_full(state: State) -> Refusal:
 
 def needed(state: State, news: list[NewJob]) -> int:
     """Memory that new jobs will take without their options, in bytes."""
-    job_bytes = BASE_BYTES if state.rules >= V0_3 else constants.JOB_BYTES
+    job_bytes = BASE_BYTES if state.rules.memory_counts_options else constants.JOB_BYTES
     return len(news) * job_bytes + sum([len(new.payload) for new in news])
 
 
@@ -170,7 +170,7 @@ def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
 def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
     """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
     trim_quotas(state, queues, share)
-    if state.rules >= V0_7:
+    if state.rules.eviction_is_decided_first:
         make_room(state, 0)
 
 
@@ -231,5 +231,5 @@ def _places(state: State, name: str, lines: int) -> list[tuple[int, int, str]]:
     queue = state.queues.get(name)
     if queue is None:
         return []
-    sizes = queue.account.finished_bytes if state.rules >= V0_7 else list(map(len, queue.lines))
+    sizes = queue.account.finished_bytes if state.rules.eviction_goes_by_bytes else list(map(len, queue.lines))
     return [(-at, size, name) for at, size in enumerate(sizes[:lines]) if size]

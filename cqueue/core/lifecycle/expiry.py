@@ -16,7 +16,6 @@ from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import TimerWheel, grouped
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_5, V0_6
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, Job
 
 
@@ -56,7 +55,7 @@ def expires_ms(state: State, job: Job) -> int:
     """When a waiting job expires, by its own deadline or its queue's expiry; 0 if never, or not known yet."""
     if job.details is not None and job.details.expires_ms:
         return job.details.expires_ms
-    if state.rules < V0_5 or job.status not in {QUEUED, SCHEDULED}:
+    if not state.rules.jobs_follow_queue_settings or job.status not in {QUEUED, SCHEDULED}:
         return 0
     queue = state.queues[job.queue]
     return ends_ms(queue, job.due_ms or job.ready_ms) if queue.expiry_applies_to(job) else 0
@@ -142,7 +141,7 @@ def follow_pauses(state: State, queue: Queue) -> None:
     elif was_paused and not queue.settings.paused:
         pauses = [*pauses[:-1], (pauses[-1][0], state.now_ms)]
     # A leased job may come back with the wait that it had before.
-    may_return = queue.counts[IN_PROGRESS] and state.rules >= V0_6
+    may_return = queue.counts[IN_PROGRESS] and state.rules.unbegun_jobs_use_nothing
     oldest_ms = 0 if may_return else queue.ready_times.first or state.now_ms
     queue.pauses = pauses = [pause for pause in pauses if not pause[1] or pause[1] > oldest_ms]
     if len(pauses) > constants.PAUSES_MAX:

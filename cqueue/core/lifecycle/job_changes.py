@@ -6,21 +6,16 @@ property and change are made from it. `jobs.TRANSITIONS` is the corresponding ta
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from cqueue.core.lifecycle import expiry
 from cqueue.core.lifecycle.expiry import expire_in, set_deadline
 from cqueue.core.lifecycle.retention import load_finished, rank_again
-from cqueue.core.lifecycle.transitions import make_ready, take_out
-from cqueue.core.memory.job_memory import size
 from cqueue.core.state.queues import Finished, Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import TimeCounts
-from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, SCHEDULED, TEXTS, WAITING, Details, Job, Own
+from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, WAITING, Details, Job, Own
+from cqueue.core.types.rules import Rules, rules_after
 from cqueue.core.types.settings import QueueSettings
 
 Property = Literal[
@@ -90,21 +85,11 @@ class Rule(NamedTuple):
     own_or_of_queue: tuple[Property, ...] = ()
 
 
-_UPDATE: Final = Rule(
-    of_request=("payload", "priority", "tags", "backoff", "max_attempts", "expires_in_seconds", "delay_seconds")
+_UPDATE: Final[tuple[Property, ...]] = (
+    *("payload", "priority", "tags", "backoff", "max_attempts"),
+    *("expires_in_seconds", "delay_seconds", "lease_seconds"),
 )
-_DEBOUNCE: Final[tuple[Property, ...]] = (
-    *_UPDATE.of_request,
-    "type",
-    "attributes",
-    "fairness_key",
-    "limit_key",
-    "shared_limit",
-    "lease_seconds",
-    "on_failure",
-    "cost",
-)
-_TEXTS: Final[tuple[Any, ...]] = TEXTS
+_DEBOUNCE: Final = ("type", "attributes", "fairness_key", "limit_key", "shared_limit", "on_failure", "cost")
 _REDRIVE: Final = Rule(restarts=("attempt", "expires_in_seconds", "unique_seconds"))
 
 RULES: Final[dict[JobChange, Rule]] = {
@@ -115,36 +100,18 @@ RULES: Final[dict[JobChange, Rule]] = {
     "dead letter": Rule(restarts=("attempt",), stops=("expires_in_seconds",)),
     "move": Rule(restarts=("attempt",)),
     "move back": Rule(restarts=("attempt", "expires_in_seconds")),
-    "update": Rule(of_request=(*_UPDATE.of_request, "lease_seconds")),
-    "debounce": Rule(restarts=("attempt",), of_request=(*_DEBOUNCE, *_TEXTS)),
+    "update": Rule(of_request=_UPDATE),
+    "debounce": Rule(restarts=("attempt",), of_request=(*_UPDATE, *_DEBOUNCE)),
     "parent failed": Rule(),
     "parent returned": _REDRIVE,
 }
 
 _COPIED: Final[tuple[Property, ...]] = ("lease_seconds", "max_attempts", "expires_in_seconds")
-_RULES_0_4: Final = RULES | {
+_MOVES_WITH_COPIES: Final[dict[JobChange, Rule]] = {
     "dead letter": Rule(restarts=("attempt",), of_queue=_COPIED),
     "move": Rule(restarts=("attempt",), own_or_of_queue=_COPIED),
     "move back": Rule(restarts=("attempt", "expires_in_seconds"), own_or_of_queue=_COPIED),
-    "update": _UPDATE,
 }
-_MOVE_0_3: Final = Rule(restarts=("attempt", "unique_seconds"), of_queue=_COPIED[:2])
-_RULES_0_3: Final = _RULES_0_4 | {
-    "dead letter": _MOVE_0_3._replace(of_queue=_COPIED),
-    "move": _MOVE_0_3,
-    "move back": _MOVE_0_3,
-    "debounce": Rule(of_request=("payload", "delay_seconds")),
-}
-RULES_OF: Final[dict[int, dict[JobChange, Rule]]] = {
-    LEVEL_FIRST: _RULES_0_3 | {"redrive": Rule(restarts=("attempt",))},
-    V0_3: _RULES_0_3,
-    V0_4: _RULES_0_4,
-    V0_5: RULES,
-    V0_6: RULES,
-    V0_7: RULES,
-}
-"""The table of changes and their effects for each feature level that `State.rules` can have."""
-
 _FIELDS: Final[dict[Property, str]] = {
     "lease_seconds": "lease_ms",
     "on_failure": "cleanup",
@@ -155,15 +122,28 @@ _FIELDS: Final[dict[Property, str]] = {
 """The field of a job that stores each property, where the two names differ."""
 
 
+def effect_of(change: JobChange, rules: Rules) -> Rule:
+    """The row of `RULES` for a change, or the row that held instead under older rules."""
+    if change == "redrive" and not rules.redrive_restarts_times:
+        return Rule(restarts=("attempt",))
+    if change == "debounce" and not rules.debounce_replaces_options:
+        return Rule(of_request=("payload", "delay_seconds"))
+    if change not in _MOVES_WITH_COPIES or rules.jobs_follow_queue_settings:
+        return RULES[change]
+    if rules.moves_keep_own_values:
+        return _MOVES_WITH_COPIES[change]
+    return Rule(restarts=("attempt", "unique_seconds"), of_queue=_COPIED if change == "dead letter" else _COPIED[:2])
+
+
 def renew(state: State, job: Job, change: JobChange) -> None:
     """Reset a job's attempts, expiry and unique key as `change` requires. It must be unleased, and in its new queue."""
-    rule, details = RULES_OF[state.rules][change], job.with_details()
+    rule, details = effect_of(change, state.rules), job.with_details()
     if "attempt" in rule.restarts:
-        if state.rules >= V0_4:
+        if state.rules.receives_add_up:
             details.receives_before += job.attempt
         job.attempt = details.uncounted_attempts = 0
         details.is_taken = False
-    if state.rules < V0_5:
+    if not state.rules.jobs_follow_queue_settings:
         _renew_by_old_rules(state, job, rule)
     elif "expires_in_seconds" in rule.restarts:
         expire_in(state, job, details.expires_in_ms)
@@ -172,30 +152,6 @@ def renew(state: State, job: Job, change: JobChange) -> None:
     is_free = "unique_seconds" in rule.restarts and state.uniques.other_holder(job, state.now_ms) is None
     if is_free and details.unique is not None:
         state.uniques.take_for(job, details.unique, state.now_ms)
-
-
-@contextmanager
-def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True) -> Iterator[Details]:
-    """Take a job out of the memory totals while its options change, and out of the ready jobs if `is_ready`.
-
-    keeps_turn: the job's fairness key keeps its position in the rotation of keys.
-    """
-    queue, ready = state.queues[job.queue], state.queues[job.queue].ready
-    is_ready = is_ready and job.status == QUEUED
-    if is_ready:
-        flow = ready.keys.flows[job.fairness_key] if isinstance(ready, FairQueue) and keeps_turn else None
-        take_out(state, queue, job)
-        if isinstance(ready, FairQueue) and flow is not None:
-            ready.keys.keep(flow)
-    state.book(job, -1, size(job))
-    if job.status == SCHEDULED:
-        queue.demand.count_scheduled(job, -1)
-    yield job.with_details()
-    state.book(job, 1, size(job))
-    if job.status == SCHEDULED:
-        queue.demand.count_scheduled(job, 1)
-    if is_ready:
-        make_ready(state, queue, job)
 
 
 def options_of(job: Job, names: tuple[Property, ...]) -> dict[str, Any]:
@@ -251,7 +207,7 @@ def expire_by_old_rules(state: State, job: Job, wait_ms: int, run_at_ms: int | N
 def expire_when_due(state: State, job: Job, run_at_ms: int) -> None:
     """At feature level 4, restart an expiry that a job has from its queue at the new due time `run_at_ms`, unless 0."""
     wait_ms = state.queues[job.queue].settings.expires_in_ms
-    if run_at_ms and wait_ms and wait_ms == wait_max_ms(job) and state.rules == V0_4:
+    if run_at_ms and wait_ms and wait_ms == wait_max_ms(job) and _expiry_starts_when_due(state.rules):
         expire_by_old_rules(state, job, wait_ms, run_at_ms)
 
 
@@ -262,8 +218,12 @@ def expiry_of(state: State, queue: str, wait_ms: int, run_at_ms: int) -> int:
     """
     if not wait_ms:
         return 0
-    is_of_queue = state.rules == V0_4 and wait_ms == state.queues[queue].settings.expires_in_ms
+    is_of_queue = _expiry_starts_when_due(state.rules) and wait_ms == state.queues[queue].settings.expires_in_ms
     return (max(run_at_ms, state.now_ms) if is_of_queue else state.now_ms) + wait_ms
+
+
+def _expiry_starts_when_due(rules: Rules) -> bool:
+    return rules.copied_expiry_starts_when_due and not rules.jobs_follow_queue_settings
 
 
 def own_of(job: Job, settings: QueueSettings) -> Own:
@@ -275,19 +235,12 @@ def own_of(job: Job, settings: QueueSettings) -> Own:
     )
 
 
-def change_rules(state: State, rules: int) -> None:
-    """Apply log entries with the behaviour of the feature level `rules` from now on, and convert the state if needed.
-
-    A new leader may write a few entries of the old level after a change of the level. From level 5 on, which converts
-    the jobs, the rules do not go back for these entries.
-    """
-    if state.rules >= V0_5:
-        before, state.rules = state.rules, max(state.rules, rules)
-        if before < rules:
-            rank_again(state)
-        return
-    state.rules = rules
-    if rules >= V0_5:
+def change_rules(state: State, level: int) -> None:
+    """Take on the rules for an entry of another feature level, and convert the state if these rules need that."""
+    before, state.rules = state.rules, rules_after(state.rules, level)
+    if before.jobs_follow_queue_settings and state.rules is not before:
+        rank_again(state)
+    elif state.rules.jobs_follow_queue_settings and not before.jobs_follow_queue_settings:
         _convert_all(state)
 
 
@@ -314,7 +267,7 @@ def _convert_all(state: State) -> None:
 
 
 def _convert(state: State, job: Job, queue: Queue) -> None:
-    if job.status == IN_PROGRESS and state.rules >= V0_6:
+    if job.status == IN_PROGRESS and state.rules.unbegun_jobs_use_nothing:
         job.with_details()  # to record that a consumer has had it, even if that gives it back as not begun
     settings, details = queue.settings, job.details
     own = (details and details.own) or own_of(job, settings)

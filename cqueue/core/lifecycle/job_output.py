@@ -72,12 +72,11 @@ def conclude(state: State, job: Job) -> None:
         _book(state, job, output)
 
 
-def plan_deletion(state: State, job: Job) -> None:
+def plan_deletion(state: State, job: Job, retention_ms: int) -> None:
     """Begin the time for which the output of a job is kept, as the job ends."""
     output = state.outputs[job.id]
     if not (output.due_ms or output.is_gone):
-        ends_ms = state.now_ms + state.queues[job.queue].settings.output_retention_ms
-        output.due_ms = state.output_ends.move(job.id, 0, ends_ms)
+        output.due_ms = state.output_ends.move(job.id, 0, state.now_ms + retention_ms)
 
 
 def expire(state: State, job: Job) -> None:

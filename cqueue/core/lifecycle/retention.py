@@ -12,19 +12,13 @@ from contextlib import contextmanager
 from typing import Final
 
 from cqueue.core.lifecycle.cleanups import drop_action
-from cqueue.core.memory.job_memory import (
-    BEYOND_SIZE_BYTES,
-    carried,
-    labels_bytes,
-    memory_of,
-)
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, carried, labels_bytes, memory_of
 from cqueue.core.state.children import groups_of, has_passed_failures
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
 from cqueue.core.types.jobs import (
     CANCELLED,
     CONCLUDED,
@@ -49,11 +43,16 @@ _RANKS: Final = (0, 2, 3)
 
 def _rank_of(state: State, job: Job) -> int:
     """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
-    if state.rules >= V0_6 and state.dependencies.redrivable(job.id):
+    if state.rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(job.id):
         return 1 if job.status == CONCLUDED else 4
-    if job.details is not None and job.status == CONCLUDED and state.rules >= V0_7 and has_passed_failures(job):
+    if (
+        job.details
+        and job.status == CONCLUDED
+        and state.rules.partial_success_stays_longer
+        and has_passed_failures(job)
+    ):
         return _RANKS[_LINES[DEAD]]  # Otherwise its failed children would push its result out.
-    return _RANKS[_LINES[job.status]] if state.rules >= V0_5 else 0
+    return _RANKS[_LINES[job.status]] if state.rules.successes_are_deleted_first else 0
 
 
 def make_deletable(state: State, job: Job) -> None:
@@ -156,7 +155,7 @@ def _stop_sparing(state: State, parents: Parents) -> None:
     """After a redrivable job was deleted, return to normal retention the parents that were kept only for that job."""
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
-        is_last = state.rules >= V0_6 and state.dependencies.redrivable(parent_id) == 1
+        is_last = state.rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(parent_id) == 1
         if parent is None or not is_last or not is_listed(state, parent):
             state.dependencies.count(parent_id, 0, -1)
             continue
@@ -230,7 +229,7 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
 
 def _forget_links(state: State, job: Job, details: Details) -> None:
     """Remove a deleted job from the indexes of unique keys, children and dependencies, and delete its output."""
-    if details.unique is not None and state.rules >= V0_5:
+    if details.unique is not None and state.rules.left_unique_keys_are_tracked:
         state.uniques.leave(job.queue, details.unique.key, job.id)
     if job.output_bytes:
         state.output_ends.discard(state.outputs.pop(job.id).due_ms, job.id)
@@ -286,7 +285,7 @@ def check_queues(state: State, names: list[str], reach: Reach | None) -> Refusal
     queues = len(state.queues) + len(names)
     if queues > most:
         return Refusal("too_many_queues", f"there are {most} queues, no more can be made")
-    if reach is None or queues <= most - most // constants.RESERVE or state.rules < V0_4:
+    if reach is None or queues <= most - most // constants.RESERVE or not state.rules.queues_have_reserve:
         return None
     if len(names) + sum([reaches(reach, name) for name in state.queues]) > few:
         detail = f"nearly {most} queues exist: the last ones are for callers with at most {few}"

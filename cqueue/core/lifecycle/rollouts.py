@@ -11,13 +11,12 @@ from __future__ import annotations
 from itertools import islice, takewhile
 
 from cqueue.core.lifecycle import expiry
-from cqueue.core.lifecycle.job_changes import unindexed
 from cqueue.core.lifecycle.queue_limits import refresh_key
+from cqueue.core.lifecycle.transitions import unindexed
 from cqueue.core.state.queues import Queue, Switch
 from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_6, V0_7
 from cqueue.core.types.settings import QueueSettings, key_limits_of
 
 
@@ -35,8 +34,7 @@ def begin(state: State, queue: Queue, before: QueueSettings) -> None:
 
 def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
     """Start to apply the queue's limits for each key to its keys, if they have changed since the settings `before`."""
-    has_changed = state.rules < V0_3 or key_limits_of(before) != key_limits_of(queue.settings)
-    if has_changed:
+    if key_limits_of(before) != key_limits_of(queue.settings) or not state.rules.unchanged_key_limits_stay:
         queue.unreached_keys = queue.ready.keys.change_limits()[::-1] if isinstance(queue.ready, FairQueue) else []
         _reach_keys(state, queue)
         _remember(state, queue)
@@ -44,7 +42,7 @@ def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None
 
 def _reach_keys(state: State, queue: Queue) -> None:
     keys = queue.unreached_keys
-    for _ in range(min(len(keys), constants.SWEEP_JOBS_MAX) if state.rules >= V0_7 else len(keys)):
+    for _ in range(min(len(keys), constants.SWEEP_JOBS_MAX) if state.rules.key_rollouts_are_gradual else len(keys)):
         key = keys.pop()
         if isinstance(queue.ready, FairQueue):
             refresh_key(state, queue, key)
@@ -63,7 +61,7 @@ def go_on(state: State) -> None:
 
 def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
     """Apply a switch to the first ready jobs with these ids, and leave the others for later entries."""
-    count = constants.SWEEP_JOBS_MAX if state.rules >= V0_6 else len(queue.ready)
+    count = constants.SWEEP_JOBS_MAX if state.rules.job_rollouts_are_gradual else len(queue.ready)
     found = list(islice(takewhile(ids.__contains__, queue.ready.ids(ids.start)), count + 1))
     queue.unreached.pop(switch, None)
     if len(found) > count:

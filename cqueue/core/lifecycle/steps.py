@@ -14,7 +14,6 @@ from cqueue.core.memory.job_memory import size
 from cqueue.core.state.children import ranges_of, timeout_name
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7
 from cqueue.core.types.jobs import Details, Job, Step, Wait
 
 NULL: Final = b"null"
@@ -93,7 +92,7 @@ def end_waits(state: State, job: Job) -> None:
     under that name is stored, and the unfinished children are cancelled.
     """
     steps, left = steps_of(job), []
-    timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules >= V0_6 else "")
+    timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules.timeout_is_no_answer else "")
     for wait in waits_of(job):
         if wait.ends_ms > state.now_ms:
             left.append(wait)
@@ -101,7 +100,7 @@ def end_waits(state: State, job: Job) -> None:
         for name in wait.names:
             if name not in steps or steps[name].kind not in {"retry", "children"}:
                 steps = with_step(steps, next_outcome(steps, name), timeout)
-            elif timeout_name(name) in wait.names and state.rules >= V0_7:
+            elif timeout_name(name) in wait.names and state.rules.gathers_time_out:
                 state.children.plan("cancel", [ranges_of(steps[name])])
     job.with_details().waits_for = ""
     replace_steps(state, job, steps, tuple(left))

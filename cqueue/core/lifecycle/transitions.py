@@ -1,4 +1,4 @@
-"""Every status change of a job, with all the indexes that depend on it.
+"""Every change of the status or the queue of a job, with all the indexes that depend on it.
 
 The handlers (`cqueue.core.handlers`) decide what happens; these functions carry it out. Each one
 keeps ready jobs, timers, unique keys, counts and byte totals consistent.
@@ -6,10 +6,14 @@ keeps ready jobs, timers, unique keys, counts and byte totals consistent.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from msgspec.structs import replace
 
 from cqueue.core.lifecycle import expiry, job_output, queue_limits, retention
 from cqueue.core.lifecycle.cleanups import new_cleanup
+from cqueue.core.lifecycle.job_changes import JobChange, own_of, renew
 from cqueue.core.lifecycle.steps import end_waits
 from cqueue.core.memory.job_memory import (
     BEYOND_SIZE_BYTES,
@@ -18,6 +22,7 @@ from cqueue.core.memory.job_memory import (
     carried,
     memory_of,
     reserved,
+    size,
 )
 from cqueue.core.state.children import Sweep, groups_of
 from cqueue.core.state.queues import Queue
@@ -25,8 +30,8 @@ from cqueue.core.state.state import State
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.types.jobs import (
+    BLOCKED,
     CANCELLED,
     CONCLUDED,
     DEAD,
@@ -35,6 +40,7 @@ from cqueue.core.types.jobs import (
     FINISHED,
     IN_PROGRESS,
     QUEUED,
+    REDRIVABLE,
     SCHEDULED,
     TRANSITIONS,
     WAITING,
@@ -42,6 +48,7 @@ from cqueue.core.types.jobs import (
     Event,
     GroupKeys,
     Job,
+    Own,
 )
 from cqueue.core.types.operations import Conclusion
 
@@ -59,9 +66,9 @@ def add_jobs(state: State, ids: list[int], jobs: list[Job]) -> None:
     tagged: dict[tuple[str, str, int, tuple[tuple[str, str], ...]], list[int]] = {}
     state.jobs.append(ids, jobs)
     for name, of_queue in grouped([job.queue for job in jobs], jobs):
-        size = sum([len(job.payload) for job in of_queue]) + len(of_queue) * constants.JOB_BYTES
+        size_bytes = sum([len(job.payload) for job in of_queue]) + len(of_queue) * constants.JOB_BYTES
         account = state.queues[name].account
-        account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size)
+        account.grow(len(of_queue) * BEYOND_SIZE_BYTES, size=size_bytes)
         account.reserve(len(of_queue) * RESERVED_FOR_NEW_BYTES)
     # Consecutive jobs usually share type, queue and priority: add each such run at once.
     start, run = 0, jobs[0]
@@ -157,7 +164,9 @@ def drop_timer(state: State, job: Job) -> None:
 
 def make_ready(state: State, queue: Queue, job: Job) -> None:
     """Add one job to the ready jobs of its queue."""
-    if (queue.settings.ageing_ms or (job.group_keys is not None and job.group_keys.late_ms)) and state.rules >= V0_5:
+    if (
+        queue.settings.ageing_ms or (job.group_keys is not None and job.group_keys.late_ms)
+    ) and state.rules.ageing_starts_when_ready:
         _set_late(state, queue, job)
     queue.ready_times.add(job.ready_ms, 1)
     queue.count_step_errors(job, 1)
@@ -190,6 +199,30 @@ def take_out(state: State, queue: Queue, job: Job) -> None:
         expiry.leave(state, queue, [job])
     if job.group_keys is not None and job.group_keys.shared:
         queue_limits.leave(state, queue, job.group_keys)
+
+
+@contextmanager
+def unindexed(state: State, job: Job, *, is_ready: bool, keeps_turn: bool = True) -> Iterator[Details]:
+    """Take a job out of the memory totals while its options change, and out of the ready jobs if `is_ready`.
+
+    keeps_turn: the job's fairness key keeps its position in the rotation of keys.
+    """
+    queue, ready = state.queues[job.queue], state.queues[job.queue].ready
+    is_ready = is_ready and job.status == QUEUED
+    if is_ready:
+        flow = ready.keys.flows[job.fairness_key] if isinstance(ready, FairQueue) and keeps_turn else None
+        take_out(state, queue, job)
+        if isinstance(ready, FairQueue) and flow is not None:
+            ready.keys.keep(flow)
+    state.book(job, -1, size(job))
+    if job.status == SCHEDULED:
+        queue.demand.count_scheduled(job, -1)
+    yield job.with_details()
+    state.book(job, 1, size(job))
+    if job.status == SCHEDULED:
+        queue.demand.count_scheduled(job, 1)
+    if is_ready:
+        make_ready(state, queue, job)
 
 
 def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consumer: str | None) -> None:
@@ -268,7 +301,7 @@ def requeue(
     If `event` leads to SCHEDULED, the job becomes ready `wait_ms` from now. keeps_wait: see `undo_hand_out`.
     """
     before = job.status
-    queue = change_status(state, job, event, error)
+    queue = _change_status(state, job, event, error)
     details = job.with_details()
     if before not in WAITING:
         details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
@@ -292,7 +325,11 @@ def _is_superseded(state: State, job: Job, details: Details) -> bool:
     """Whether a job that returns from its lease is redundant: a newer job took its unique key, and no job needs it."""
     newer = state.jobs.get(details.superseded_by)
     is_done = newer is not None and newer.status not in {CANCELLED, EXPIRED}
-    return is_done and state.rules >= V0_5 and not (job.has_steps or state.dependencies.is_needed(job.id))
+    return (
+        is_done
+        and state.rules.newer_unique_job_supersedes
+        and not (job.has_steps or state.dependencies.is_needed(job.id))
+    )
 
 
 def reopen(state: State, job: Job) -> None:
@@ -312,7 +349,20 @@ def reopen(state: State, job: Job) -> None:
     state.live += 1
     if job.parents is not None:
         retention.keep_parents(state, job.parents, was_redrivable=True)
-    if job.details is not None and job.details.is_parent and state.rules >= V0_3:
+    if job.details is not None and job.details.is_parent and state.rules.redrive_restores_dependents:
+        state.dependencies.redriven(job.id)
+
+
+def undo_failure(state: State, job: Job, lost_in: str | None) -> None:
+    """Undo the failure by a lease that expired in the queue `lost_in`, so that a late conclusion counts in full."""
+    if job.status == DEAD:
+        reopen(state, job)
+        if job.order_key:
+            state.order_keys.enter(job)
+    elif job.is_dead_letter and lost_in != job.queue and not job.with_details().was_dead_letter:
+        state.dead_debounced.discard(job)
+        with expiry.left(state, job):
+            job.with_details().dead_letter_source = ""
         state.dependencies.redriven(job.id)
 
 
@@ -321,14 +371,14 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
     was_leased = job.status == IN_PROGRESS
     if event == "conclude":
         # The job's own fields record its last lease and its conclusion.
-        queue = _move(state, job, event)
+        queue = _set_status(state, job, event)
         state.emit(event, [job])
     else:
-        queue = change_status(state, job, event, error)
+        queue = _change_status(state, job, event, error)
         job.attempts_allowed = job.attempts_allowed or queue.settings.max_attempts
         if not job.is_dead_letter:
             state.dead_debounced.add(job)
-        if event == "expire" and state.rules >= V0_6:
+        if event == "expire" and state.rules.queues_record_last_expiry:
             queue.expired_ms = state.now_ms
     queue.account.reserve(-reserved(job))
     job.finished_ms, job.finished_index = state.now_ms, state.index
@@ -340,23 +390,54 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
     if job.details is not None and job.details.steps and job.status != DEAD:
         groups = groups_of(job).values()
         state.children.plan("let_go" if job.status == CONCLUDED else "cancel", groups)
-        if groups and job.status == CONCLUDED and state.rules >= V0_7:
+        if groups and job.status == CONCLUDED and state.rules.children_go_before_parent:
             state.children.add(Sweep("retire", job.id, job.id, job.id))
-    _count_finished(state, job)
-    if job.status != CONCLUDED:
-        add_cleanup(state, job, job.queue)
+    _end(state, job, queue)
     retention.apply_to(state, job)
 
 
-def add_cleanup(state: State, job: Job, queue: str) -> None:
-    """Add the clean-up of a job that has just failed in `queue`, if the job asks for one and has none yet."""
-    if job.cleanup.is_reserved:
-        cleanup = new_cleanup(state, job, job.cleanup.type, queue)
-        link_cleanup(state, job, cleanup.id)
-        job.with_details().is_parent = True
-        add_jobs(state, [cleanup.id], [cleanup])
-        state.dependencies.load(cleanup)
-        state.children.parents_to_wake.add(job.id)
+def dead_letter(state: State, job: Job, event: Event, error: str | None) -> None:
+    """End a leased job in its queue as failed, and make it ready in the dead-letter queue of that queue."""
+    source = _change_status(state, job, event, error)
+    change_queue(state, job, source.settings.dead_letter_queue)
+    job.with_details().dead_letter_source = source.name
+    state.dead_debounced.add(job)
+    requeue(state, job, "dead_letter")
+    join_line(state, job)
+    _end(state, job, source, lives_on=True)
+
+
+def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> None:
+    """Do all that follows when a job has ended in `queue`: it has finished, is purged, or `lives_on` as a dead letter.
+
+    Only `conclude_all` ends jobs without this function. Its jobs have no details.
+    """
+    state.live -= not lives_on
+    state.finished_now.append(job.id)
+    if job.details is None:
+        return
+    if job.output_bytes:
+        job_output.plan_deletion(state, job, queue.settings.output_retention_ms)
+    if not lives_on:
+        state.uniques.release(job)
+        if job.order_key:
+            state.order_keys.leave(job)
+        retention.release_parents(state, job)
+    if (lives_on or (job.status == CONCLUDED and job.is_dead_letter)) and state.rules.dead_letter_fails_dependents:
+        state.dependencies.end(job.id, DEAD)
+    elif job.details.is_parent and not lives_on:
+        state.dependencies.end(job.id, job.status if job.status in FINISHED else None)
+    if (lives_on or job.status in REDRIVABLE) and job.cleanup.is_reserved:
+        _add_cleanup(state, job, queue.name)
+
+
+def _add_cleanup(state: State, job: Job, queue: str) -> None:
+    cleanup = new_cleanup(state, job, job.cleanup.type, queue)
+    link_cleanup(state, job, cleanup.id)
+    job.with_details().is_parent = True
+    add_jobs(state, [cleanup.id], [cleanup])
+    state.dependencies.load(cleanup)
+    state.children.parents_to_wake.add(job.id)
 
 
 def link_cleanup(state: State, job: Job, cleanup_id: int) -> None:
@@ -411,7 +492,7 @@ def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
 def note_runs(state: State, items: list[Conclusion]) -> None:
     """Pass on the run times that consumers report for jobs which are about to be concluded."""
     runs_ms = {item.id: item.run_ms for item in items if item.run_ms is not None}
-    if runs_ms and state.rules >= V0_7:
+    if runs_ms and state.rules.reports_give_run_times:
         state.ran_now.update(runs_ms)
         if state.statistics is not None:
             state.statistics.runs_ms.update(runs_ms)
@@ -445,7 +526,7 @@ def _set_concluded(state: State, jobs: list[Job], items: list[Conclusion]) -> bo
 def purge(state: State, job: Job) -> None:
     """Delete a job at a client's request. If it is leased, its consumer loses it."""
     state.emit("purge", [job])
-    state.uniques.release(job, in_window=state.rules >= V0_3)
+    state.uniques.release(job, in_window=state.rules.purge_frees_unique_window)
     if job.status not in FINISHED:
         queue = state.queues[job.queue]
         queue.account.reserve(-RESERVED_FOR_NEW_BYTES)
@@ -458,38 +539,22 @@ def purge(state: State, job: Job) -> None:
                 state.statistics.lease_ended(job)
         if job.details is not None:
             _stop_waiting(state, job, job.details)
-        _count_finished(state, job)
+        _end(state, job, queue)
     retention.delete_job(state, job)
 
 
-def _count_finished(state: State, job: Job) -> None:
-    """Update counts, keys, parents and dependents after a job has finished, or was purged while unfinished."""
-    state.live -= 1
-    state.finished_now.append(job.id)
-    if job.details is not None:
-        state.uniques.release(job)
-        if job.output_bytes:
-            job_output.plan_deletion(state, job)
-        if job.order_key:
-            state.order_keys.leave(job)
-        retention.release_parents(state, job)
-        if job.details.is_parent:
-            has_failed = job.status == CONCLUDED and job.is_dead_letter and state.rules >= V0_4
-            state.dependencies.end(job.id, DEAD if has_failed else job.status if job.status in FINISHED else None)
-
-
-def change_status(state: State, job: Job, event: Event, error: str | None = None) -> Queue:
+def _change_status(state: State, job: Job, event: Event, error: str | None = None) -> Queue:
     """Change a job's status and record the change in its history. The caller adds it to the new status's indexes."""
     if job.status == IN_PROGRESS:
         add_lease(job, state.account_of(job), state.rules)
-    queue = _move(state, job, event)
+    queue = _set_status(state, job, event)
     state.record(job, event, error)
     if event in FAILURES and state.statistics is not None:
-        state.statistics.failed(job, event, error, state.now_ms, has_share=state.rules >= V0_4)
+        state.statistics.failed(job, event, error, state.now_ms, has_share=state.rules.failure_groups_have_shares)
     return queue
 
 
-def _move(state: State, job: Job, event: Event) -> Queue:
+def _set_status(state: State, job: Job, event: Event) -> Queue:
     """Give a job its new status, and remove it from the indexes of its old one."""
     to = TRANSITIONS[job.status, event]
     queue = state.queues[job.queue]
@@ -530,3 +595,85 @@ def _stop_waiting(state: State, job: Job, details: Details) -> None:
         state.expiries.discard(details.expires_ms, job.id)
     if details.unique is not None and details.unique.scope == "queued":
         state.uniques.release(job)
+
+
+def change_queue(state: State, job: Job, name: str) -> None:
+    """Move a job that is not leased to another queue, which is created if necessary.
+
+    The job leaves all indexes of its old queue, except that a unique key with a time window stays taken there. In the
+    new queue, the job does not take its unique key if another job holds that key.
+
+    The caller records the move, and then lets the job join the line of its order key (`join_line`).
+    """
+    old, new, details = state.queues[job.queue], state.queue_of(name), job.with_details()
+    change: JobChange = "dead letter" if job.status == DEAD else "move back" if job.is_dead_letter else "move"
+    _move_links(state, job, new.name, change)
+    if job.status == QUEUED:
+        take_out(state, old, job)
+    if job.order_key:
+        state.order_keys.leave(job)
+    old.count(job.status, job.type, -1)
+    new.count(job.status, job.type, 1)
+    arrived = int(state.rules.moves_count_as_arrivals)
+    new.totals["enqueue"] += arrived
+    if state.statistics is not None:
+        state.statistics.enqueued(new.name, job.type, arrived)  # also for its depth
+    _book_whole(state, job, -1)
+    job.queue, details.dead_letter_source = new.name, ""
+    _book_whole(state, job, 1)
+    renew(state, job, change)
+    if change == "move back":
+        state.children.note(job)
+    if state.rules.moves_count_as_arrivals:
+        details.ready_ms = state.now_ms
+    if job.status == QUEUED:
+        make_ready(state, new, job)
+    if old.is_forgettable:
+        retention.delete_queue(state, old)
+
+
+def _move_links(state: State, job: Job, name: str, change: JobChange) -> None:
+    """Before a job moves to the queue `name`, update its own values, its keys and its dependents."""
+    rules, details = state.rules, job.with_details()
+    if job.is_dead_letter:
+        state.dead_debounced.discard(job)
+    if rules.moves_keep_own_values:
+        own = Own() if rules.jobs_follow_queue_settings else own_of(job, state.queues[job.queue].settings)
+        details.own, details.was_dead_letter = details.own or own, job.is_dead_letter
+    if rules.moves_keep_unique_window:
+        state.uniques.follow(job, name, state.now_ms, returns=rules.left_unique_keys_are_tracked)
+    else:
+        state.uniques.release(job, in_window=True)
+    if rules.left_unique_keys_are_tracked and details.unique is not None:
+        state.uniques.leave(job.queue, details.unique.key, job.id)
+    if change == "move back" and rules.dead_letter_fails_dependents:
+        state.dependencies.redriven(job.id)
+
+
+def _book_whole(state: State, job: Job, sign: int) -> None:
+    state.account_of(job).grow(sign * BEYOND_SIZE_BYTES)
+    state.account_of(job).reserve(sign * RESERVED_FOR_NEW_BYTES)
+    state.book(job, sign, size(job))
+    if job.status == SCHEDULED:
+        state.queues[job.queue].demand.count_scheduled(job, sign)
+
+
+def join_line(state: State, job: Job) -> None:
+    """Put a redriven or moved job in line for its order key, ahead of a newer job that has not begun or is BLOCKED."""
+    if not job.order_key or state.order_keys.enter(job):
+        return
+    first = state.jobs.get(state.order_keys.first(job))
+    # A BLOCKED first job may depend on the older job; if it stayed first, neither would ever run.
+    has_begun = first is not None and (
+        first.attempt > 0 or first.has_steps or not state.rules.older_job_overtakes_unbegun
+    )
+    gives_way = first is not None and (first.status == BLOCKED or not has_begun)
+    if first is not None and job.id < first.id and gives_way:
+        state.order_keys.overtake(job)
+        job = state.writable(first)
+    if job.status != BLOCKED:
+        # Its delay goes on while it is held back.
+        state.book(job, -1)
+        job.with_details().run_at_ms = job.due_ms or job.with_details().run_at_ms
+        state.book(job)
+        requeue(state, job, "hold_back")

@@ -17,11 +17,9 @@ from msgspec.structs import replace
 
 from cqueue.core.memory.accounts import CHANGE_BYTES, Account
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_5
 from cqueue.core.types.jobs import (
     FAILURES,
     IN_PROGRESS,
-    TEXTS,
     Attribute,
     Change,
     ChangeEvent,
@@ -36,6 +34,7 @@ from cqueue.core.types.jobs import (
     Unique,
 )
 from cqueue.core.types.operations import NewJob
+from cqueue.core.types.rules import Rules
 
 BASE_BYTES: Final = 305
 """The bytes of memory counted for every job."""
@@ -65,8 +64,6 @@ ATTRIBUTES_BYTES: Final = 200
 """The bytes counted once for a job that has attributes."""
 ATTRIBUTE_BYTES: Final = 150
 """The bytes counted for each attribute of a job, plus its length."""
-TEXT_BYTES: Final = 60
-"""The bytes counted for each text option that the queue only passes on to consumers, plus its length."""
 STEP_BYTES: Final = 250
 """The bytes counted for each step of a job and each name that it waits for, plus the length of name and value."""
 CHILD_BYTES: Final = 400
@@ -157,10 +154,10 @@ def _options_bytes(details: Details) -> int:
 
 
 def _bytes_of(of: Details | Options, unique: Unique | None, times: int, order_key: str) -> int:
-    tags, attributes, texts = len(of.tags or ()), len(of.attributes or ()), len(TEXTS and texts_of(of))
-    if not (tags or unique or times or order_key or attributes or texts):
+    tags, attributes = len(of.tags or ()), len(of.attributes or ())
+    if not (tags or unique or times or order_key or attributes):
         return 0
-    taken = OPTIONS_BYTES + times * TIME_BYTES + texts * TEXT_BYTES
+    taken = OPTIONS_BYTES + times * TIME_BYTES
     if order_key:
         taken += ORDER_BYTES + len(order_key)
     if tags:
@@ -177,7 +174,6 @@ def options_needed(news: list[NewJob]) -> int:
         tags, group_keys, attributes = options.tags, options.group_keys, options.attributes
         times = (options.run_at_ms > 0 or options.delay_ms > 0) + (options.expires_in_ms > 0)
         taken += _bytes_of(options, options.unique, times, options.order_key)
-        taken += len("".join(TEXTS and texts_of(options)))
         if tags:
             taken += len(tags) * TAG_KEY_BYTES + tags_chars(tags)
         if attributes:
@@ -203,11 +199,6 @@ def reserved_for(news: list[NewJob]) -> int:
 def needed_by(news: list[NewJob]) -> int:
     """An upper limit for the memory of new jobs with their options."""
     return len(news) * BASE_BYTES + sum([len(new.payload) for new in news]) + options_needed(news)
-
-
-def texts_of(of: Details | Options) -> list[str]:
-    """The values of the text options that the queue only passes on to consumers, without the empty ones."""
-    return [text for name in TEXTS if (text := getattr(of, name))]
 
 
 def tags_chars(tags: dict[str, str]) -> int:
@@ -256,7 +247,6 @@ def carried(job: Job) -> int:
             taken += sum([len(name) + len(step.value) for name, step in details.steps.items()])
         if details.waits:
             taken += sum([len(name) for wait in details.waits for name in wait.names])
-        taken += len("".join(TEXTS and texts_of(details)))
     return taken
 
 
@@ -275,7 +265,6 @@ def carried_by_ready(jobs: list[Job]) -> list[int]:
             or details.parents is not None
             or details.attributes
             or details.steps
-            or (TEXTS and texts_of(details))
         )
         else carried(job)
         for job in jobs
@@ -289,18 +278,15 @@ def change_of(
     return Change(event, status, at_ms, index, job.attempt, job.lease_token, job.consumer, error)
 
 
-def add_change(job: Job, change: Change, account: Account, rules: int) -> None:
-    """Add a change to a job's history, and drop others if the history is full or a quota is exceeded.
-
-    rules: see `State.rules`.
-    """
+def add_change(job: Job, change: Change, account: Account, rules: Rules) -> None:
+    """Add a change to a job's history, and drop others if the history is full or a quota is exceeded."""
     details, reserved_before = job.with_details(), reserved(job)
     account.grow(CHANGE_BYTES, size=len(change.error or ""), histories=not details.changes)
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     details.changes += (change,)
     is_at_quota = any(quota.is_exceeded for quota in account.quotas) if account.quotas else False
     while len(details.changes) > (constants.QUOTA_CHANGES_KEPT_MAX if is_at_quota else constants.CHANGES_KEPT_MAX):
-        at = _least_important(details.changes) if rules >= V0_5 else 0
+        at = _least_important(details.changes) if rules.history_keeps_errors else 0
         account.grow(-CHANGE_BYTES, size=-len(details.changes[at].error or ""))
         details.changes = details.changes[:at] + details.changes[at + 1 :]
         details.changes_forgotten += 1
@@ -315,7 +301,7 @@ def _least_important(changes: tuple[Change, ...]) -> int:
     return next(at for at, change in enumerate(changes) if not is_error(change))
 
 
-def add_lease(job: Job, account: Account, rules: int) -> None:
+def add_lease(job: Job, account: Account, rules: Rules) -> None:
     """Add the current lease to the history before the job's fields change."""
     for change in reversed(job.with_details().changes):
         if change.event == "hand_out":

@@ -25,11 +25,12 @@ from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.containers import Jobs, TimerWheel
 from cqueue.core.structures.limiters import SharedLimits
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5
+from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.id_ranges import token_at
 from cqueue.core.types.jobs import ChangeEvent, Job
 from cqueue.core.types.results import Refusal
+from cqueue.core.types.rules import Rules, rules_at
 from cqueue.core.types.settings import QueueSettings
 
 Ready = tuple[str, str | tuple[str | None, tuple[str, str]] | None]
@@ -49,7 +50,7 @@ class State:
 
     Attributes:
         index, now_ms: index and log time of the entry being applied, in ms since the Unix epoch.
-        rules: the feature level whose rules apply to the entry, see `log_entry.RULES`. From `V0_5` on, it only rises.
+        rules: the rules by which the entry is applied.
         next_id, next_token: the next job id and lease token.
         live: number of unfinished jobs.
         usage, accounts: the memory of the cluster, and that of each queue and quota.
@@ -81,7 +82,7 @@ class State:
 
     index: int = 0
     now_ms: int = 0
-    rules: int = LEVEL_FIRST
+    rules: Rules = field(default=rules_at(LEVEL_FIRST))
     next_id: int = 1
     next_token: int = 1
     live: int = 0
@@ -157,7 +158,7 @@ class State:
         minute = self.now_ms // MINUTE_MS
         if self.statistics is not None:
             self.statistics.turn(minute, self.queues, self.now_ms)
-        elif self.rules >= V0_3:
+        elif self.rules.keeps_statistics:
             self.statistics = Statistics(minute)
         for queue in self.queues.values():
             queue.turn_minutes(minutes)
@@ -222,14 +223,16 @@ class State:
     def taken_bytes(self) -> int:
         """Memory taken by the jobs, as compared with `max_bytes`."""
         rules, usage = self.rules, self.usage
-        if rules >= V0_5:
+        if rules.memory_counts_histories:
             return usage.size + usage.bytes + usage.later_bytes + usage.histories * CHANGE_BYTES
-        return self.bytes + (rules >= V0_3) * usage.bytes + (rules >= V0_4) * usage.later_bytes
+        later_bytes = rules.memory_counts_labels_and_logs * usage.later_bytes
+        return usage.size + rules.memory_counts_options * usage.bytes + later_bytes
 
     @property
     def due_max(self) -> int:
         """The most due items of each kind, and the most dependents of ended jobs, that one log entry processes."""
-        return constants.SWEEP_JOBS_MAX if self.rules < V0_4 else min(constants.DUE_JOBS_MAX, constants.SWEEP_JOBS_MAX)
+        most = constants.SWEEP_JOBS_MAX
+        return min(constants.DUE_JOBS_MAX, most) if self.rules.due_work_is_smaller else most
 
     @property
     def is_behind(self) -> bool:
@@ -269,7 +272,7 @@ class State:
 
     def settings_changed(self, queue: Queue) -> None:
         """Update `pushed` and `default_times` after `queue` has changed or was deleted."""
-        times = (queue.settings.delay_ms, queue.settings.expires_in_ms if self.rules < V0_5 else 0)
+        times = (queue.settings.delay_ms, 0 if self.rules.jobs_follow_queue_settings else queue.settings.expires_in_ms)
         self.default_times.pop(queue.name, None)
         if any(times) and queue.name in self.queues:
             self.default_times[queue.name] = times

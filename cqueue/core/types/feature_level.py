@@ -4,23 +4,22 @@ Each node reports the highest level it can read, and the members agree on a comm
 (`cqueue.raft.membership`). `level_of` gives the level that an operation requires; it has to wait until that level is
 agreed on. `fingerprint` is the same for an operation in all versions.
 
-After a release, a new operation or field raises `LEVEL`: add what the previous level could read to the tables here, and
-describe the new level in docs/reference/versions.md. A change of rules without new fields needs a new entry format
-instead; see `cqueue.core.types.log_entry`.
+A new operation or field gets a row in `ADDITIONS`. A change in how entries are applied is a rule instead; see
+`cqueue.core.types.rules`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from hashlib import sha256
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import FieldInfo, astuple, fields, replace
+from msgspec.structs import astuple, fields, replace
 
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys, Options
-from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.types.settings import LimitSettings
 
 S = TypeVar("S", bound=Struct)
@@ -29,110 +28,111 @@ LEVEL_FIRST: Final = 1
 """The level of a new cluster, which every version can read."""
 LEVEL: Final = 8
 """The highest level that this version can read."""
+V0_2: Final = 2
 V0_3: Final = 3
 V0_4: Final = 4
 V0_5: Final = 5
 V0_6: Final = 6
 V0_7: Final = 7
 V0_8: Final = 8
-"""The feature levels of the versions that changed how log entries are applied; see `State.rules`."""
+"""The feature level of each version."""
 
-_FIELDS: Final[dict[type, tuple[int, int, int, int]]] = {
-    **dict.fromkeys((ops.Enqueue, ops.Conclude, ops.Fail, ops.Release, ops.Extend), (1, 1, 1, 1)),
-    **dict.fromkeys((ops.Progress, ops.Cancel, ops.Redrive, DropQueue), (1, 1, 1, 1)),
-    ops.Conclusion: (5, 5, 5, 5),  # `run_ms` and `used` need no level, because lower levels ignore them
-    ops.FailedAttempt: (7, 7, 7, 7),
-    ops.Extension: (3, 3, 3, 3),
-    ops.Held: (2, 2, 2, 3),
-    SetBounds: (2, 2, 2, 3),
-    ops.Dequeue: (6, 7, 7, 8),
-    Options: (9, 11, 14, 14),
-    ops.Report: (4, 4, 5, 5),
-    ops.Purge: (1, 1, 2, 2),
-    SetQueue: (13, 22, 28, 29),
-    GroupKeys: (0, 2, 4, 4),
-    NotePush: (0, 4, 4, 4),
-    ops.SetSchedule: (0, 3, 3, 3),
-    ops.ChangeSchedule: (0, 3, 3, 3),
-    ops.Plan: (0, 1, 1, 1),
-    ops.Update: (0, 0, 2, 2),
-    ops.Changes: (0, 0, 9, 9),
-    ops.EndLease: (0, 0, 1, 1),
-    ops.EarlyEnd: (0, 0, 3, 3),
-    SetLimit: (0, 0, 2, 2),
-    DropLimit: (0, 0, 1, 1),
-}
-"""How many fields of each operation and extensible part the levels 1 to 4 can read; 0: they do not know it.
 
-Level 5 reads all but `_ADDED_BY_6` and `_ADDED_BY_7`.
-"""
-_ADDED_BY_6: Final[dict[type, tuple[FieldInfo, ...]]] = {
-    **{kind: fields(kind)[-1:] for kind in (ops.Dequeue, ops.Update)},
-    ops.Report: fields(ops.Report)[-3:-2],
-    ops.Held: fields(ops.Held)[-5:-3],
-}
-"""The fields that level 6 has added at the end of these operations and parts."""
-_ADDED_BY_7: Final[dict[type, tuple[FieldInfo, ...]]] = {
-    **{kind: fields(kind)[-1:] for kind in (ops.Purge, ops.Redrive)},
-    **{kind: fields(kind)[-2:] for kind in (Options, ops.Report)},
-    **{kind: fields(kind)[-3:] for kind in (ops.Held, LimitSettings)},
-    SetQueue: fields(SetQueue)[-5:],
-}
-"""The same for level 7."""
-_LATER: Final = [
-    {
-        kind: [(field.name, field.default) for field in fields(kind)[counts[at] :]]
-        for kind, counts in _FIELDS.items()
-        if counts[at]
-    }
-    for at in range(V0_4)
-]
-"""For each of the levels 1 to 4, the fields that the level cannot read, with their default values."""
+class Added(NamedTuple):
+    """The fields `names` that `level` has appended to an operation or to a part of one; without names, a new operation.
+
+    before: what happens if such a field is set while the cluster has a lower level. The operation is `refused`, or the
+    field is `dropped` before the operation is logged, or the field is logged and `ignored` by the older rules.
+    is_hashed: whether the field is a part of the `fingerprint`. If not, a repeated request may lack the field.
+    """
+
+    level: int
+    kind: type[Struct]
+    names: str = ""
+    before: Literal["refused", "dropped", "ignored"] = "refused"
+    is_hashed: bool = True
+
+
+ADDITIONS: Final = (
+    *(Added(V0_2, kind) for kind in (ops.NotePush, ops.SetSchedule, ops.ChangeSchedule, ops.Plan)),
+    Added(V0_2, Options, "group_keys depends_on"),
+    Added(V0_2, ops.Dequeue, "weights"),
+    Added(V0_2, ops.SetQueue, "key_max_in_progress key_rate_milli key_rate_burst fairness_weights ageing_ms"),
+    Added(V0_2, ops.SetQueue, "push_url push_secret push_timeout_ms push_concurrency"),
+    *(Added(V0_3, kind) for kind in (ops.Update, ops.EndLease, ops.SetLimit, ops.DropLimit)),
+    Added(V0_3, Options, "debounce_ms order_key attributes"),
+    Added(V0_3, GroupKeys, "shared weight"),
+    Added(V0_3, ops.Report, "log"),
+    Added(V0_3, ops.Purge, "force"),
+    Added(V0_3, ops.SetQueue, "delay_ms expires_in_ms wait_ms accept_late_conclude dead_letter_queue labels"),
+    Added(V0_3, ops.Idempotent, "caller", "ignored"),
+    Added(V0_4, ops.Held, "delay_ms"),
+    Added(V0_4, ops.SetBounds, "first_id"),
+    Added(V0_4, ops.Dequeue, "key", "dropped"),
+    Added(V0_4, ops.SetQueue, "reach", "dropped", is_hashed=False),
+    Added(V0_5, ops.AnswerStep),
+    Added(V0_5, GroupKeys, "late_ms"),
+    Added(V0_5, ops.Held, "wait_for"),
+    Added(V0_5, ops.Report, "steps"),
+    Added(V0_5, ops.Redrive, "from_step"),
+    Added(V0_5, ops.Changes, "lease_ms of_queue from_step"),
+    Added(V0_5, ops.SetBounds, "memory_bytes"),  # version 0.5 skips it, and leaders set it from level 6 on
+    Added(V0_6, ops.Spawn),
+    Added(V0_6, ops.Held, "waits"),
+    Added(V0_6, ops.Held, "is_unbegun", "dropped"),
+    Added(V0_6, ops.Report, "step_errors"),
+    Added(V0_6, ops.Dequeue, "knows_step_errors", "dropped", is_hashed=False),
+    Added(V0_6, ops.Update, "which_wait", "dropped"),
+    Added(V0_6, ops.Idempotent, "awaited", "ignored"),
+    *(Added(V0_7, kind) for kind in (ops.Outage, ops.SetQuota, ops.DropQuota)),
+    Added(V0_7, Options, "on_failure cost"),
+    Added(V0_7, ops.Conclusion, "run_ms used", "ignored", is_hashed=False),
+    Added(V0_7, ops.FailedAttempt, "run_ms used", "ignored", is_hashed=False),
+    Added(V0_7, ops.Held, "used pause_ms pauses_queue"),
+    Added(V0_7, ops.Report, "output output_number"),
+    Added(V0_7, ops.Redrive, "force", "dropped"),
+    Added(V0_7, ops.Purge, "by_filter", "dropped"),
+    Added(V0_7, ops.SetQueue, "cost_milli cost_burst key_cost_milli key_cost_burst output_retention_ms"),
+    Added(V0_7, LimitSettings, "cost_milli cost_burst consumers_adjust"),
+)
+"""What each level has added to the log. A field without a row is as old as its struct."""
+
+
+def _fields_where(is_wanted: Callable[[Added], bool]) -> dict[type, list[tuple[int, str, object]]]:
+    """The added fields of the wanted rows by struct, each as (level, name, default value)."""
+    found: dict[type, list[tuple[int, str, object]]] = {}
+    for added in filter(is_wanted, ADDITIONS):
+        defaults = {field.name: field.default for field in fields(added.kind)}
+        for name in added.names.split():
+            found.setdefault(added.kind, []).append((added.level, name, defaults[name]))
+    return found
+
+
+_OPERATIONS: Final = {added.kind: added.level for added in ADDITIONS if not added.names}
+_NEEDED: Final = _fields_where(lambda added: added.before != "ignored")
+_IGNORABLE: Final = _fields_where(lambda added: added.before == "dropped")
 
 
 def level_of(operation: ops.Operation) -> int:
     """The lowest level at which all nodes understand `operation` completely."""
     while isinstance(operation, ops.Idempotent | ops.Scoped):
         operation = operation.operation
-    if isinstance(operation, ops.Spawn):
-        return V0_7 if any(_sets_any(new.options, _ADDED_BY_7) for new in operation.new_jobs) else V0_6
-    if isinstance(operation, ops.Outage | ops.SetQuota | ops.DropQuota) or (
-        isinstance(operation, SetLimit) and _sets_any(operation.settings, _ADDED_BY_7)
-    ):
-        return V0_7
-    parts: list[object] = []
-    if isinstance(operation, ops.Enqueue | ops.SetSchedule):
-        news = operation.jobs if isinstance(operation, ops.Enqueue) else [operation.settings.job]
-        parts = [new.options for new in news if new.options]
-    elif isinstance(operation, ops.Update):
-        parts = [operation.changes]
-    else:
-        parts = list(getattr(operation, "jobs", ()))
-    parts += [part.group_keys for part in parts if isinstance(part, Options) and part.group_keys]
-    for level, later in enumerate(_LATER, LEVEL_FIRST):
-        if all(
-            type(part) in later and all(getattr(part, name) == default for name, default in later[type(part)])
-            for part in (operation, *parts)
-        ):
-            return level
-    if any(_sets_any(part, _ADDED_BY_7) for part in (operation, *parts)):
-        return V0_7
-    return V0_6 if any(_sets_any(part, _ADDED_BY_6) for part in (operation, *parts)) else V0_5
+    level = _OPERATIONS.get(type(operation), LEVEL_FIRST)
+    for part in (operation, *_parts_of(operation)):
+        for since, name, default in _NEEDED.get(type(part), ()):
+            if since > level and getattr(part, name) != default:
+                level = since
+    return level
 
 
-def _sets_any(part: object, added: dict[type, tuple[FieldInfo, ...]]) -> bool:
-    return any(getattr(part, field.name) != field.default for field in added.get(type(part), ()))
-
-
-_IGNORABLE: Final[dict[type, tuple[tuple[int, str, object], ...]]] = {
-    ops.Held: ((V0_6, "is_unbegun", False),),
-    ops.Dequeue: ((V0_4, "key", None), (V0_6, "knows_step_errors", False)),
-    SetQueue: ((V0_4, "reach", None),),
-    ops.Update: ((V0_6, "which_wait", None),),
-    ops.Redrive: ((V0_7, "force", False),),
-    ops.Purge: ((V0_7, "by_filter", False),),
-}
-"""Fields that a cluster can ignore until all nodes know them: (the level that knows it, name, default value)."""
+def _parts_of(operation: ops.Operation) -> Sequence[object]:
+    """The structs in an operation whose fields count for its level."""
+    if isinstance(operation, ops.Enqueue | ops.Spawn | ops.SetSchedule):
+        news = [operation.settings.job] if isinstance(operation, ops.SetSchedule) else operation.new_jobs
+        return [part for new in news if new.options for part in (new.options, new.options.group_keys)]
+    if isinstance(operation, ops.Update):
+        return [operation.changes]
+    return [operation.settings] if isinstance(operation, ops.SetLimit) else getattr(operation, "jobs", ())
 
 
 def without_ignorable(operation: ops.Operation, level: int = LEVEL_FIRST) -> ops.Operation:
@@ -152,14 +152,22 @@ def _without_later(part: S, level: int) -> S:
     return replace(part, **later) if is_set else part
 
 
-_FIRST: Final = {
-    kind: count for kind, counts in _FIELDS.items() if (count := next(filter(None, counts[1:]))) < len(fields(kind))
+_UNHASHED: Final = {
+    kind: {name: default for _, name, default in unhashed}
+    for kind, unhashed in _fields_where(lambda added: not added.is_hashed).items()
 }
-"""For each struct that has gained fields: its number of fields in version 0.2, or in the first version that had it."""
-_LATER_DEFAULTS: Final = {
-    kind: tuple([field.default for field in fields(kind)[count:]]) for kind, count in _FIRST.items()
+_TAILS: Final = {
+    kind: [
+        tail
+        for level in (V0_2, *range(V0_5, LEVEL))
+        if (tail := tuple([default for since, _, default in later if since > level]))
+    ]
+    for kind, later in _fields_where(lambda _: True).items()
 }
-"""The default values of the fields that each struct of `_FIRST` has gained since."""
+"""The default values at the end of each struct that a fingerprint leaves out, longest first.
+
+These are the fields after version 0.2, or else those after a version from 0.5 on, as the released versions compute it.
+"""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -172,10 +180,6 @@ def fingerprint(operation: ops.ClientOperation) -> bytes:
     if isinstance(operation, ops.Scoped) and isinstance(operation.operation, ops.Enqueue):
         # A repeated enqueue may no longer create a queue, and version 0.3 restricts only those with dependencies.
         operation = operation if operation.operation.has_parents else operation.operation
-    if isinstance(operation, SetQueue):
-        operation = replace(operation, reach=None)
-    if isinstance(operation, ops.Dequeue):
-        operation = replace(operation, knows_step_errors=False)  # older nodes ignore the header that says so
     return sha256(_encode(_with_first_fields(operation))).digest()
 
 
@@ -207,13 +211,9 @@ def _job(new: ops.NewJob) -> tuple[Any, ...]:
 
 
 def _first_fields(part: Struct) -> tuple[Any, ...]:
-    values, count = astuple(part), _FIRST.get(type(part))
-    if isinstance(part, ops.Conclusion | ops.FailedAttempt):
-        return values[:-2]  # A worker repeats its report without `run_ms` and `used` if an older node refuses them.
-    if count is not None and values[count:] == _LATER_DEFAULTS[type(part)]:
-        return values[:count]
-    for added in (_ADDED_BY_7, _ADDED_BY_6):
-        if _sets_any(part, added):
-            break
-        values = values[: len(values) - len(added.get(type(part), ()))]
+    kind = type(part)
+    values = astuple(replace(part, **_UNHASHED[kind]) if kind in _UNHASHED else part)
+    for tail in _TAILS.get(kind, ()):
+        if values[-len(tail) :] == tail:
+            return values[: -len(tail)]
     return values

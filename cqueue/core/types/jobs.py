@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
-from msgspec.structs import fields
 
 from cqueue.core.types import constants
 
@@ -354,9 +353,6 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
     debounce_ms: if a waiting job holds the unique key, it gets the payload, delay and most options of the new job. Its
     delay ends at most this long after its creation; 0 sets no such limit. With None, the waiting job is unchanged.
     order_key: see `OrderKey`; empty if the job has none. attributes: see `Attribute`. on_failure: see `Cleanup`.
-
-    A text that the queue only carries to the consumer is a field at the end of this struct, and one with the same name
-    at the end of `Details`: see `TEXTS`.
     """
 
     priority: Amount | None = None
@@ -470,12 +466,6 @@ class Details(Struct, array_like=True, gc=False):
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
         return 0 < self.expires_ms <= now_ms
-
-
-TEXTS: Final = tuple(
-    [each.name for each in fields(Options) if each.default == "" and each.name in Details.__struct_fields__]
-)
-"""The names of the text options that the queue only passes on to consumers. `Options` and `Details` both have them."""
 
 
 class Job(Struct, array_like=True, gc=False):

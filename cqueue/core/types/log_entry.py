@@ -14,8 +14,8 @@ without decoding them.
 All integers are unsigned and big-endian.
 
 All replicas must apply an entry by the same rules, even if they run different versions or replay an old log. So the
-entry names its rules: the leader writes the newest format that all members support. `State.rules` has the feature level
-that introduced them.
+entry names its rules: the leader writes the newest format that all members support. Each feature level that has a rule
+in `cqueue.core.types.rules` has a format of its own.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.operations import Operation
+from cqueue.core.types.rules import SINCE
 
-RULES: Final = (LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7)
+RULES: Final = (LEVEL_FIRST, *sorted(set(SINCE.values())))
 """The feature level that introduced each entry format, from format 1 on. Older versions cannot read the format."""
 FORMAT: Final = len(RULES)
 """The newest format."""
@@ -56,7 +57,7 @@ def encode(session: int, number: int, done_below: int, operations: list[bytes]) 
     return b"".join((_HEADER.pack(1, 0, session, number, done_below), _ARRAY.pack(0xDD, len(operations)), *operations))
 
 
-def stamp(entry: bytes, stamp_ms: int, level: int = LEVEL_FIRST) -> bytes:
+def stamp(entry: bytes, stamp_ms: int, level: int) -> bytes:
     """Set the leader's time, and the format for the feature level that the members have agreed on."""
     return _STAMP.pack(bisect(RULES, level), stamp_ms) + entry[STAMP_BYTES:]
 

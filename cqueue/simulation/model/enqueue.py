@@ -10,7 +10,7 @@ from cqueue.core.lifecycle.eviction import NEW_WORK, Share
 from cqueue.core.memory.job_memory import CHILD_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
-from cqueue.core.types.jobs import NEVER, TEXTS, Cleanup, Options, Origin, Parents, Status
+from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
 from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach
 from cqueue.simulation.model import children, cleanups, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
@@ -226,7 +226,6 @@ def properties(state: State, new: NewJob) -> Record:
         "attributes": options.attributes or None,
         "cost": options.cost,
         "cleanup": Cleanup(options.on_failure) if options.on_failure else None,
-        **{name: getattr(options, name) for name in TEXTS},
     }
 
 

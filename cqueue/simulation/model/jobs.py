@@ -13,7 +13,7 @@ from cqueue.core.memory import job_memory
 from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import FAILURES, NO_CLEANUP, TEXTS, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
+from cqueue.core.types.jobs import FAILURES, NO_CLEANUP, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
 from cqueue.core.types.operations import NewJob, Reach
 
 Record = dict[str, Any]
@@ -32,7 +32,6 @@ CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
     *("waits", "uncounted_attempts", "origin", "cleanup", "cost", "output_bytes"),
-    *TEXTS,
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
 
@@ -136,7 +135,6 @@ def fixed_bytes(job: Record) -> int:
         job["order"],
         times=times,
         attributes=job["attributes"],
-        texts=[job[name] for name in TEXTS],
     )
     return size + parents_bytes(job) + cleanup_bytes(job["cleanup"], job["attributes"])
 
@@ -154,11 +152,10 @@ def options_bytes(
     *,
     times: int,
     attributes: dict[str, Attribute] | None,
-    texts: list[str],
 ) -> int:
     """The memory counted for a job with these options. `times` counts its delay and its expiry, so it is 0 to 2."""
-    size = job_memory.BASE_BYTES + len(payload) + sum(job_memory.TEXT_BYTES + len(text) for text in texts if text)
-    if tags or unique or times or order or attributes or any(texts):
+    size = job_memory.BASE_BYTES + len(payload)
+    if tags or unique or times or order or attributes:
         size += job_memory.OPTIONS_BYTES + times * job_memory.TIME_BYTES
     if tags:
         size += job_memory.TAGS_BYTES + len(tags) * job_memory.TAG_BYTES
@@ -177,7 +174,7 @@ def cleanup_bytes(cleanup: Cleanup | None, attributes: dict[str, Attribute] | No
     """The memory counted for the link to a clean-up, and for a clean-up that may still be added."""
     if cleanup is None:
         return 0
-    of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes, texts=[]) - job_memory.BASE_BYTES
+    of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes) - job_memory.BASE_BYTES
     room = job_memory.CLEANUP_ROOM_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
     return job_memory.CLEANUP_BYTES + len(cleanup.type) + room
 
@@ -205,7 +202,6 @@ def needed_bytes(new: NewJob) -> int:
             options.order_key,
             times=times,
             attributes=options.attributes,
-            texts=[getattr(options, name) for name in TEXTS],
         )
         + (len(options.depends_on.parents) * constants.PARENT_BYTES if options.depends_on else 0)
         + cleanup_bytes(Cleanup(options.on_failure) if options.on_failure else None, options.attributes)
@@ -263,7 +259,7 @@ def content_bytes(job: Record) -> int:
     """The size of the job in a response: payload, result, texts, tags, attributes and parents."""
     texts = [job["payload"], job["result"], job["note"], *job["tags"], *job["tags"].values()]
     texts += [change["error"] for change in job["kept"]]
-    texts += [*(line.text for line in log_lines(job)), *(job[name] for name in TEXTS)]
+    texts += [line.text for line in log_lines(job)]
     size = sum(len(text) for text in texts if text) + parents_bytes(job) + attributes_chars(job["attributes"])
     return size + steps_bytes(job)
 

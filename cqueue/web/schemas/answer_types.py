@@ -15,7 +15,7 @@ from msgspec import NODEFAULT, UNSET, Struct, UnsetType, defstruct
 from msgspec.structs import FieldInfo
 from msgspec.structs import fields as fields_of
 
-from cqueue.core.types.jobs import TEXTS, Status
+from cqueue.core.types.jobs import Status
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.settings import PushState
 from cqueue.node.ipc import Index
@@ -47,7 +47,7 @@ _PLAIN: Final[dict[Any, Any]] = {
 }
 _TYPES: Final[dict[str, Any]] = {
     **enqueue.TYPES,
-    **{name: enqueue.kind_of(name) for name in (*TEXTS, "unique_scope")},
+    "unique_scope": enqueue.kind_of("unique_scope"),
     **dict.fromkeys(("expires_in_seconds", "lease_seconds", "unique_seconds"), fields.ShownSeconds),
     "backoff": fields.BackoffAnswer,
     "cluster": _like(str, "the name of a cluster, if there are several", "south"),

@@ -18,7 +18,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, ValidationError, defstr
 from cqueue.client import models
 from cqueue.client.job_fields import TYPE_DEFAULT, JobOptions, RunOptions
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import DEFAULT_QUEUE, TEXTS, DependsOn, GroupKeys, OnParentFailure, Options, Unique
+from cqueue.core.types.jobs import DEFAULT_QUEUE, DependsOn, GroupKeys, OnParentFailure, Options, Unique
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.web.http import request_body
@@ -281,7 +281,6 @@ def _options(
         attributes_of(new.attributes, f"{pointer}/attributes"),
         "" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
         0 if new.cost is UNSET else new.cost,
-        **{name: fields.check_printable(getattr(new, name) or "", f"{pointer}/{name}") for name in TEXTS},
     )
     return None if options == _NO_OPTIONS else options
 
@@ -414,5 +413,4 @@ def template_fields(job: NewJob) -> dict[str, Any]:
         "attributes": shown_attributes(options.attributes),
         "on_failure": options.on_failure or None,
         "cost": options.cost or None,
-        **{name: getattr(options, name) or None for name in TEXTS},
     }

@@ -18,7 +18,6 @@ from cqueue.core.types.jobs import (
     IN_PROGRESS,
     NO_CLEANUP,
     SCHEDULED,
-    TEXTS,
     Details,
     GroupKeys,
     Job,
@@ -71,7 +70,6 @@ class CountAnswer(Struct):
     next: str | None
 
 
-_TEXTS: Final = [name for name in TEXTS if name in JobAnswer.__struct_fields__]
 decode_found = msgspec.msgpack.Decoder(Refusal | Found).decode
 decode_page = msgspec.msgpack.Decoder(Refusal | Page).decode
 decode_history = msgspec.msgpack.Decoder(Refusal | History).decode
@@ -169,8 +167,6 @@ def _show_details(answer: Any, details: Details) -> None:
     if details.order is not None:
         answer.order_key = details.order.key
     answer.attributes = shown_attributes(details.attributes) or UNSET
-    for name in _TEXTS:
-        setattr(answer, name, getattr(details, name) or UNSET)
     answer.dead_letter_source = details.dead_letter_source or UNSET
     if details.progress_ms:
         answer.progress = ProgressAnswer(shown_time(details.progress_ms), details.percent, details.note)
