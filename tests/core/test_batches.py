@@ -2,120 +2,57 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from random import Random
+from collections.abc import Callable, Iterator
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from cqueue.core import state_machine
+from cqueue.core.handlers import settle
+from cqueue.core.lifecycle import transitions
 from cqueue.core.memory.job_memory import TIME_BYTES
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import IN_PROGRESS, DependsOn, GroupKeys, Unique
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import (
     Conclude,
     Conclusion,
     Dequeue,
     Enqueue,
     NewJob,
-    Operation,
     Options,
     Scoped,
     SetBounds,
-    SetQueue,
 )
 from cqueue.simulation.invariants import check
-from tests.core.driver import START_MS, Driver, batch, encode, word
-
-OPTIONS = (
-    *[None] * 9,
-    Options(priority=1),
-    Options(delay_ms=50),
-    Options(expires_in_ms=30),
-    Options(unique=Unique("k")),
-    Options(group_keys=GroupKeys("ann")),
-    Options(group_keys=GroupKeys("bob", "smtp")),
-    Options(tags={"to": "ann"}),
-    Options(depends_on=DependsOn((0,))),
-    Options(order_key="o"),
-    Options(order_key="o", expires_in_ms=30),
-    Options(unique=Unique("k"), debounce_ms=0),
-)
-SETTINGS = (
-    {"retention_jobs": 1},
-    {"max_in_progress": 2},
-    {"max_in_progress": 0},
-    {"rate_milli": 20_000, "rate_burst": 2},
-    {"max_depth": 5},
-    {"ageing_ms": 10},
-    {"delay_ms": 20},
-    {"delay_ms": 0, "accept_late_conclude": True},
-)
+from cqueue.simulation.mutations import replaced
+from tests.core.driver import Driver, encode, word
+from tests.core.random_logs import Log, random_log
 
 
-def enqueue(random: Random, _state: StateMachine) -> Operation:
-    """One to three jobs, some of them with options."""
-    first = NewJob(random.choice("ab"), b"1" * random.randint(1, 12), random.choice(("default", "default", "mail")))
-    # A later job may depend on an earlier one of the same request.
-    return Enqueue([first, *[NewJob("a", b"2", options=random.choice(OPTIONS)) for _ in range(random.randint(0, 2))]])
-
-
-def dequeue(random: Random, _state: StateMachine) -> Operation:
-    """Mostly with the same queue and count, so that dequeues compete for jobs."""
-    queues = random.choice((("default",), ("default",), ("mail", "default")))
-    return Dequeue(random.choice((1, 1, 1, 2)), 0, random.choice((None, None, None, "ann")), queues)
-
-
-def conclude(random: Random, state: StateMachine) -> Operation:
-    """Leased jobs, with their lease tokens, with wrong ones and without any."""
-    held = [(job.id, job.lease_token) for job in state.state.jobs if job.status == IN_PROGRESS] or [(1, 1)]
-    chosen = [random.choice(held) for _ in range(random.choice((1, 1, 1, 2)))]
-    return Conclude([Conclusion(job_id, random.choice((token, token, token, None, 1))) for job_id, token in chosen])
-
-
-def conclude_within(random: Random, state: StateMachine) -> Operation:
-    """The same by a caller that may not access all queues."""
-    return Scoped(random.choice((("default",), ("*",), ("mail",))), conclude(random, state))
-
-
-def change(random: Random, _state: StateMachine) -> Operation:
-    """Settings that limit what the default queue accepts, hands out or keeps."""
-    return SetQueue("default", **random.choice(SETTINGS))
-
-
-VERBS: tuple[Callable[[Random, StateMachine], Operation], ...] = (
-    *[enqueue] * 3,
-    *[dequeue] * 4,
-    *[conclude] * 4,
-    *[conclude_within] * 3,
-    change,
-)
-
-
-@settings(max_examples=30)
-@given(random=st.randoms(use_true_random=False))
-def test_a_batch_has_the_same_results_as_single_operations(random: Random) -> None:
+@pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
+@pytest.mark.parametrize("seed", range(2))
+def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int) -> None:
     """The same answers, the same snapshot and the same change feed."""
-    at_once, in_turn = StateMachine(), StateMachine()
-    now_ms = START_MS
-    for each in (at_once, in_turn):
-        each.keep_feed(10_000)
-    for index in range(1, 30):
-        operations = [random.choice(VERBS)(random, at_once) for _ in range(random.randint(1, 8))]
-        operations.sort(key=lambda operation: type(operation).__name__)
-        now_ms += random.choice((0, 1, 20, 60_000))
-        data = log_entry.stamp(batch(index, *operations), now_ms, LEVEL)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(state_machine, "_BATCH_HANDLERS", {})
-            answers = encode(in_turn.apply(index, data))
-        assert encode(at_once.apply(index, data)) == answers
-        assert at_once.snapshot() == in_turn.snapshot()
-        assert check(at_once) == []
-    feeds = [list(each.state.feed._after((0, 0))) for each in (at_once, in_turn) if each.state.feed is not None]
-    assert feeds[0] == feeds[1]
+    log = random_log(100 * seed + level, [level], 200)
+    with replaced(constants, **log.constants):
+        at_once = list(outcomes_of(log))
+        with (
+            replaced(state_machine, _BATCH_HANDLERS={}),
+            replaced(settle, _find_plain=lambda _state, items: ([], [False] * len(items))),
+            replaced(transitions, conclude_all=None),  # a call would fail the test
+        ):
+            for in_batches, in_turn in zip(at_once, outcomes_of(log), strict=True):
+                assert in_batches == in_turn
+
+
+def outcomes_of(log: Log) -> Iterator[tuple[object, ...]]:
+    """For each entry its index, its results, its changes in the feed, and the snapshot after it."""
+    machine = StateMachine()
+    for index, entry in enumerate(log.entries, 1):
+        machine.keep_feed(10_000)
+        yield index, encode(machine.apply(index, entry)), list(machine.state.feed._after((0, 0))), machine.snapshot()
+        assert index % 20 or check(machine) == []
 
 
 def test_each_enqueue_of_a_batch_gets_the_ids_of_its_own_jobs(queue: Driver) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, fingerprint, level_of, without_ignorable
+from cqueue.core.types.feature_level import ADDITIONS, LEVEL, LEVEL_FIRST, fingerprint, level_of, without_ignorable
 from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -41,6 +41,7 @@ from cqueue.core.types.operations import (
     SetSchedule,
     Update,
 )
+from tests.core.random_logs import fields_after
 
 # Feature levels: which operations each version can read.
 
@@ -53,6 +54,13 @@ def test_the_documentation_describes_every_level() -> None:
     """Operators read there what each level is for, from the first one on."""
     rows = re.findall(r"^\| (\d+) \|", VERSIONS.read_text(encoding="utf-8"), re.MULTILINE)
     assert [int(row) for row in rows] == list(range(LEVEL_FIRST, LEVEL + 1))
+
+
+def test_added_fields_are_declared_in_their_order_at_the_end_of_their_struct() -> None:
+    """Structs are arrays in the log, so a field anywhere else would change the meaning of old entries."""
+    for added in ADDITIONS:
+        later, names = fields_after(added.level - 1, added.kind), list(added.kind.__struct_fields__)
+        assert names[len(names) - len(later) :] == later
 
 
 def test_an_operation_without_later_fields_has_the_first_level() -> None:

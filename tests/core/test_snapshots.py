@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -22,39 +19,20 @@ from cqueue.core.snapshots import (
     skip_given_numbers,
 )
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.types.jobs import STATUSES, DependsOn, Unique
 from cqueue.core.types.operations import (
-    Cancel,
-    Conclude,
-    Conclusion,
     Dequeue,
-    Enqueue,
-    Fail,
-    FailedAttempt,
     Idempotent,
-    NewJob,
-    Operation,
-    Options,
-    Purge,
     SetBounds,
-    SetQueue,
 )
 from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
 from cqueue.simulation import invariants
-from tests.core.driver import LEASE_MS, START_MS, Driver, batch, encode
+from tests.core.driver import LEASE_MS, Driver, batch, encode
+from tests.core.random_logs import random_log
+from tests.versions.recordings import record, replay
 
 STATISTICS = Snapshot.__struct_fields__.index("statistics")
-REPLAY = """
-import sys
-from cqueue.core.state_machine import StateMachine
-
-machine = StateMachine()
-for index, line in enumerate(sys.stdin, start=1):
-    machine.apply(index, bytes.fromhex(line))
-sys.stdout.write(machine.snapshot().hex())
-"""
 
 
 def given_a_queue_with_a_past() -> Driver:
@@ -86,36 +64,6 @@ def given_a_queue_with_a_past() -> Driver:
 
 
 SNAPSHOT = given_a_queue_with_a_past().machine.snapshot()
-
-
-OPTIONS = [
-    None,
-    Options(delay_ms=2_000, tags={"to": "ann", "tier": "1"}, order_key="o"),
-    Options(expires_in_ms=1_500, unique=Unique("k", "window", 4_000)),
-    Options(unique=Unique("l", "queued"), tags={"tier": "1"}, priority=3, order_key="o"),
-]
-
-
-def given_a_long_log() -> list[bytes]:
-    """Two hundred entries of every kind, the same each time."""
-    log = []
-    types = ["TIME_CRITICAL", *(f"type {n}" for n in range(7))]
-    for n in range(200):
-        operations: list[Operation] = [
-            Enqueue(
-                [NewJob(types[(n + k) % 8], b'"%d"' % k, f"queue {n % 3}", OPTIONS[n % 4]) for k in range(1 + n % 4)]
-            ),
-            Dequeue(1 + n % 4, 1_000 * (1 + n % 3), f"consumer {n % 6}", tuple(f"queue {k}" for k in range(1 + n % 3))),
-            Conclude([Conclusion(n * 7 % (2 * n + 1), n % 3 or None), Conclusion(n)]),
-            Fail([FailedAttempt(k, None, f"error {n}") for k in range(n, n + 9)]),
-            Cancel([n * 3 % (2 * n + 1)]),
-            Purge([n * 5 % (2 * n + 1)]),
-            SetQueue(f"queue {n % 4}", max_attempts=1 + n % 3, priorities={types[n % 8]: n}, retention_jobs=1 + n % 9),
-            Idempotent(f"key {n % 50}", b"", Enqueue([NewJob("mail", b"1", f"queue {n % 5}")])),
-        ]
-        data = batch(1 + n // 9, *operations[: 1 + n % 8], session=1 + n % 9, done_below=n // 20)
-        log.append(log_entry.stamp(data, START_MS + 300 * n, LEVEL))
-    return log
 
 
 def test_a_restored_state_machine_equals_the_original(limit: Callable[..., None]) -> None:
@@ -180,26 +128,13 @@ def test_queries_do_not_change_the_state() -> None:
     assert queue.machine.snapshot() == before
 
 
-@pytest.mark.parametrize("as_restored_at", [None, 0, 57, 123])
-def test_equal_logs_give_equal_snapshots_whatever_the_hash_seed(as_restored_at: int | None) -> None:
-    """Another process, with another seed for its hashes, applies the same log."""
-    log = given_a_long_log()
-    machine = StateMachine()
-    for index, data in enumerate(log, start=1):
-        if index - 1 == as_restored_at:
-            machine = StateMachine.restore(machine.snapshot())
-        machine.apply(index, data)
-    seed = "0" if as_restored_at is None else str(1 + as_restored_at)
-    replay = subprocess.run(
-        [sys.executable, "-c", REPLAY],
-        input="\n".join(data.hex() for data in log),
-        env={**os.environ, "PYTHONHASHSEED": seed},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=True,
-    )
-    assert replay.stdout == machine.snapshot().hex()
+def test_equal_logs_give_equal_snapshots_whatever_the_hash_seed() -> None:
+    """Two processes apply a log of each level, and a log that rises through all. This process restores in between."""
+    levels = range(LEVEL_FIRST, LEVEL + 1)
+    logs = [random_log(0, levels, 400), *(random_log(level, [level], 200) for level in levels)]
+    for one, other in zip(*(record(logs, {"PYTHONHASHSEED": seed}) for seed in "12"), strict=True):
+        assert encode(one) == encode(other)
+        assert replay(one, LEVEL, restores=True) == []
 
 
 @pytest.mark.parametrize("layout", [0, SNAPSHOT_FORMAT + 1])

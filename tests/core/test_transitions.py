@@ -187,7 +187,7 @@ def test_a_transition_outside_the_table_raises_before_any_change(queue: Driver, 
     job_id = given_a_job(queue, status)
     before = queue.machine.snapshot()
     with pytest.raises(KeyError):
-        transitions._move(queue.machine.state, queue.job(job_id), event)
+        transitions._set_status(queue.machine.state, queue.job(job_id), event)
     assert queue.machine.snapshot() == before
 
 

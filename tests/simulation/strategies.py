@@ -19,6 +19,7 @@ from cqueue.core.types.operations import (
     Dequeue,
     DropLimit,
     DropQueue,
+    DropQuota,
     EarlyEnd,
     EndLease,
     Enqueue,
@@ -41,8 +42,10 @@ from cqueue.core.types.operations import (
     SetBounds,
     SetLimit,
     SetQueue,
+    SetQuota,
     SetSchedule,
     StepError,
+    Written,
 )
 from cqueue.core.types.queries import ListJobs
 from cqueue.core.types.settings import LimitSettings
@@ -288,6 +291,34 @@ newest_settlements = st.one_of(
     st.tuples(st.just(Release), st.just(Held), several(held, st.just(0), st.just(""), st.just(()), st.just(True))),
 )
 """Those that only feature level 6 can read."""
+COSTS = st.sampled_from([0, 5, 40])
+COST_RATES = st.sampled_from([0, 3_000, 30_000])
+PATTERNS = st.sampled_from(["a", "d*", "*"])
+about_costs_and_quotas = st.one_of(
+    st.builds(SetQueue, NAMES, cost_milli=COST_RATES, cost_burst=COSTS, output_retention_ms=st.just(1_000)),
+    st.builds(SetQueue, NAMES, key_cost_milli=COST_RATES, key_cost_burst=COSTS),
+    st.builds(SetLimit, LIMITS, st.builds(LimitSettings, cost_milli=COST_RATES, consumers_adjust=st.booleans())),
+    st.builds(SetQuota, PATTERNS, st.sampled_from([6_000, 20_000])),
+    st.builds(DropQuota, PATTERNS),
+)
+costly_options = st.builds(replace, options, cost=COSTS, on_failure=st.sampled_from(["", "mail"]))
+costly_enqueues = st.builds(
+    Enqueue, st.lists(st.builds(NewJob, TYPES, PAYLOADS, NAMES, costly_options), min_size=1, max_size=3)
+)
+outputs = st.tuples(st.builds(Written, st.sampled_from(["", "s"]), st.sampled_from([b"", b"1\n"])))
+throttled = st.builds(
+    partial, st.just(Held), used=COSTS, pause_ms=st.sampled_from([0, 999]), pauses_queue=st.booleans()
+)
+costly_settlements = st.one_of(
+    st.tuples(st.just(Conclude), st.just(Conclusion), several(held, RESULTS, waits_ms, COSTS)),
+    st.tuples(st.just(Fail), st.just(FailedAttempt), several(held, errors, st.booleans(), waits_ms, waits_ms, COSTS)),
+    st.tuples(st.just(Release), throttled, several(held)),
+    st.tuples(st.just(Progress), st.builds(partial, st.just(Report), output=outputs), several(held)),
+    st.tuples(
+        st.sampled_from([partial(Redrive, force=True), partial(Purge, by_filter=True)]), st.none(), several(kept)
+    ),
+)
+"""Those that only feature level 7 can read."""
 children = st.builds(
     NewJob, TYPES, PAYLOADS, NAMES, st.none() | options.map(lambda each: replace(each, unique=None, order_key=""))
 )

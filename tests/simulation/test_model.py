@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures import containers
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_5, V0_6, V0_7
 from cqueue.core.types.jobs import DependsOn
 from cqueue.core.types.operations import (
     Conclusion,
@@ -38,6 +38,7 @@ from cqueue.core.types.operations import (
     NewJob,
     Operation,
     Options,
+    Outage,
     PerJob,
     Plan,
     Planned,
@@ -81,10 +82,13 @@ from tests.simulation.strategies import (
     STEPS_MS,
     TYPES,
     Who,
+    about_costs_and_quotas,
     about_limits,
     about_queues,
     about_schedules,
     anything,
+    costly_enqueues,
+    costly_settlements,
     dequeues,
     enqueues,
     graphs,
@@ -102,14 +106,14 @@ from tests.simulation.strategies import (
 class QueueAgainstModel(RuleBasedStateMachine):
     """`machine` applies the whole log; `replica` sometimes restarts from a snapshot."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int) -> None:
         super().__init__()
         self.machine = StateMachine()
         self.replica = StateMachine()
         self.model = Model()
         self.log: list[bytes] = []
         self.ids: set[int] = set()  # of all jobs that there were
-        self.level = LEVEL
+        self.level = level
         self.sessions: list[int] = []
         self.numbers: dict[int, int] = {0: 0}
         self.batches: list[tuple[int, int, int, list[Operation]]] = []
@@ -117,10 +121,9 @@ class QueueAgainstModel(RuleBasedStateMachine):
 
     # -- entries ------------------------------------------------------------------------------
 
-    @initialize(level=st.sampled_from([LEVEL_FIRST, V0_3, V0_4, V0_5, LEVEL, LEVEL, LEVEL]))
-    def start(self, level: int) -> None:
-        """Start a session and set low limits; the cluster may run an older version."""
-        self.level = level
+    @initialize()
+    def start(self) -> None:
+        """Start a session and set low limits."""
         self.start_a_session()
         self.propose([SetBounds(12, 1_000_000)], 1_000)
 
@@ -223,6 +226,24 @@ class QueueAgainstModel(RuleBasedStateMachine):
         operation = Spawn([Spawning(job_id, token or 0, news, step, offset, conclusion, held)])
         self.propose([operation if reach is None else Scoped(reach, operation)], step_ms)
 
+    @precondition(lambda self: self.level >= V0_7)
+    @rule(operation=about_costs_and_quotas | costly_enqueues, step_ms=STEPS_MS)
+    def use_costs_quotas_and_cleanups(self, operation: Operation, step_ms: int | None) -> None:
+        """Set a cost limit or a quota, or enqueue jobs with costs and clean-ups."""
+        self.propose([operation], step_ms)
+
+    @precondition(lambda self: self.level >= V0_7)
+    @rule(settlement=costly_settlements, step_ms=STEPS_MS)
+    def report_costs_and_output(self, settlement: Any, step_ms: int | None) -> None:
+        """A consumer reports a cost, a throttled job or output, or an operator deals with a failed job."""
+        self.propose([self.resolve(settlement)], step_ms)
+
+    @precondition(lambda self: self.level >= V0_7)
+    @rule(length_ms=st.sampled_from([1_500, 40_000]))
+    def end_an_outage(self, length_ms: int) -> None:
+        """The leader reports for how long no lease could be renewed."""
+        self.propose([Outage(self.model.now_ms + length_ms, length_ms)], length_ms, 0)
+
     @rule(operation=about_queues, step_ms=STEPS_MS)
     def change_a_queue(self, operation: Operation, step_ms: int | None) -> None:
         """Its settings, its deletion, or the limits of the cluster."""
@@ -299,7 +320,7 @@ class QueueAgainstModel(RuleBasedStateMachine):
         """A batch arrives a second time, or a lost one arrives."""
         self.arrive(*self.batches[-1 - which % len(self.batches)], step_ms)
 
-    @precondition(lambda self: self.level < LEVEL)
+    @precondition(lambda self: self.level < LEVEL and len(self.log) > 40)
     @rule()
     def upgrade(self) -> None:
         """The last member is upgraded; the newer rules apply to the existing state."""
@@ -460,8 +481,9 @@ class QueueAgainstModel(RuleBasedStateMachine):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("slice_jobs", [1, 1_000])
-def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, slice_jobs: int) -> None:
-    """For random sequences of entries."""
+@pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
+def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, level: int, slice_jobs: int) -> None:
+    """For random sequences of entries, in a cluster that starts at `level`."""
     monkeypatch.setattr(containers, "_PART_KEYS", 2)
     monkeypatch.setattr(containers, "FEW_MAX", 2)
     monkeypatch.setattr(containers, "OWN_MAX", 1)
@@ -491,6 +513,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
     }
     for name, value in small.items():
         monkeypatch.setattr(constants, name, value)
+    examples = settings().max_examples // (12 if level == LEVEL else 25)
     run_state_machine_as_test(
-        QueueAgainstModel, settings=settings(max_examples=settings().max_examples // 4, stateful_step_count=200)
+        lambda: QueueAgainstModel(level), settings=settings(max_examples=examples, stateful_step_count=200)
     )

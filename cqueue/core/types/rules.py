@@ -69,7 +69,7 @@ class Rules(Struct, frozen=True):
     idempotency_keys_have_reserve: Annotated[bool, V0_4]
     """Before, one caller could fill the store of idempotency keys."""
     failure_groups_have_shares: Annotated[bool, V0_4]
-    """Before, the errors of one queue could take all groups of the failure statistics."""
+    """Before, full failure statistics dropped their oldest group, even if another queue had most of the groups."""
     due_work_is_smaller: Annotated[bool, V0_4]
     """Before, an entry processed `constants.SWEEP_JOBS_MAX` due items of each kind, not `constants.DUE_JOBS_MAX`."""
     dependent_scan_is_bounded: Annotated[bool, V0_4]
