@@ -117,6 +117,7 @@ nav:
           - reference/tasks.md
           - reference/worker.md
           - reference/client.md
+          - reference/python-api.md
           - reference/javascript.md
           - reference/applications.md
           - reference/django.md

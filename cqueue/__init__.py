@@ -3,6 +3,7 @@
 `App` turns functions into tasks. `Client` and `Worker` add and run jobs of any type, with JSON as their payload.
 
 Importing this package loads nothing else: each name below is imported on first use.
+docs/reference/python-api.md lists the public API; all other names are internal.
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from cqueue.client.async_client import AsyncClient
+    from cqueue.client.async_client import AsyncClient, AsyncStream
     from cqueue.client.job_reader import DecodeError, JobFailed, JobNotFinished
     from cqueue.client.models import Job
-    from cqueue.client.sync_client import Client
+    from cqueue.client.sync_client import Client, Stream
     from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
     from cqueue.tasks.app import App
     from cqueue.tasks.calls import Call, Handle
     from cqueue.tasks.cleanups import FailedJob
     from cqueue.tasks.contexts import TaskContext, context
+    from cqueue.tasks.task import AsyncTask, BatchTask, Task
     from cqueue.tasks.unsent import NotSent
     from cqueue.worker.children import ChildFailed, ChildrenFailed
     from cqueue.worker.context import Context
@@ -30,6 +32,9 @@ if TYPE_CHECKING:
 __all__ = [
     "App",
     "AsyncClient",
+    "AsyncStream",
+    "AsyncTask",
+    "BatchTask",
     "Call",
     "Cancelled",
     "ChildFailed",
@@ -50,7 +55,9 @@ __all__ = [
     "Refused",
     "Retry",
     "StoredError",
+    "Stream",
     "Suspended",
+    "Task",
     "TaskContext",
     "Throttled",
     "Unavailable",
@@ -62,15 +69,16 @@ __all__ = [
 __version__ = "0.8.0"
 
 _NAMES = {
-    "cqueue.client.async_client": ("AsyncClient",),
+    "cqueue.client.async_client": ("AsyncClient", "AsyncStream"),
     "cqueue.client.job_reader": ("DecodeError", "JobFailed", "JobNotFinished"),
     "cqueue.client.models": ("Job",),
-    "cqueue.client.sync_client": ("Client",),
+    "cqueue.client.sync_client": ("Client", "Stream"),
     "cqueue.errors": ("CqueueError", "OutcomeUnknown", "Refused", "Unavailable"),
     "cqueue.tasks.app": ("App",),
     "cqueue.tasks.contexts": ("TaskContext", "context"),
     "cqueue.tasks.cleanups": ("FailedJob",),
     "cqueue.tasks.calls": ("Call", "Handle"),
+    "cqueue.tasks.task": ("AsyncTask", "BatchTask", "Task"),
     "cqueue.tasks.unsent": ("NotSent",),
     "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),
     "cqueue.worker.context": ("Context",),

@@ -42,6 +42,8 @@ from cqueue.worker.settings import WorkerSettings
 if TYPE_CHECKING:
     from cqueue.tasks.app_worker import AppWorker
 
+__all__ = ["App", "AsyncClient", "Client", "process"]
+
 T = TypeVar("T")
 
 TAGS_MAX: Final = 16

@@ -13,7 +13,12 @@ outcomes     follows a task through Celery's worker, to learn when it begins and
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from cqueue.celery.transport import Transport
+
+__all__ = ["Transport"]
 
 
 def __getattr__(name: str) -> Any:
