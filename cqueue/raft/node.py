@@ -18,9 +18,9 @@ import pysyncobj
 import pysyncobj.syncobj as pysyncobj_module
 from pysyncobj import SyncObjConf
 
-from cqueue.core import log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.snapshots import Piece
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest
@@ -55,7 +55,7 @@ class Consensus(Origins):
         state_bytes: memory used by the state; shows when the state has shrunk and a snapshot pays off.
         transport: factory, called with (this object, own node, other nodes); see `HoldingTransport`.
         restored: the snapshot the present state was restored from, if any.
-        level_max: the highest feature level this node can decode (cqueue.core.feature_level).
+        level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
         repair: see `Origins.repair`.
 
     Raises:

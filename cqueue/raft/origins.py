@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue import logs
-from cqueue.ipc import Failure
+from cqueue.node.ipc import Failure
 from cqueue.raft.configuration import DIVERGED, ORIGINS_LEVEL, Origin, decode_members, history_of, short_digest
 from cqueue.raft.elections import Place
 from cqueue.raft.forced_bootstrap import ADD_AGAIN

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from cqueue import logs
-from cqueue.core.state import State
+from cqueue.core.state.state import State
 from cqueue.raft.configuration import majority
 from cqueue.raft.elections import Place
 from cqueue.raft.node import Consensus

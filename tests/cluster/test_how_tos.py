@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from cqueue.core.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL
 from tests.cluster.machines import Site, commands_of
 from tests.harness import load
 from tests.harness.processes import HOST, START_S

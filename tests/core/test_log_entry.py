@@ -12,11 +12,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.core import limits, log_entry
-from cqueue.core.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.jobs import Attribute, Backoff, GroupKeys, Unique
-from cqueue.core.log_entry import FORMAT, JOBS_MAX, TICK, UnreadableEntry, count_of, is_long, part_of, rank
-from cqueue.core.operations import (
+from cqueue.core.types import constants, log_entry
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.jobs import Attribute, Backoff, GroupKeys, Unique
+from cqueue.core.types.log_entry import FORMAT, JOBS_MAX, TICK, UnreadableEntry, count_of, is_long, part_of, rank
+from cqueue.core.types.operations import (
     Cancel,
     Changes,
     Conclude,
@@ -46,8 +46,8 @@ from cqueue.core.operations import (
     SetQueue,
     Update,
 )
-from cqueue.core.queries import Query
-from cqueue.core.results import Result
+from cqueue.core.types.queries import Query
+from cqueue.core.types.results import Result
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver, batch, encode
 
@@ -141,6 +141,7 @@ SAMPLE = log_entry.stamp(
         done_below=2,
     ),
     1_000_000,
+    LEVEL,
 )
 
 
@@ -151,14 +152,14 @@ def test_a_stamped_entry_is_decoded_to_what_was_encoded(
     """Over the whole range of the header, for every kind of operation."""
     unstamped = batch(number, *operations, session=session, done_below=done_below)
     assert log_entry.decode(unstamped) == (0, session, number, done_below, operations)
-    stamped = log_entry.stamp(unstamped, stamp_ms)
+    stamped = log_entry.stamp(unstamped, stamp_ms, LEVEL)
     assert log_entry.decode(stamped) == (stamp_ms, session, number, done_below, operations)
     assert len(stamped) == len(unstamped)
 
 
 def test_a_new_timestamp_replaces_the_old_one() -> None:
     """A leader stamps entries that another leader has stamped but could not commit."""
-    assert log_entry.stamp(log_entry.stamp(SAMPLE, 5), 7) == log_entry.stamp(SAMPLE, 7)
+    assert log_entry.stamp(log_entry.stamp(SAMPLE, 5, LEVEL), 7, LEVEL) == log_entry.stamp(SAMPLE, 7, LEVEL)
 
 
 @pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 6)])
@@ -170,7 +171,7 @@ def test_the_format_of_an_entry_follows_the_agreed_feature_level(level: int, lay
 
 def test_a_tick_has_no_session_and_no_operations() -> None:
     """It only advances the time."""
-    assert log_entry.decode(log_entry.stamp(TICK, 12)) == (12, 0, 0, 0, [])
+    assert log_entry.decode(log_entry.stamp(TICK, 12, LEVEL)) == (12, 0, 0, 0, [])
 
 
 def test_encoded_operations_are_copied_into_a_batch() -> None:
@@ -232,7 +233,7 @@ def test_an_unreadable_entry_changes_nothing(queue: Driver) -> None:
     queue.enqueue("mail")
     before = queue.machine.snapshot()
     with pytest.raises(UnreadableEntry):
-        queue.machine.apply(2, log_entry.stamp(batch(2), queue.now_ms + 60_000) + b"\x00")
+        queue.machine.apply(2, log_entry.stamp(batch(2), queue.now_ms + 60_000, LEVEL) + b"\x00")
     assert queue.machine.snapshot() == before
 
 
@@ -348,7 +349,7 @@ def test_short_and_indivisible_operations_stay_whole(operation: Operation) -> No
 def test_every_operation_on_jobs_can_be_divided() -> None:
     """None may do 10,000 in one log entry."""
     assert set(JOBS_MAX) == set(get_args(PerJob))
-    assert max(JOBS_MAX.values()) * 10 <= limits.SETTLE_JOBS_MAX
+    assert max(JOBS_MAX.values()) * 10 <= constants.SETTLE_JOBS_MAX
 
 
 @pytest.mark.parametrize("options", [{"group_keys": GroupKeys("ann")}, {"group_keys": GroupKeys("", "smtp")}])

@@ -8,8 +8,9 @@ from typing import Any, get_args
 
 import pytest
 
-from cqueue.core import jobs, transitions
-from cqueue.core.jobs import CONCLUDED, FINISHED, STATUSES, TRANSITIONS, WAITING, DependsOn, Event, Status
+from cqueue.core.lifecycle import transitions
+from cqueue.core.types import jobs
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, STATUSES, TRANSITIONS, WAITING, DependsOn, Event, Status
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job, given_a_job
 
 EVENTS: tuple[Event, ...] = get_args(Event)
@@ -186,7 +187,7 @@ def test_a_transition_outside_the_table_raises_before_any_change(queue: Driver, 
     job_id = given_a_job(queue, status)
     before = queue.machine.snapshot()
     with pytest.raises(KeyError):
-        transitions._move(queue.machine.state, queue.job(job_id), event)
+        transitions._set_status(queue.machine.state, queue.job(job_id), event)
     assert queue.machine.snapshot() == before
 
 

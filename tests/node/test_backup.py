@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.operations import Enqueue, NewJob
 from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.state_machine import StateMachine
-from cqueue.ipc import encode
+from cqueue.core.types import log_entry
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.node.ipc import encode
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import Origin
 from cqueue.raft.file_log_store import ANY_NODE, FileStore

@@ -15,11 +15,12 @@ from typing import Final
 
 import pytest
 
-from cqueue.core import log_entry
-from cqueue.core.operations import SetQueue
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.operations import SetQueue
 from cqueue.errors import Unusable
-from cqueue.ipc import encode
+from cqueue.node.ipc import encode
 from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SQLITE_JOURNAL, cause_of, why_not_written
@@ -233,7 +234,7 @@ def test_files_are_restricted_to_their_owner_at_start(open_directory: Path) -> N
 def state_named(name: str) -> bytes:
     """A state that has a queue of this name."""
     machine = StateMachine()
-    machine.apply(1, log_entry.stamp(log_entry.encode(1, 1, 1, [encode(SetQueue(name, max_depth=1))]), 1))
+    machine.apply(1, log_entry.stamp(log_entry.encode(1, 1, 1, [encode(SetQueue(name, max_depth=1))]), 1, LEVEL))
     return machine.snapshot()
 
 

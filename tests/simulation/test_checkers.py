@@ -7,13 +7,24 @@ from typing import Final
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core import log_entry
-from cqueue.core.operations import Dequeue, DropLimit, Enqueue, Held, Idempotent, NewJob, Operation, Release, SetLimit
-from cqueue.core.queries import GetStats, Query
-from cqueue.core.results import Dequeued, Result
-from cqueue.core.settings import LimitSettings
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.operations import (
+    Dequeue,
+    DropLimit,
+    Enqueue,
+    Held,
+    Idempotent,
+    NewJob,
+    Operation,
+    Release,
+    SetLimit,
+)
+from cqueue.core.types.queries import GetStats, Query
+from cqueue.core.types.results import Dequeued, Result
+from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
 from cqueue.simulation.checkers import check, search
 from cqueue.simulation.workload import Request, encode
 
@@ -39,7 +50,9 @@ class Recorded:
     def append(self, what: Operation) -> Result:
         """Append one more entry to the log."""
         number = len(self.log) + 1
-        self.log[number] = log_entry.stamp(log_entry.encode(SESSION, number, number, [encode(what)]), 1_000 * number)
+        self.log[number] = log_entry.stamp(
+            log_entry.encode(SESSION, number, number, [encode(what)]), 1_000 * number, LEVEL
+        )
         [result] = self._machine.apply(number, self.log[number]).results or []
         return result
 

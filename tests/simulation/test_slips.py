@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.feature_level import LEVEL
-from cqueue.ipc import ADD, Order
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.node import ipc
+from cqueue.node.ipc import ADD, Order
 from cqueue.raft import forced_bootstrap
 from cqueue.simulation import forks, slips
 from cqueue.simulation.cluster import Setup

@@ -2,9 +2,9 @@
 
 import pytest
 
-from cqueue import ipc
-from cqueue.core.jobs import IN_PROGRESS
-from cqueue.core.operations import Dequeue
+from cqueue.core.types.jobs import IN_PROGRESS
+from cqueue.core.types.operations import Dequeue
+from cqueue.node import ipc
 from cqueue.raft import log_replication, raft_log
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import judge, run, simulated

@@ -10,21 +10,20 @@ from msgspec import UNSET, Raw, Struct
 from msgspec.structs import astuple
 
 from cqueue.client import job_fields, models
-from cqueue.core.job_history import errors_of
-from cqueue.core.jobs import (
+from cqueue.core.memory.job_memory import errors_of
+from cqueue.core.types.jobs import (
     BLOCKED,
     CONCLUDED,
     FINISHED,
     IN_PROGRESS,
     NO_CLEANUP,
     SCHEDULED,
-    TEXTS,
     Details,
     GroupKeys,
     Job,
     JobLog,
 )
-from cqueue.core.results import Done, Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
+from cqueue.core.types.results import Done, Explanation, Found, Graph, History, Left, Page, Refusal, Stats, Tally
 from cqueue.error_lines import last_line
 from cqueue.web.schemas.fields import answer_of, now_ms, shown_attributes, shown_time, time_if, time_text
 from cqueue.web.schemas.queues import totals_of
@@ -71,7 +70,6 @@ class CountAnswer(Struct):
     next: str | None
 
 
-_TEXTS: Final = [name for name in TEXTS if name in JobAnswer.__struct_fields__]
 decode_found = msgspec.msgpack.Decoder(Refusal | Found).decode
 decode_page = msgspec.msgpack.Decoder(Refusal | Page).decode
 decode_history = msgspec.msgpack.Decoder(Refusal | History).decode
@@ -169,8 +167,6 @@ def _show_details(answer: Any, details: Details) -> None:
     if details.order is not None:
         answer.order_key = details.order.key
     answer.attributes = shown_attributes(details.attributes) or UNSET
-    for name in _TEXTS:
-        setattr(answer, name, getattr(details, name) or UNSET)
     answer.dead_letter_source = details.dead_letter_source or UNSET
     if details.progress_ms:
         answer.progress = ProgressAnswer(shown_time(details.progress_ms), details.percent, details.note)
