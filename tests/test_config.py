@@ -96,6 +96,8 @@ def test_every_setting_can_come_from_a_flag_a_variable_or_the_file(tmp_path: Pat
         "peers": "node2:4000,node3:4000",
         "cluster_secret": SECRET,
         "cluster_secret_file": given_file(tmp_path, SECRET),
+        "cluster_secret_fallback": SECRET,
+        "cluster_secret_fallback_file": given_file(tmp_path, SECRET),
         **TLS,
         **HTTPS,
         "tokens": "tokens.toml",

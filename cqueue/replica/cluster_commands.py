@@ -165,7 +165,7 @@ def _why_without_data(consensus: Consensus) -> str:
         return f"too few members have all data; still being brought up to date: {behind}"
     why = f"too few members have their data; started without it: {behind}. Start the others"
     if consensus.recovering:
-        return f"{why}. If all of them run, read /readyz of a member that still has its data"
+        return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
     return (
         f"{why}. If a majority has lost its data for good, continue with the data of this node: run "
         "`cqueue cluster bootstrap --force --node URL` with the HTTP address of this node, and add the others again"

@@ -363,7 +363,7 @@ def test_a_node_of_the_old_cluster_can_join_the_forced_one(start_cluster: StartC
     eventually(lambda: old.status()["leader"] is None, within_s=WITHIN_S)
     if not durable:
         refused = forced.ask("POST", "/cluster/members", {"id": id_of(old)})
-        assert (refused.status, "restart it" in refused.body["detail"]) == (409, True)
+        assert (refused.status, "restart the node" in refused.body["detail"]) == (409, True)
         old.kill()
         old.start()
     assert forced.ask("POST", "/cluster/members", {"id": id_of(old)}).status == 200
@@ -382,7 +382,7 @@ def test_an_operator_can_bootstrap_a_cluster_that_lost_its_memory(start_cluster:
     for node in (first, second):
         node.start()
     eventually(
-        lambda: "cqueue cluster bootstrap --force" in why_not_ready(first), within_s=WITHIN_S, ignoring=Unreachable
+        lambda: "too few members have their data" in why_not_ready(first), within_s=WITHIN_S, ignoring=Unreachable
     )
     assert first.ask("POST", "/cluster/bootstrap", {"force": False}).status == 422
 

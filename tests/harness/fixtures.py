@@ -14,7 +14,8 @@ from typing import Protocol
 import pytest
 
 from tests.harness.network import Network
-from tests.harness.processes import Cluster, Command, Node, Ports
+from tests.harness.processes import START_S, Cluster, Command, Node, Ports
+from tests.support import eventually
 
 
 class StartNode(Protocol):
@@ -117,6 +118,11 @@ def start_cluster(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartClus
             cleanup.callback(_end, node)
         cluster.start()
         cluster.wait_ready()
+        # The cluster's id follows moments after the election. Older versions have none.
+        eventually(
+            lambda: all("cluster-" in node.status().get("origin", "cluster-") for node in cluster.nodes),
+            within_s=START_S,
+        )
         return cluster
 
     return start

@@ -411,7 +411,7 @@ def test_a_node_starts_from_a_snapshot_and_its_journal(start_node: StartNode, pl
     assert node.status()["applied_index"] > 500
 
 
-def test_only_members_of_a_cluster_get_the_advice_to_empty_a_damaged_directory(place: Place, ports: Ports) -> None:
+def test_only_members_of_a_cluster_get_the_advice_to_rejoin(place: Place, ports: Ports) -> None:
     """A single node would lose everything by it."""
     directory = place.data(_flipped)
 
@@ -419,8 +419,8 @@ def test_only_members_of_a_cluster_get_the_advice_to_empty_a_damaged_directory(p
     address = ("--raft-addr", f"{HOST}:{ports.reserve()}")
     _, member = refused(place.member("--data-dir", directory, *address, CQUEUE_CLUSTER_SECRET=SECRET))
 
-    assert alone.endswith("restore the data directory from a backup")
-    assert member.endswith("or empty it: the node then gets its data from the other members")
+    assert ("cqueue restore" in alone, "rejoin" in alone) == (True, False)
+    assert ("cqueue restore" in member, "cqueue cluster rejoin" in member) == (False, True)
 
 
 def test_a_refused_data_directory_is_not_changed(place: Place) -> None:
