@@ -30,6 +30,7 @@ from tests.core.driver import Driver, encode, word
 from tests.core.random_logs import Log, random_log
 
 
+@pytest.mark.hypothesis  # generated examples do not count for the coverage
 @pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
 @pytest.mark.parametrize("seed", range(2))
 def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int) -> None:
@@ -74,6 +75,17 @@ def test_each_conclude_of_a_batch_gets_the_outcomes_of_its_own_jobs(
     both, one = queue.perform(*[each if reach is None else Scoped(reach, each) for each in concludes])
     assert ([word(outcome) for outcome in both.outcomes], both.job) == (["CONCLUDED"] * 2, None)
     assert ([word(outcome) for outcome in one.outcomes], one.job.id) == (["CONCLUDED"], 3)
+    assert check(queue.machine) == []
+
+
+@pytest.mark.parametrize("level", [LEVEL_FIRST, LEVEL])
+def test_one_conclude_takes_plain_jobs_and_others(level: int) -> None:
+    """Only the plain jobs are concluded as a batch."""
+    queue = Driver(level)
+    queue.enqueue("mail", "mail")
+    queue.enqueue("mail", tags={"to": "ann"})
+    [settled] = queue.perform(Conclude([Conclusion(job.id, job.lease_token) for job in queue.dequeue(3)]))
+    assert [word(outcome) for outcome in settled.outcomes] == queue.statuses(1, 2, 3) == ["CONCLUDED"] * 3
     assert check(queue.machine) == []
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import DependsOn, Unique
+from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import NewJob, Options
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
@@ -37,6 +37,18 @@ def test_an_entry_processed_more_due_jobs(older: Driver, limit: Callable[..., No
         queue.enqueue("mail", "mail", "mail", delay_ms=1_000)
         queue.pass_time(1_000)
         assert queue.stats()["QUEUED"] == due
+
+
+def test_any_change_of_a_queue_updated_the_token_buckets_of_its_keys(older: Driver) -> None:
+    """Snapshots contain the time of that update."""
+    for queue, updated_ms in ((older, START_MS + 100), (Driver(level=3), START_MS)):
+        queue.set_queue(key_rate_milli=1_000)
+        queue.enqueue("mail", group_keys=GroupKeys(limit="smtp"))
+        queue.dequeue()
+        queue.pass_time(100)
+        queue.set_queue(max_attempts=2)
+        [(_, _, at_ms)] = queue.machine.state.queues["default"].dump().turns.buckets
+        assert at_ms == updated_ms
 
 
 def test_a_purge_did_not_free_a_unique_key_with_a_window(older: Driver) -> None:

@@ -19,6 +19,15 @@ from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, give
 # Finished jobs: how long they stay readable, and how many of them.
 
 
+def test_a_purged_job_does_not_count_among_the_kept_jobs(queue: Driver) -> None:
+    """The purged job was in the middle of the retention list."""
+    queue.set_queue(retention_jobs=3)
+    ids = [given_a_job(queue, "CONCLUDED") for _ in range(3)]
+    queue.purge(ids[1])
+    ids += [given_a_job(queue, "CONCLUDED") for _ in range(2)]
+    assert queue.statuses(*ids) == ["gone", "gone", "CONCLUDED", "CONCLUDED", "CONCLUDED"]
+
+
 def test_only_the_newest_finished_jobs_are_kept(queue: Driver) -> None:
     """In the order in which they finished. The others are `gone`, which differs from `not_found`."""
     queue.set_queue(retention_jobs=2)

@@ -528,11 +528,11 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
         return refusal
     if operation.from_step:
         forget_steps(state, job, operation.from_step)
-    if not state.rules.redrive_takes_all_stopped_jobs:
-        redrive(state, job, "redrive")
-    else:
+    if state.rules.redrive_takes_all_stopped_jobs:
         restart(state, job)
         redrive_children(state, job)
+    else:
+        redrive(state, job, "redrive")
     return None
 
 

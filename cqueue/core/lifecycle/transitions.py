@@ -614,10 +614,10 @@ def change_queue(state: State, job: Job, name: str) -> None:
         state.order_keys.leave(job)
     old.count(job.status, job.type, -1)
     new.count(job.status, job.type, 1)
-    arrived = int(state.rules.moves_count_as_arrivals)
-    new.totals["enqueue"] += arrived
+    arrivals = 1 if state.rules.moves_count_as_arrivals else 0
+    new.totals["enqueue"] += arrivals
     if state.statistics is not None:
-        state.statistics.enqueued(new.name, job.type, arrived)  # also for its depth
+        state.statistics.enqueued(new.name, job.type, arrivals)  # also for its depth
     _book_whole(state, job, -1)
     job.queue, details.dead_letter_source = new.name, ""
     _book_whole(state, job, 1)
