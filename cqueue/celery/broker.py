@@ -35,7 +35,7 @@ log = logs.of(__package__)
 T = TypeVar("T")
 
 ANSWER_S: Final = 3.0
-"""How long a node may stay silent before the next one is asked."""
+"""How long a node may stay silent before a request to it counts as lost."""
 SEARCHES_MAX: Final = 5
 """For more revoked ids than this, reading all unfinished jobs once is faster than a search for each id."""
 LEASE: Final = "cqueue"

@@ -282,11 +282,17 @@ class _HttpOfCluster(Http):
 
     cluster: str | None = None
 
-    def _open(self, request: Send) -> Any:
-        if self.cluster is not None:
-            mark = "&" if "?" in request.target else "?"
-            request = request._replace(target=f"{request.target}{mark}{urlencode({'cluster': self.cluster})}")
-        return super()._open(request)
+    def send(self, request: Send) -> SendOutcome:
+        return super().send(self._of_cluster(request))
+
+    def follow(self, request: Send) -> Generator[bytes | SendOutcome, None, None]:
+        return super().follow(self._of_cluster(request))
+
+    def _of_cluster(self, request: Send) -> Send:
+        if self.cluster is None:
+            return request
+        mark = "&" if "?" in request.target else "?"
+        return request._replace(target=f"{request.target}{mark}{urlencode({'cluster': self.cluster})}")
 
 
 class _Client(Client):
@@ -396,7 +402,7 @@ def _error_in(answer: Response, node: str) -> CqueueError:
         return Refused(f"{node} is not a cqueue node: it answered with {what}{hint}")
     hint = f"; {_TOKEN_HINT}" if answer.status == 401 else ""  # noqa: PLR2004
     kinds: dict[int, type[CqueueError]] = {503: Unavailable, 504: OutcomeUnknown}
-    return kinds.get(answer.status, Refused)(f"{error.detail}{hint} ({error.code})")
+    return kinds.get(answer.status, Refused)(f"{error.detail}{hint} ({error.code})", code=error.code)
 
 
 _TLS_ERROR: Final = re.compile(r"\[SSL: (\w+)\] (?:certificate verify failed: )?(.*) \(_ssl")
@@ -431,7 +437,7 @@ class AdminClient(Client):
     def run(self, call: Request[T]) -> T:
         """See `Client`."""
         try:
-            return super().run(call._replace(again=RetryMode.NEVER))
+            return super().run(call if call.method == "GET" else call._replace(again=RetryMode.NEVER))
         except msgspec.DecodeError as error:
             raise Refused(f"{self._policy.preferred} is not a cqueue node: its answer is not JSON") from error
         except OutcomeUnknown as error:
@@ -445,7 +451,10 @@ class AdminClient(Client):
         Raises:
             CqueueError: no node responded, the response is an error, or it broke off.
         """
+        errors: list[CqueueError] = []
         for node in self._policy.in_order():
+            if node != self._policy.nodes[-1] and self._http.fails_check(node, self._policy.waiting):
+                continue
             request = Send(node, "GET", target, self._policy.headers, None, answer_s)
             with closing(self._http.follow(request)) as parts:
                 first = next(parts, b"")
@@ -456,9 +465,10 @@ class AdminClient(Client):
                         yield cast("bytes", part)
                     return
             error = self._policy.error_of(first, node)
-            if not isinstance(error, Unavailable):
-                break
-        raise error
+            if not isinstance(error, Unavailable) and error.code not in retry.NODE_CODES:
+                raise error
+            errors.append(error)
+        raise next((error for error in errors if isinstance(error, Refused)), errors[-1])
 
 
 def administer(nodes: NodeOptions) -> AdminClient:

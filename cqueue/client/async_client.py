@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from cqueue.client import async_connections, batching, wire
 from cqueue.client.async_http import Http
 from cqueue.client.batching import Batches, is_enqueue
+from cqueue.client.hedging import CHECK_EVERY_S
 from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions, WhichJob
@@ -226,7 +227,7 @@ class _Link:
             pass
         finally:
             reply = self._protocol.pop_reply(message)
-        return reply
+        return await self._http.send(send) if self._protocol.is_for_another_node(send, reply) else reply
 
     async def _keep(self) -> None:
         """Keep a connection open until the stream is closed or fails permanently."""
@@ -270,18 +271,26 @@ class _Link:
             with suppress(CqueueError):
                 await drive(self._protocol.policy.attempts(request), self._http.send)
 
+    async def _watch(self, connection: ClientConnection, node: str) -> None:
+        """Hang up when the node fails a check."""
+        while True:
+            await asyncio.sleep(CHECK_EVERY_S)
+            if await self._http.fails_check(node, self._protocol.policy.waiting):
+                connection.transport.abort()
+
     async def _receive(self) -> None:
         from websockets.asyncio.client import connect  # noqa: PLC0415
 
         protocol, connector, peer = self._protocol, self._http.connector, None
-        node = protocol.policy.preferred
+        node = protocol.tour.node
         try:
             address = wire.address_of(node)
             options = protocol.connect_options(node) | connector.tls_options(address)
             connection, peer = await async_connections.connect(
                 connector, address, lambda ip_address, port: connect(host=ip_address, port=port, **options)
             )
-            async with connection:
+            async with connection, AsyncExitStack() as opened:
+                opened.callback(asyncio.create_task(self._watch(connection, node)).cancel)
                 await connection.send(protocol.subscription(connection.response))
                 self._connection = connection
                 while True:

@@ -9,17 +9,18 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator
 from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
-from cqueue.client import wire
+from cqueue.client import hedging, wire
 from cqueue.client.async_connections import connect
 from cqueue.client.connections import Connector, Peer, why_failed
 from cqueue.client.credentials import Tls
+from cqueue.client.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.per_process import PerProcess
-from cqueue.client.retry import Lost, NotSent, Send, SendOutcome, release_of
+from cqueue.client.retry import Lost, NotSent, Send, SendOutcome, Watch, release_of
 from cqueue.system.sockets import is_readable
 
 _OK: Final = 200
@@ -44,7 +45,7 @@ class Connection(asyncio.BufferedProtocol):
         self.idle_s = self._until_s = self._timer_s = 0.0
         self._descriptor = self._unsent_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
-        self._arrived: asyncio.Future[None] | None = None
+        self._arrived: asyncio.Future[bool] | None = None
         self._is_paused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -83,14 +84,24 @@ class Connection(asyncio.BufferedProtocol):
         """Abort the connection when the node closes it. A normal close would first write the rest of the request."""
         self.transport.abort()
 
+    def abort(self) -> None:
+        """Hang up in the middle of a request."""
+        with suppress(RuntimeError):  # the task is discarded after the end of its loop
+            self.transport.abort()
+
     def is_usable(self) -> bool:
         """Whether this idle connection can carry a request. Polls the socket, as the loop may not have seen a close."""
         if not self.responses.is_reusable or self.transport.is_closing():
             return False
         return time.monotonic() - self.idle_s < wire.IDLE_S_MAX and not is_readable(self._descriptor)
 
-    def read(self, answer_s: float) -> Awaitable[None]:
-        """Wait for more of the response. The request fails if the node neither reads nor writes for `answer_s`."""
+    def write(self, data: bytes) -> None:
+        """Send a request."""
+        self.responses.begin()
+        self.transport.write(data)
+
+    def read(self, answer_s: float) -> asyncio.Future[bool]:
+        """Wait for more of the response. The result is False if the node neither reads nor writes for `answer_s`."""
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
@@ -101,9 +112,9 @@ class Connection(asyncio.BufferedProtocol):
         return self._arrived
 
     async def read_all(self, answer_s: float) -> None:
-        """Wait for the rest of the response."""
-        while not self.responses.is_over:
-            await self.read(answer_s)
+        """Wait for the rest of the response, or until the node has been silent for `answer_s`."""
+        while not self.responses.is_over and await self.read(answer_s):
+            pass
 
     def _set_timer(self) -> None:
         if self._timer is not None:
@@ -114,15 +125,15 @@ class Connection(asyncio.BufferedProtocol):
         self._timer = None
         if self._timer_s < self._until_s:
             self._set_timer()
-        elif self._wake() and self.transport.get_write_buffer_size() == self._unsent_bytes:
-            self.responses.end(wire.SILENT)
+        else:
+            self._wake(has_progressed=self.transport.get_write_buffer_size() != self._unsent_bytes)
 
-    def _wake(self) -> bool:
+    def _wake(self, *, has_progressed: bool = True) -> bool:
         """Let `read` return. Returns whether a task was waiting there."""
         arrived, self._arrived = self._arrived, None
         if arrived is None or arrived.done():
             return False
-        arrived.set_result(None)
+        arrived.set_result(has_progressed)
         return True
 
 
@@ -138,14 +149,17 @@ class _Pool:
         self.open: set[Connection] = set()
         self.idle: dict[str, list[Connection]] = {}
         self.buffer = memoryview(bytearray(4 * wire.PIECE_BYTES))
+        self.is_open = True
         self.closer = _closing(self.open)
 
-    def take(self, node: str) -> Connection | None:
-        """Remove and return a usable idle connection to the node, or None if there is none."""
-        idle = self.idle.get(node)
+    def reuse(self, request: Send) -> Connection | None:
+        """Send a request on an idle connection to its node. Returns None if no connection is usable."""
+        idle = self.idle.get(request.node)
         while idle:
+            data = wire.encode_request(request, wire.address_of(request.node))
             connection = idle.pop()
             if connection.is_usable():
+                connection.write(data)
                 return connection
             connection.transport.abort()
         return None
@@ -174,26 +188,83 @@ class Http:
         self._pools: PerProcess[dict[asyncio.AbstractEventLoop, _Pool]] = PerProcess(dict)
 
     async def send(self, request: Send) -> SendOutcome:
-        """Send a request and return its outcome."""
-        loop, pools = asyncio.get_running_loop(), self._pools.get()
-        pool = pools.get(loop) or await self._new_pool()
-        connection = None
+        """Send a request and return its outcome, which may come from another node; see `cqueue.client.hedging`."""
+        if request.watch and request.watch.mode == "check first":
+            if await self.fails_check(request.node, request.watch):
+                return PASSED_OVER
+            request = request._replace(watch=None)
+        hedging.shared.credit += 1
+        pool = self._pools.get().get(asyncio.get_running_loop()) or await self._new_pool()
+        connection, waited_s = None, 0.0
         try:
-            connection = await self._open(pool, request)
-            if isinstance(connection, NotSent):
-                return connection
-            await connection.read_all(request.answer_s)
+            if connection := pool.reuse(request):
+                waited_s = min(request.patience_s, request.answer_s)
+                await connection.read_all(waited_s)
+            if connection is None or not connection.responses.is_over:
+                begun, connection = connection, None
+                return await self._race(pool, request, begun, waited_s)
         except BaseException as error:
-            if isinstance(connection, Connection):
-                with suppress(RuntimeError):  # the task is discarded after the end of its loop
-                    connection.transport.abort()
+            if connection is not None:
+                connection.abort()
             if isinstance(error, asyncio.CancelledError) and (release := release_of(request)):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(release.answer_s):
                         await self.send(release)
             raise
-        is_open = pools.get(loop) is pool  # `close` may have been called while the connection was being made
-        if is_open and connection.responses.is_reusable and not connection.transport.get_write_buffer_size():
+        return self._finish(pool, request, connection)
+
+    async def fails_check(self, node: str, watch: Watch | None) -> bool:
+        """Whether a node is silent or not ready, while another node is ready."""
+        if watch is None:
+            return False
+        pool = self._pools.get().get(asyncio.get_running_loop()) or await self._new_pool()
+        check = check_of(node, watch)
+        return await self._race(pool, check, pool.reuse(check)) is PASSED_OVER
+
+    async def _race(self, pool: _Pool, request: Send, begun: Connection | None, waited_s: float = 0.0) -> SendOutcome:
+        """Continue a request, beside the extra requests of its `Race`."""
+        exchange = self._exchange(pool, request, begun, waited_s)
+        if request.watch is None:
+            return await exchange
+        race, running = Race(request, request.watch, waited_s), {asyncio.create_task(exchange): request}
+        try:
+            while race.outcome is None:
+                ended, _ = await asyncio.wait(running, timeout=race.wait_s, return_when=asyncio.FIRST_COMPLETED)
+                for task in [task for task in running if task in ended]:
+                    race.ended(running.pop(task), task.result())
+                if extra := race.next_request():
+                    reused = None if race.needs_new_connections else pool.reuse(extra)
+                    running[asyncio.create_task(self._race(pool, extra, reused))] = extra
+            return race.outcome
+        finally:
+            for task in running:
+                with suppress(RuntimeError):  # the calling task is discarded after the end of its loop
+                    task.cancel()
+
+    async def _exchange(self, pool: _Pool, request: Send, begun: Connection | None, waited_s: float) -> SendOutcome:
+        """Continue a request on the connection on which it has begun, or else send it on a new one."""
+        connection = begun or await self._connect(pool, request)
+        if isinstance(connection, NotSent):
+            return connection
+        responses = connection.responses
+        try:
+            if not waited_s:
+                waited_s = min(request.patience_s / 2, request.answer_s)
+                await connection.read_all(waited_s)
+            if not responses.is_over and request.watch and request.watch.mode == "copy":
+                self.connector.note_failure(connection.peer)  # a copy goes to another address of the name
+            if not responses.is_over and await connection.read(request.answer_s - waited_s):
+                await connection.read_all(request.answer_s)
+        except BaseException:
+            connection.abort()
+            raise
+        if not responses.is_over:
+            responses.end(wire.SILENT)
+        return self._finish(pool, request, connection)
+
+    def _finish(self, pool: _Pool, request: Send, connection: Connection) -> SendOutcome:
+        # `close` may have been called while the connection was being made.
+        if pool.is_open and connection.responses.is_reusable and not connection.transport.get_write_buffer_size():
             connection.idle_s = time.monotonic()
             pool.idle.setdefault(request.node, []).append(connection)
         else:
@@ -204,16 +275,15 @@ class Http:
         """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails."""
         pools = self._pools.get()
         pool = pools.get(asyncio.get_running_loop()) or await self._new_pool()
-        connection = await self._open(pool, request)
+        connection = pool.reuse(request) or await self._connect(pool, request)
         if isinstance(connection, NotSent):
             yield connection
             return
         responses = connection.responses
         try:
-            while not (responses.status or responses.is_over):
-                await connection.read(request.answer_s)
+            while not (responses.status == _OK or responses.is_over):
+                await self._read_part(request, connection)
             if responses.status != _OK:
-                await connection.read_all(request.answer_s)
                 yield responses.reply()
                 return
             while (part := responses.take_body()) or not responses.is_over:
@@ -223,12 +293,22 @@ class Http:
                     yield Lost(wire.INHERITED)
                     return
                 else:
-                    await connection.read(request.answer_s)
+                    await self._read_part(request, connection)
             if responses.failure is not None:
                 yield Lost(responses.failure)
         finally:
             if self._pools.get() is pools:
                 self._close(connection, pool, request.node)
+
+    async def _read_part(self, request: Send, connection: Connection) -> None:
+        """Wait for more of a response that is followed, and check its node while that is silent."""
+        arrived = connection.read(request.answer_s)
+        while request.watch and not (await asyncio.wait([arrived], timeout=CHECK_EVERY_S))[0]:
+            if await self.fails_check(request.node, request.watch):
+                connection.responses.end(PASSED_OVER.why)
+                return
+        if not await arrived:
+            connection.responses.end(wire.SILENT)
 
     def _close(self, connection: Connection, pool: _Pool, node: str) -> None:
         """Close a connection. After a lost response, prefer the node's other addresses, and close idle connections."""
@@ -244,6 +324,7 @@ class Http:
         closing = pools.copy()
         pools.clear()
         for loop, pool in closing.items():
+            pool.is_open = False
             # The pool of a loop in another thread is closed there, once its closer is garbage-collected.
             if loop is running or loop.is_closed():
                 await pool.closer.aclose()
@@ -259,20 +340,13 @@ class Http:
                 await ended.closer.aclose()
         return pool
 
-    async def _open(self, pool: _Pool, request: Send) -> Connection | NotSent:
-        """Send a request on an idle connection, or on a new one."""
+    async def _connect(self, pool: _Pool, request: Send) -> Connection | NotSent:
+        """Send a request on a new connection."""
         try:
             address = wire.address_of(request.node)
         except ValueError as error:
             return NotSent(str(error))
         data = wire.encode_request(request, address)
-        connection = pool.take(request.node) or await self._connect(pool, address)
-        if isinstance(connection, Connection):
-            connection.responses.begin()
-            connection.transport.write(data)
-        return connection
-
-    async def _connect(self, pool: _Pool, address: wire.Address) -> Connection | NotSent:
         loop, tls = asyncio.get_running_loop(), self.connector.tls_options(address)
 
         async def open_at(ip_address: str, port: int) -> Connection:
@@ -288,4 +362,5 @@ class Http:
             self.connector.note_failure(peer)
             return NotSent(wire.CLOSED)
         connection.join_pool(peer)
+        connection.write(data)
         return connection

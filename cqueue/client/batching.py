@@ -23,7 +23,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from cqueue.client import jobs, retry
 from cqueue.client.request import Request, RetryMode
-from cqueue.client.retry import Response, RetryPolicy, Send, SendOutcome
+from cqueue.client.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.client.sessions import AWAITED, KEY
 from cqueue.client.values import encode
 from cqueue.errors import OutcomeUnknown, Unavailable
@@ -107,6 +107,7 @@ class Batch:
     reply: the `SendOutcome` that a waiting call gets if it has to take over from the sending call now.
     sent: the asyncio task of a request in flight, which a call that takes over continues to await.
     in_doubt: whether an earlier attempt of the request may have taken effect.
+    refused_by: the nodes that have refused the request since then, in a way in which other nodes may not.
     """
 
     def __init__(self, calls: list[Call], node: str, size: int = 0) -> None:
@@ -114,6 +115,7 @@ class Batch:
         self.reply: SendOutcome | None = None
         self.sent: asyncio.Task[SendOutcome] | None = None
         self.in_doubt = False
+        self.refused_by: set[str] = set()
         self._body = b""
         self._key_headers: dict[str, str] = {}
 
@@ -186,8 +188,10 @@ class Batches:
                 self._deliver(batch, call, answers)
                 return
             if self._may_halve(batch, reply, node):
-                self._halve(batch, call)
-                return
+                if self._has_added_nothing(batch, reply, node):
+                    self._halve(batch, call)
+                    return
+                reply = Lost("it refuses a request that another node may have carried out")
         batch.reply = call.reply = reply
 
     def end(self, call: Call | None = None) -> None:
@@ -222,6 +226,13 @@ class Batches:
         if isinstance(error, Unavailable):
             return error.code in _FULL and not batch.in_doubt
         return error.code not in SHARED_CODES
+
+    def _has_added_nothing(self, batch: Batch, reply: SendOutcome, node: str) -> bool:
+        """Whether no other node has added the jobs, which the halves of the batch would add again under other keys."""
+        if not batch.in_doubt or self._policy.error_of(reply, node).code not in retry.NODE_CODES:
+            return True
+        batch.refused_by.add(node)
+        return 2 * len(batch.refused_by) > len(set(self._policy.nodes))
 
     def _halve(self, batch: Batch, sender: Call) -> None:
         with self._lock:

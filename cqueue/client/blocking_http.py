@@ -1,23 +1,25 @@
 """The connections of `Client`: blocking sockets, which threads take from a pool one at a time.
 
 The pool needs no lock, which a fork could copy while another thread holds it: each of its changes is one atomic
-operation on a list.
+operation on a list. For the same reason, a thread that waits for several nodes starts no threads, but takes turns.
 """
 
 from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Generator
-from contextlib import suppress
-from typing import Final
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any, Final, cast
 from weakref import finalize
 
-from cqueue.client import wire
-from cqueue.client.connections import Connector, Peer, why_failed
+from cqueue.client import hedging, wire
+from cqueue.client.connections import TURN_S, Connector, Peer, Turns, complete, why_failed
 from cqueue.client.credentials import Tls
+from cqueue.client.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.per_process import PerProcess
-from cqueue.client.retry import Lost, NotSent, Send, SendOutcome, release_of
+from cqueue.client.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, Watch, release_of
 from cqueue.client.wire import PIECE_BYTES
 from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
 from cqueue.system.sockets import is_readable
@@ -33,45 +35,60 @@ _ARRIVED_S: Final = 0.05
 
 
 class Connection:
-    """One HTTP connection to the address `peer`. `idle_s` is when it returned to the pool, on the monotonic clock."""
+    """One HTTP connection to the address `peer`. `idle_s` is when it returned to the pool, on the monotonic clock.
 
-    __slots__ = ("__weakref__", "_answer_s", "idle_s", "peer", "responses", "socket")
+    _until_s: when the present silence of the node makes the request fail; 0 if no turn has ended in silence.
+    """
+
+    __slots__ = ("__weakref__", "_answer_s", "_turn_s", "_unsent", "_until_s", "idle_s", "peer", "responses", "socket")
 
     def __init__(self, connected: socket.socket, peer: Peer) -> None:
         self.socket, self.peer, self.responses = connected, peer, wire.Responses()
-        self._answer_s = self.idle_s = 0.0
+        self._answer_s = self._turn_s = self._until_s = self.idle_s = 0.0
+        self._unsent: bytes | memoryview = b""
         # A client need not be closed, so Python must not warn of its sockets. Exit functions may still use them.
         finalize(self, connected.close).atexit = False
 
-    def write(self, data: bytes, answer_s: float) -> None:
-        """Send a request. From now on, it fails if the node stays silent for `answer_s` seconds."""
+    def begin(self, data: bytes, answer_s: float) -> None:
+        """Begin a request, which `read` sends. It fails if the node stays silent for `answer_s` seconds."""
         self.responses.begin()
-        try:
-            if answer_s != self._answer_s:
-                self.socket.settimeout(min(answer_s, _WAIT_S_MAX))
-                self._answer_s = answer_s
-            for start in range(0, len(data), PIECE_BYTES):
-                self.socket.sendall(data[start : start + PIECE_BYTES])
-        except OSError:
-            # A server that refuses a large body closes the connection or stops reading. Its response may have arrived.
-            with suppress(OSError):
-                self.socket.settimeout(_ARRIVED_S)
-            self.read_all()
-            self.responses.end(None)
+        self._unsent = data if len(data) <= PIECE_BYTES else memoryview(data)
+        self._answer_s, self._until_s = answer_s, 0.0
 
-    def read(self) -> None:
-        """Wait for the next part of the response."""
+    def set_turn(self, turn_s: float) -> None:
+        """Let `read` return after this many seconds of silence, or when the request fails."""
+        left_s = self._until_s - time.monotonic() if self._until_s else self._answer_s
+        if turn_s != self._turn_s or left_s < turn_s:
+            self._turn_s = max(min(turn_s, left_s, _WAIT_S_MAX), TURN_S)
+            with suppress(OSError):  # `read` reports a closed socket
+                self.socket.settimeout(self._turn_s)
+
+    def read(self) -> bool:
+        """Send the rest of the request, and wait for a part of the response. Returns False after a silent turn."""
         try:
+            while self._unsent:
+                self._unsent = self._unsent[self.socket.send(self._unsent[:PIECE_BYTES]) :]
+                self._until_s = 0.0
             if WAITS_IGNORE_CTRL_C:
                 wait_for_data(self.socket)
             self.responses.feed(self.socket.recv(PIECE_BYTES))
+            self._until_s = 0.0
         except OSError as error:
+            self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
+            if isinstance(error, TimeoutError) and time.monotonic() < self._until_s:
+                return False
+            if self._unsent:
+                # A server that refuses a large body hangs up or stops reading. Its response may have arrived.
+                self.begin(b"", _ARRIVED_S)
+                self.set_turn(_ARRIVED_S)
+                self.read_all()
             self.responses.end(why_failed(error))
+        return True
 
     def read_all(self) -> None:
-        """Wait for the rest of the response."""
-        while not self.responses.is_over:
-            self.read()
+        """Wait for the rest of the response, or until a turn ends in silence."""
+        while not self.responses.is_over and self.read():
+            pass
 
 
 class Http:
@@ -82,21 +99,88 @@ class Http:
         self._idle: PerProcess[dict[str, list[Connection]]] = PerProcess(dict)
 
     def send(self, request: Send) -> SendOutcome:
-        """Send a request and return its outcome."""
-        idle = self._idle.get()
-        connection = None
+        """Send a request and return its outcome, which may come from another node; see `cqueue.client.hedging`."""
+        if request.watch and request.watch.mode == "check first":
+            if self.fails_check(request.node, request.watch):
+                return PASSED_OVER
+            request = request._replace(watch=None)
+        hedging.shared.credit += 1
+        idle, connection = self._idle.get(), None
         try:
-            connection = self._open(request)
-            if isinstance(connection, NotSent):
-                return connection
-            connection.read_all()
+            if connection := _reuse(idle.get(request.node), request):
+                connection.set_turn(request.patience_s)
+                connection.read_all()
+            if connection is None or not connection.responses.is_over:
+                waited_s = request.patience_s if connection else 0.0
+                return complete(self._race(request, connection, waited_s=waited_s))
         except BaseException as error:
             # The call was interrupted, for example by a time limit of this thread.
-            if isinstance(connection, Connection):
+            if connection is not None:
                 connection.socket.close()
             if not isinstance(error, ValueError) and (release := release_of(request)):
                 self.send(release)
             raise
+        return self._finish(request, connection, idle)
+
+    def fails_check(self, node: str, watch: Watch | None) -> bool:
+        """Whether a node is silent or not ready, while another node is ready."""
+        if watch is None:
+            return False
+        check = check_of(node, watch)
+        return complete(self._race(check, _reuse(self._idle.get().get(node), check))) is PASSED_OVER
+
+    def _race(
+        self,
+        request: Send,
+        connection: Connection | None,
+        turn_s: Callable[[], float] = lambda: _WAIT_S_MAX,
+        waited_s: float = 0.0,
+    ) -> Turns[SendOutcome]:
+        """Continue a request, in turns with the extra requests of its `Race`. `turn_s` gives the longest turn."""
+        if request.watch is None:
+            return (yield from self._exchange(request, connection, turn_s))
+        race = Race(request, request.watch, waited_s)
+
+        def shared_turn_s() -> float:
+            return TURN_S if len(running) > 1 else min(turn_s(), race.wait_s)
+
+        running: dict[Turns[SendOutcome], Send] = {self._exchange(request, connection, shared_turn_s): request}
+        try:
+            while race.outcome is None:
+                yield
+                for work in list(running):
+                    try:
+                        next(work)
+                    except StopIteration as done:
+                        race.ended(running.pop(work), done.value)
+                if extra := race.next_request():
+                    pool = None if race.needs_new_connections else self._idle.get().get(extra.node)
+                    running[self._race(extra, _reuse(pool, extra), shared_turn_s)] = extra
+            return race.outcome
+        finally:
+            for work in running:
+                work.close()
+
+    def _exchange(self, request: Send, begun: Connection | None, turn_s: Callable[[], float]) -> Turns[SendOutcome]:
+        """Continue a request on the connection on which it has begun, or else send it on a new one."""
+        idle, connection = self._idle.get(), begun or (yield from self._connect(request))
+        if isinstance(connection, NotSent):
+            return connection
+        try:
+            while True:
+                connection.set_turn(turn_s())
+                connection.read_all()
+                if connection.responses.is_over:
+                    break
+                if request.watch and request.watch.mode == "copy":
+                    self.connector.note_failure(connection.peer)  # a copy goes to another address of the name
+                yield
+        except BaseException:
+            connection.socket.close()
+            raise
+        return self._finish(request, connection, idle)
+
+    def _finish(self, request: Send, connection: Connection, idle: dict[str, list[Connection]]) -> SendOutcome:
         reply = connection.responses.reply()
         pool = idle.setdefault(request.node, [])
         if connection.responses.is_reusable and len(pool) < CONNECTIONS_MAX:
@@ -113,16 +197,16 @@ class Http:
 
         The first part may be empty: it shows that the response has begun.
         """
-        idle, connection = self._idle.get(), self._open(request)
+        idle = self._idle.get()
+        connection = _reuse(idle.get(request.node), request) or complete(self._connect(request))
         if isinstance(connection, NotSent):
             yield connection
             return
         responses = connection.responses
         with connection.socket:
-            while not (responses.status or responses.is_over):
-                connection.read()
+            while not (responses.status == _OK or responses.is_over):
+                self._read_part(request, connection)
             if responses.status != _OK:
-                connection.read_all()
                 if responses.failure is not None:
                     self._leave(request.node, connection.peer)
                 yield responses.reply()
@@ -132,12 +216,18 @@ class Http:
                 if self._idle.get() is not idle:
                     yield Lost(wire.INHERITED)
                     return
-                connection.read()
+                self._read_part(request, connection)
                 if part := responses.take_body():
                     yield part
             if responses.failure is not None:
                 self._leave(request.node, connection.peer)
                 yield Lost(responses.failure)
+
+    def _read_part(self, request: Send, connection: Connection) -> None:
+        """Wait for more of a response that is followed, and check its node if that is silent."""
+        connection.set_turn(CHECK_EVERY_S)
+        if not connection.read() and self.fails_check(request.node, request.watch):
+            connection.responses.end(PASSED_OVER.why)
 
     def close(self) -> None:
         """Close idle connections."""
@@ -149,40 +239,50 @@ class Http:
         self.connector.note_failure(peer)
         _close_all(self._idle.get().get(node, []))
 
-    def _open(self, request: Send) -> Connection | NotSent:
-        """Send a request on an idle connection, or on a new one."""
+    def _connect(self, request: Send) -> Turns[Connection | NotSent]:
+        """Begin a request on a new connection."""
         try:
             address = wire.address_of(request.node)
         except ValueError as error:
             return NotSent(str(error))
-        data = wire.encode_request(request, address)
-        connection = self._take_idle(request.node) or self._connect(address)
-        if isinstance(connection, Connection):
-            connection.write(data, request.answer_s)
-        return connection
-
-    def _take_idle(self, node: str) -> Connection | None:
-        pool = self._idle.get().get(node)
-        while pool:
-            try:
-                connection = pool.pop()
-            except IndexError:  # another thread was faster
-                break
-            if time.monotonic() - connection.idle_s < wire.IDLE_S_MAX and not is_readable(connection.socket.fileno()):
-                return connection
-            connection.socket.close()
-        return None
-
-    def _connect(self, address: wire.Address) -> Connection | NotSent:
-        tls = self.connector.tls_options(address)
-
-        def shake_hands(plain: socket.socket) -> socket.socket:
-            return tls["ssl"].wrap_socket(plain, server_hostname=tls["server_hostname"]) if tls else plain
-
+        data, tls = wire.encode_request(request, address), self.connector.tls_options(address)
         try:
-            return Connection(*self.connector.connect(address, shake_hands))
+            connection = Connection(*(yield from self.connector.connect(address, partial(_shake_hands, tls))))
         except (OSError, UnicodeError) as error:
             return NotSent(why_failed(error))
+        connection.begin(data, request.answer_s)
+        return connection
+
+
+def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.socket]:
+    if not tls:
+        return plain
+    plain.settimeout(TURN_S)
+    secure = tls["ssl"].wrap_socket(plain, server_hostname=tls["server_hostname"], do_handshake_on_connect=False)
+    until_s = time.monotonic() + CONNECT_S_MAX
+    with ExitStack() as on_failure:
+        on_failure.callback(secure.close)
+        while time.monotonic() < until_s:
+            with suppress(TimeoutError):
+                secure.do_handshake()
+                on_failure.pop_all()
+                return cast("socket.socket", secure)
+            yield
+    raise TimeoutError("the TLS handshake timed out")
+
+
+def _reuse(pool: list[Connection] | None, request: Send) -> Connection | None:
+    """Begin a request on an idle connection of this pool. Returns None if no connection is usable."""
+    while pool:
+        try:
+            connection = pool.pop()
+        except IndexError:  # another thread was faster
+            break
+        if time.monotonic() - connection.idle_s < wire.IDLE_S_MAX and not is_readable(connection.socket.fileno()):
+            connection.begin(wire.encode_request(request, wire.address_of(request.node)), request.answer_s)
+            return connection
+        connection.socket.close()
+    return None
 
 
 def _close_all(pool: list[Connection]) -> None:

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import selectors
 import socket
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+import time
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing, suppress
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
@@ -29,8 +30,22 @@ NEXT_ADDRESS_S: Final = 0.25
 """How long an attempt to connect runs alone before the next address is tried, too. Source: RFC 8305, 5."""
 FAILURES_MAX: Final = 256
 """How many failed addresses a client remembers. Beyond this number, the oldest failure is forgotten."""
+TURN_S: Final = 0.01
+"""How long one of several requests of a thread blocks before the next has its turn."""
 
 T = TypeVar("T")
+Turns = Generator[None, None, T]
+"""Blocking work that yields whenever it has waited for a while, so that one thread can wait for several nodes."""
+
+
+def complete(work: Turns[T]) -> T:
+    """Run work to its end, and return its result."""
+    with closing(work):
+        try:
+            while True:
+                next(work)
+        except StopIteration as done:
+            return cast("T", done.value)
 
 
 class Peer(NamedTuple):
@@ -82,7 +97,7 @@ class Connector:
         ranks = {peer: rank for rank, peer in enumerate(self._failed, 1)}
         return sorted(peers, key=lambda peer: (ranks.get(peer, 0), not sockets.is_tried_first(peer.address[0])))
 
-    def connect(self, address: Address, shake_hands: Callable[[socket.socket], T]) -> tuple[T, Peer]:
+    def connect(self, address: Address, shake_hands: Callable[[socket.socket], Turns[T]]) -> Turns[tuple[T, Peer]]:
         """Connect to a node. Returns the result of `shake_hands`, and the address that was reached.
 
         `shake_hands` starts TLS or a WebSocket on a new socket. If it raises `OSError`, the next address is tried.
@@ -93,14 +108,13 @@ class Connector:
         """
         peers = self.in_order(socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
         failures: list[OSError] = []
-        while winner := _race(peers, failures):
+        while winner := (yield from _race(peers, failures)):
             connected, peer = winner
             self.note_winner(peer, peers)
             peers = peers[peers.index(peer) + 1 :]
             try:
-                connected.settimeout(CONNECT_S_MAX)
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return shake_hands(connected), peer
+                return (yield from shake_hands(connected)), peer
             except BaseException as error:
                 connected.close()
                 if not isinstance(error, OSError):
@@ -110,7 +124,7 @@ class Connector:
         raise most_telling(failures)
 
 
-def _race(peers: list[Peer], failures: list[OSError]) -> tuple[socket.socket, Peer] | None:
+def _race(peers: list[Peer], failures: list[OSError]) -> Turns[tuple[socket.socket, Peer] | None]:
     """Return the first TCP connection to one of the addresses, or None. Appends the errors of others to `failures`."""
     untried = peers[::-1]
     with selectors.DefaultSelector() as attempts:
@@ -123,7 +137,9 @@ def _race(peers: list[Peer], failures: list[OSError]) -> tuple[socket.socket, Pe
                     except OSError as error:
                         failures.append(error)
                         continue
-                ended = attempts.select(NEXT_ADDRESS_S if untried else CONNECT_S_MAX)
+                until_s = time.monotonic() + (NEXT_ADDRESS_S if untried else CONNECT_S_MAX)
+                while not (ended := attempts.select(TURN_S)) and time.monotonic() < until_s:
+                    yield
                 if not ended and not untried:
                     failures.append(TimeoutError())
                     break

@@ -228,7 +228,7 @@ class Base(Operations):
             consumer: consumer name under which jobs are leased.
             timeout_s: how long to keep retrying a call, in seconds, at most 300. A request in flight is not cut short.
             answer_s: how long a node may stay silent, in seconds, not counting a requested wait, before the connection
-                counts as lost.
+                counts as lost. Other nodes are asked much sooner.
             keys: send an `Idempotency-Key` with requests that must not be applied twice.
             batching: send the enqueues that threads or tasks make at the same time in one request.
 

@@ -9,6 +9,9 @@ returns the result of the request. `Client` drives it with blocking calls, `Asyn
     Unavailable              nothing was done: try the next node; after all nodes, pause for their Retry-After
     OutcomeUnknown, Lost     try the next node with the same key; see `RetryMode`
     Refused                  raise it; but if the token was refused and its file has a new one, try again
+    Refused, in NODE_CODES   try the other nodes, and raise it if none of them may still accept the request
+
+While a node says nothing, `cqueue.client.hedging` decides what happens.
 
 Only nodes refuse requests. An error response from a proxy is retried, unless it is about the request itself, or no node
 has ever responded: then the address is wrong.
@@ -17,10 +20,12 @@ has ever responded: then the address is wrong.
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from math import inf
 from random import uniform
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -45,6 +50,13 @@ NOT_UPGRADED: Final = "not_upgraded"
 """The error code when a node of the cluster runs a version that does not support the request."""
 INVALID_TOKEN: Final = "invalid_token"  # noqa: S105 - no secret
 """The error code when a token is unknown, or has expired."""
+NODE_CODES: Final = frozenset(
+    (
+        *("unauthenticated", INVALID_TOKEN, "insufficient_scope", "not_found", "schedule_not_found"),
+        *("body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb"),
+    )
+)
+"""The refusals that can stem from one node's tokens, settings or version. What a token may not see is not found."""
 
 FOREIGN: Final = "http_"
 """Starts the error code of a response from a server that is no cqueue node. The status follows: `http_502`."""
@@ -96,6 +108,12 @@ def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueEr
     return kind(detail, code=code, pointer=problem.pointer, request_id=request_id)
 
 
+def is_put_off(error: CqueueError) -> bool:
+    """Whether a node has responded that it cannot serve a request now, and has found no fault with its token."""
+    is_from_node = error.code not in _SILENCE and not error.code.startswith(FOREIGN)
+    return is_from_node and not isinstance(error, Refused) and error.code != "too_many_failures"
+
+
 # -- keys of dequeues -------------------------------------------------------------------------------
 
 
@@ -144,7 +162,8 @@ def release_of(request: Send) -> Send | None:
     name, number, seen_index = key.split(".")
     headers = {**request.headers, HEADER: f"{name}.{int(number) + 1}.{seen_index}"}
     body = msgspec.json.encode({**wanted, "count": 0, "wait": 0})
-    return request._replace(target="/jobs/dequeue", headers=headers, body=body, answer_s=RELEASE_S_MAX)
+    watch = request.watch and request.watch._replace(mode="copy", delay_s=HEDGE_S)
+    return request._replace(target="/jobs/dequeue", headers=headers, body=body, answer_s=RELEASE_S_MAX, watch=watch)
 
 
 # -- the policy -------------------------------------------------------------------------------------
@@ -166,11 +185,33 @@ PAUSE_S_MAX: Final = 2.0
 """The longest pause between two passes over all nodes, unless a node has sent `Retry-After`."""
 WARN_AFTER_S: Final = 1.0
 """How long a call may go without an answer before a warning is logged."""
+HEDGE_S: Final = 0.25
+"""How long a node may be silent before the client turns to another node, too."""
+HEDGE_WAITING_S: Final = 1.0
+"""The same for a long poll or a stream."""
+HEDGE_ALONE_S: Final = 2.0
+"""The same with a single address. Most often that is a single node, to which a copy only adds load."""
+UPLOAD_BYTES_PER_S: Final = 2_000_000
+"""A large request gets more time, by this rate."""
+AVOID_S: Final = 10.0
+"""For this long, new clients of a process do not begin with a node that another client has passed over."""
 
+_HARMLESS_LATE: Final = ("/conclude", "/jobs/left", "/output-ticket")
+_UNDOES_LATE: Final = re.compile(r"/jobs/(\d+/cancel|(\d+/)?(extend|progress))$").match
+"""Frequent requests that are safe to repeat at once, but need a key because a late copy could undo a newer request."""
+_passed_over_s: Final[dict[str, float]] = {}
 _OK: Final = range(200, 300)
 _JSON: Final = "application/json"
 _AUTHORIZATION: Final = "Authorization"
 _SILENCE: Final = frozenset((UNREACHABLE, NO_ANSWER))
+
+
+class Watch(NamedTuple):
+    """What to do when a node has been silent for `delay_s` seconds. `cqueue.client.hedging` explains the modes."""
+
+    mode: Literal["copy", "leave", "check first", "check"]
+    delay_s: float
+    policy: RetryPolicy
 
 
 class Send(NamedTuple):
@@ -182,6 +223,14 @@ class Send(NamedTuple):
     headers: Mapping[str, str]
     body: bytes | None
     answer_s: float
+    watch: Watch | None = None
+
+    @property
+    def patience_s(self) -> float:
+        """How long to wait for the node before anything else is done. Small requests all get the same time."""
+        if self.watch is None:
+            return self.answer_s
+        return self.watch.delay_s + len(self.body or b"") * 10 // UPLOAD_BYTES_PER_S / 10
 
 
 class Pause(NamedTuple):
@@ -246,7 +295,14 @@ class RetryPolicy:
         self.consumer = consumer
         self.answer_s = answer_s
         self.timeout_s, self._keys, self.clock = timeout_s, keys, clock
-        self._preferred = 0
+        are_avoided = [time.monotonic() < _passed_over_s.get(node, -inf) + AVOID_S for node in self.nodes]
+        self._preferred = are_avoided.index(min(are_avoided))
+        self._has_others = len(set(self.nodes)) > 1
+        self._copying = Watch("copy", HEDGE_S if self._has_others else HEDGE_ALONE_S, self)
+        self._leaving = Watch("leave", HEDGE_S, self) if self._has_others else None
+        self.waiting = Watch("leave", HEDGE_WAITING_S, self) if self._has_others else None
+        """The `Watch` of long polls and streams."""
+        self._succeeded_s = -inf
         self._given_up_on: str | None = None
         self._has_answered = False
         self.warns = True
@@ -321,6 +377,32 @@ class RetryPolicy:
         """Prefer the next node."""
         self._preferred = (self._preferred + 1) % len(self.nodes)
 
+    def others(self, node: str) -> list[str]:
+        """The other nodes, beginning with the one after `node`."""
+        at = self.nodes.index(node)
+        return [other for other in dict.fromkeys(self.nodes[at:] + self.nodes[:at]) if other != node]
+
+    def leave(self, node: str) -> str:
+        """Return the node after `node`, and prefer it unless another call has moved on already."""
+        if self.preferred == node:
+            self.move_on()
+        return next(iter(self.others(node)), node)
+
+    def pass_over(self, silent: str, responding: str) -> None:
+        """Prefer a node that has responded sooner than the node that was asked first."""
+        _passed_over_s[silent] = time.monotonic()
+        self._preferred = self.nodes.index(responding)
+
+    def _watch_of(self, call: Request[Any], *, has_key: bool) -> Watch | None:
+        is_harmless = has_key or call.method == "GET"
+        if not is_harmless and call.again is RetryMode.ALWAYS:
+            is_harmless = call.leases or (call.method == "POST" and call.target.endswith(_HARMLESS_LATE))
+        if is_harmless:
+            return self.waiting if call.wait_s else self._leaving if call.leases else self._copying
+        # Without keys, a check before each call would double the requests of a busy client.
+        is_busy = not self._keys and self.clock() < self._succeeded_s + HEDGE_S
+        return Watch("check first", HEDGE_S, self) if self._has_others and not is_busy else None
+
     def _attempts_of_one(self, call: Request[T]) -> Attempts[T]:
         if not call.leases or call.key is not None:
             return (yield from self._tries_in_session(call, None))
@@ -342,7 +424,8 @@ class RetryPolicy:
         retry with the key, and a later request of the session would make that key outdated.
         """
         headers = self._headers_of(call)
-        if KEY in headers or not self._keys or call.again is not RetryMode.WITH_KEY:
+        needs_key = call.again is RetryMode.WITH_KEY or (self._has_others and _UNDOES_LATE(call.target))
+        if KEY in headers or not self._keys or not needs_key:
             return (yield from self._tries_of(call, headers, keys))
         session = Session.take()
         try:
@@ -357,30 +440,38 @@ class RetryPolicy:
         began_s = self.clock()
         until_s = began_s + call.wait_s + (self.timeout_s if call.timeout_s is None else call.timeout_s)
         may_repeat = call.again is RetryMode.ALWAYS or KEY in headers
+        watch = self._watch_of(call, has_key=KEY in headers)
         rounds = 0
         doubt: CqueueError | None = None
         while True:
             pauses_s: list[float] = []
+            errors: list[tuple[str, CqueueError]] = []
             for node in self.in_order():
                 # Another token may name another caller, for whom the node would not recognize the idempotency key.
                 keeps_token = doubt is not None and KEY in headers
                 headers = headers if keeps_token else self.with_token(headers)
                 named = headers if keys is None else {**headers, HEADER: keys.next()}
-                reply = yield Send(node, call.method, call.target, named, call.body, self.answer_s + call.wait_s)
+                reply = yield Send(node, call.method, call.target, named, call.body, self.answer_s + call.wait_s, watch)
                 result = self._read(call, reply, node, keys)
                 if not isinstance(result, CqueueError):
+                    self._succeeded_s = began_s
                     return result
                 error: CqueueError = result
                 is_renewed = self.has_new_token(error, headers)
+                errors += [] if is_renewed else [(node, error)]
                 if isinstance(error, OutcomeUnknown):
-                    doubt = error
-                elif not is_renewed and (isinstance(error, Refused) or error.code == call.final_code):
+                    # The delay grows, so that a call does not hop between nodes that are all slow.
+                    doubt, watch = error, watch and watch._replace(delay_s=max(watch.delay_s, HEDGE_WAITING_S))
+                elif (isinstance(error, Refused) and error.code not in NODE_CODES) or error.code == call.final_code:
                     raise error
                 elif isinstance(reply, Response) and isinstance(error, Unavailable):
                     pauses_s.append(error.retry_after_s)
-                if (doubt and not may_repeat) or (is_renewed and keeps_token) or self.is_over(until_s):
+                is_late = self.is_over(until_s) and (is_renewed or not isinstance(error, Refused))
+                if (doubt and not may_repeat) or (is_renewed and keeps_token) or is_late:
                     self._given_up_on = node
+                    error = self._weigh(errors, doubt) or error
                     raise doubt or error
+            error = self._weigh(errors, doubt) or error
             self.warn(error, began_s + call.wait_s)
             self.move_on()
             rounds += 1
@@ -388,6 +479,22 @@ class RetryPolicy:
             if self.is_over(until_s, pause_s):
                 raise doubt or error
             yield Pause(pause_s)
+
+    def _weigh(self, errors: list[tuple[str, CqueueError]], doubt: CqueueError | None) -> CqueueError | None:
+        """Raise the first refusal of a round if it counts as the cluster's. Otherwise return the error to report.
+
+        A refusal does not count if another node has only put the request off. If the request may have taken effect,
+        most nodes have to refuse it.
+        """
+        refusals = [(node, error) for node, error in errors if isinstance(error, Refused)]
+        if not refusals:
+            return None
+        put_off = next((error for _, error in errors if is_put_off(error)), None)
+        if put_off is None and (doubt is None or 2 * len(refusals) > len(self.nodes)):
+            node, refusal = refusals[0]
+            self._preferred = self.nodes.index(node)
+            raise refusal
+        return put_off
 
     def _read(self, call: Request[T], reply: SendOutcome, node: str, keys: DequeueKeys | None) -> T | CqueueError:
         """Return the decoded result of a successful `Response`, or the exception for any other `SendOutcome`."""

@@ -145,6 +145,27 @@ class WaitingJobs:
         return jobs.release_many(dropped)._replace(timeout_s=RELEASE_S_MAX)
 
 
+class _Tour:
+    """The way of a stream through the nodes. `node` has its present connection, or gets its next one."""
+
+    def __init__(self, policy: RetryPolicy) -> None:
+        self._policy, self.node = policy, policy.preferred
+        self.errors: dict[str, CqueueError] = {}
+        """The last error of each node since the stream last worked."""
+
+    def move_on(self) -> None:
+        self.node = self._policy.leave(self.node)
+
+    def refusal_after(self, error: CqueueError) -> CqueueError | None:
+        """Note an error of the present node, and return the refusal that ends the stream, if there is one by now."""
+        if isinstance(error, Refused) and error.code not in retry.NODE_CODES:
+            return error
+        self.errors[self.node] = error
+        if self.errors.keys() < set(self._policy.nodes) or any(map(retry.is_put_off, self.errors.values())):
+            return None
+        return next((each for each in self.errors.values() if isinstance(each, Refused)), None)
+
+
 # -- jobs -------------------------------------------------------------------------------------------
 
 
@@ -209,7 +230,7 @@ class StreamProtocol:
 
     def __init__(self, policy: RetryPolicy, credit: int, options: StreamOptions) -> None:
         require("websockets", "stream", "stream")
-        self.policy = policy
+        self.policy, self.tour = policy, _Tour(policy)
         self.failure: Exception | None = None
         self._subscription = encode_fields({"credit": credit, **without_none({"consumer": policy.consumer}), **options})
         self._has_credit = credit > 0
@@ -274,17 +295,22 @@ class StreamProtocol:
         return self._last_id, encode(message).decode()
 
     def receive(self, frame: str | bytes) -> None:
-        """Process a received frame."""
-        self._tries = 0
-        self._until_s = None
+        """Process a received frame. Raises the error with which the node refuses the subscription."""
         for one in _read(frame):
             if one.jobs:
                 self.jobs.add(one.jobs)
                 self._keys.arrived(one.index)
             if one.re == _SUBSCRIBE and one.status not in _OK:
-                self.failure = retry.failure_of(one.status, {}, bytes(one.body))
+                raise retry.failure_of(one.status, {}, bytes(one.body))
+            if one.re == _SUBSCRIBE:
+                self._tries, self._until_s, self.tour.errors = 0, None, {}
             elif one.re in self.answers:
                 self.answers[one.re] = Response(one.status, _headers_of(one), bytes(one.body))
+
+    def is_for_another_node(self, send: Send, reply: SendOutcome) -> bool:
+        """Whether the stream's node has refused a message that the node in `send` may accept over HTTP."""
+        is_error = isinstance(reply, Response) and reply.status not in _OK
+        return is_error and send.node != self.tour.node and self.policy.error_of(reply, "").code in retry.NODE_CODES
 
     def pop_reply(self, message: int) -> SendOutcome:
         """Remove and return the outcome of the message with this id, which is `Lost` if no response has arrived."""
@@ -300,26 +326,29 @@ class StreamProtocol:
             code, reason = error.rcvd.code, error.rcvd.reason
             if code in _REFUSED and code not in _PASSING:
                 problem, _, detail = reason.partition(":")
-                self.failure = Refused(detail.strip() or reason, code=problem)
+                refusal = Refused(detail.strip() or reason, code=problem)
+                self.failure = self.tour.refusal_after(refusal) if problem == "insufficient_scope" else refusal
             self._drop_open_messages(f"the connection was closed ({code} {reason})")
         elif isinstance(error, InvalidStatus):
             answer = error.response
             headers = {name.lower(): value for name, value in answer.headers.raw_items()}
             self.handshake_refused(Response(answer.status_code, headers, bytes(answer.body or b"")))
         elif isinstance(error, OSError | WebSocketException):
-            self._failed(OutcomeUnknown(f"{self.policy.preferred}: {why_failed(error)}", code=retry.NO_ANSWER))
+            self._failed(OutcomeUnknown(f"{self.tour.node}: {why_failed(error)}", code=retry.NO_ANSWER))
             return True
+        elif isinstance(error, CqueueError):
+            self._failed(error)
         else:
             self.failure = error  # callers that wait for jobs must see it
         return False
 
     def handshake_refused(self, answer: Response) -> None:
         """Handle a handshake that got an HTTP response instead of an upgrade."""
-        self._failed(self.policy.error_of(answer, self.policy.preferred))
+        self._failed(self.policy.error_of(answer, self.tour.node))
 
     def _failed(self, error: CqueueError) -> None:
-        if isinstance(error, Refused):
-            self.failure = error
+        if refusal := self.tour.refusal_after(error):
+            self.failure = refusal
         elif self._until_s is None:
             self._until_s = self.policy.deadline_s()
         elif self.policy.is_over(self._until_s):
@@ -337,7 +366,7 @@ class StreamProtocol:
 
     def pause_s(self) -> float:
         """Select another node; returns how many seconds to wait before connecting to it."""
-        self.policy.move_on()
+        self.tour.move_on()
         self._tries += 1
         return min(PAUSE_S_MIN * self._tries, PAUSE_S_MAX)
 
@@ -407,7 +436,7 @@ class EventReader:
     """
 
     def __init__(self, policy: RetryPolicy, wanted: EventFilter) -> None:
-        self._policy = policy
+        self._policy, self._tour = policy, _Tour(policy)
         self.place = wanted.get("after")
         self._target = query("/events", {name: value for name, value in wanted.items() if name != "after"})
         self._rest = b""
@@ -421,8 +450,8 @@ class EventReader:
         headers = self._policy.with_token(dict(self._policy.headers))
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
-        node = self._policy.preferred
-        return Send(node, "GET", self._target, headers, None, self._policy.answer_s + SILENCE_S)
+        answer_s = self._policy.answer_s + SILENCE_S
+        return Send(self._tour.node, "GET", self._target, headers, None, answer_s, self._policy.waiting)
 
     def read(self, part: bytes | SendOutcome) -> Iterator[Event]:
         """Yield the events in a part of the stream; a `SendOutcome`, which reports a failed connection, has none.
@@ -433,12 +462,12 @@ class EventReader:
         """
         if isinstance(part, bytes):
             self._tries = self._gone = 0
-            self._until_s = None
+            self._until_s, self._tour.errors = None, {}
             *blocks, self._rest = (self._rest + part).split(_BOUNDARY)
             for block in blocks:
                 yield from self._events_in(block)
             return
-        error = self._policy.error_of(part, self._policy.preferred)
+        error = self._policy.error_of(part, self._tour.node)
         if isinstance(part, Response) and error.code == GONE and self._is_of_another_history(part):
             self.place = next(reversed(_POSITION.findall(error.detail)), _BEGINNING)
         else:
@@ -446,7 +475,7 @@ class EventReader:
 
     def pause_s(self) -> float:
         """Select another node after a connection has ended; returns how many seconds to wait before connecting."""
-        self._policy.move_on()
+        self._tour.move_on()
         self._tries += 1
         rounds = min(self._tries // len(self._policy.nodes), _ROUNDS_MAX)
         return min(PAUSE_S_MIN * (1 << rounds), PAUSE_S_MAX)
@@ -475,11 +504,13 @@ class EventReader:
         return self.place is not None and index is not None and int(index) < int(self.place.partition(".")[0])
 
     def _failed(self, error: CqueueError) -> None:
-        if isinstance(error, Refused):
+        if error.code == GONE:
             # A node keeps events only since its start; one that has been running longer may have them.
-            self._gone += error.code == GONE
-            if error.code != GONE or self._gone >= len(self._policy.nodes):
+            self._gone += 1
+            if self._gone >= len(self._policy.nodes):
                 raise error
+        elif refusal := self._tour.refusal_after(error):
+            raise refusal
         elif self._until_s is None:
             self._until_s = self._policy.deadline_s()
         elif self._policy.is_over(self._until_s):

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from importlib import import_module
+from socket import SHUT_RDWR, socket
 from threading import Lock, local
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
@@ -14,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
 from cqueue.client import batching, wire
 from cqueue.client.batching import Batches, is_enqueue
 from cqueue.client.blocking_http import Http
+from cqueue.client.connections import Turns, complete
+from cqueue.client.hedging import CHECK_EVERY_S, PASSED_OVER
 from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.options import StreamOptions, WhichJob
@@ -27,8 +30,6 @@ from cqueue.errors import CqueueError
 from cqueue.system.signals import wait_until
 
 if TYPE_CHECKING:
-    from socket import socket
-
     from websockets.sync.client import ClientConnection
 
 T = TypeVar("T")
@@ -238,7 +239,8 @@ class _Link:
                 return self._protocol.pop_reply(message)
         with self._changed:
             self._changed.wait_for(lambda: self._protocol.answers[message], send.answer_s)
-            return self._protocol.pop_reply(message)
+            reply = self._protocol.pop_reply(message)
+        return self._http.send(send) if self._protocol.is_for_another_node(send, reply) else reply
 
     def _keep(self) -> None:
         """Keep a connection open until the stream is closed or fails permanently."""
@@ -278,28 +280,38 @@ class _Link:
             with suppress(CqueueError):
                 drive(self._protocol.policy.attempts(request), self._http.send)
 
+    def _next_frame(self, connection: ClientConnection, node: str) -> str | bytes:
+        """Wait for a frame, and check the node while it is silent."""
+        while True:
+            with suppress(TimeoutError):
+                return connection.recv(CHECK_EVERY_S)
+            if self._http.fails_check(node, self._protocol.policy.waiting):
+                connection.socket.shutdown(SHUT_RDWR)  # a normal close would wait for the node
+                raise TimeoutError(PASSED_OVER.why)
+
     def _receive(self) -> None:
         from websockets.sync.client import connect  # noqa: PLC0415
 
         protocol, connector, peer = self._protocol, self._http.connector, None
-        node = protocol.policy.preferred
+        node = protocol.tour.node
         try:
             address = wire.address_of(node)
             options = protocol.connect_options(node) | connector.tls_options(address)
             with ExitStack() as opened:
 
-                def shake_hands(plain: socket) -> ClientConnection:
+                def shake_hands(plain: socket) -> Turns[ClientConnection]:
+                    yield
                     plain.settimeout(None)  # websockets has its own time limits
                     return cast("ClientConnection", opened.enter_context(connect(sock=plain, **options)))
 
-                connection, peer = connector.connect(address, shake_hands)
+                connection, peer = complete(connector.connect(address, shake_hands))
                 connection.send(protocol.subscription(connection.response))
                 with self._changed:
                     self._connection = connection
                     if self._closing.is_set():
                         return
                 while True:
-                    frame = connection.recv()
+                    frame = self._next_frame(connection, node)
                     with self._changed:
                         protocol.receive(frame)
                         self._changed.notify_all()

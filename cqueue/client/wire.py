@@ -70,7 +70,7 @@ def encode_request(request: Send, address: Address) -> bytes:
     Raises:
         ValueError: a header has a line break, with which it would become several headers.
     """
-    _, method, target, headers, body, _ = request
+    _, method, target, headers, body, _, _ = request
     own = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     if own.count("\n") != len(headers) or own.count("\r") != len(headers):
         name = next(name for name, value in headers.items() if "\n" in value or "\r" in value)

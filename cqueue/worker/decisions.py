@@ -13,10 +13,12 @@ function, and tests/worker/failed_requests.yaml has the cases for both.
 
 from __future__ import annotations
 
+import re
 from typing import Final, Literal, TypeGuard
 
 import msgspec
 
+from cqueue.client.job_fields import NewJob
 from cqueue.client.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.errors import CqueueError, Refused, Unavailable
 
@@ -30,10 +32,10 @@ FAILURES: Final = (CqueueError, msgspec.MsgspecError)
 BAD_TOKEN: Final = frozenset(("unauthenticated", "invalid_token"))
 _FINAL: Final = MISDIRECTED | {f"{FOREIGN}413"}
 """Errors from other servers that a retry does not fix: the address is wrong, or the request too large for a proxy."""
-_UNKNOWN: Final = ": unknown field"
-"""The end of the error with which an older node refuses a field that it does not know yet.
+_UNKNOWN: Final = re.compile(rf"(/enqueue/\d+/({'|'.join(NewJob.__annotations__)})|(?!/enqueue/).*): unknown field")
+"""The error with which an older node refuses a field that it does not know yet.
 
-The worker itself sends only valid fields, but a handler may put an invalid field into the jobs that it adds.
+The worker itself sends only valid fields, but a handler may put a misspelt field into the jobs that it adds.
 """
 
 
@@ -80,6 +82,6 @@ def is_unclear(error: Exception) -> bool:
 
 def code_of(error: Exception) -> str:
     """The error code of a failed request. An undecodable response counts as a 200 from a server that is no node."""
-    if isinstance(error, Refused) and error.detail.endswith(_UNKNOWN) and not error.detail.startswith("/enqueue/"):
+    if isinstance(error, Refused) and _UNKNOWN.fullmatch(error.detail):
         return NOT_UPGRADED
     return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

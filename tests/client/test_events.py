@@ -105,10 +105,15 @@ def test_after_a_restart_in_memory_or_a_restore_the_new_history_is_followed(read
     assert [event.place for event in take(reader, event_frame("4.1", 1))] == ["4.1"]
 
 
-def test_a_refused_request_is_raised_at_once(reader: EventReader) -> None:
-    """Other nodes would refuse it, too."""
+def test_a_refusal_is_raised_when_each_node_has_given_it() -> None:
+    """Another node may have other settings."""
+    reader = EventReader(RetryPolicy(("a", "b")), {})
+    refusal = Response(404, {}, b'{"code":"events_off","detail":"no"}')
+    assert list(reader.read(refusal)) == []
+    reader.pause_s()
+    assert reader.request().node == "http://b"
     with pytest.raises(Refused):
-        list(reader.read(Response(422, {}, b'{"code":"invalid_field","detail":"no"}')))
+        list(reader.read(refusal))
 
 
 @pytest.mark.parametrize("failure", [NotSent("refused"), Lost("reset"), STOPPING])

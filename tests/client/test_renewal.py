@@ -38,12 +38,12 @@ def enqueue_during_renewal(path: Path, replies: list[SendOutcome], sent: list[st
 
 
 def test_a_refused_token_is_replaced_once_for_each_renewal(tmp_path: Path) -> None:
-    """If the new token is refused too, the caller gets that refusal."""
+    """If the other nodes refuse the new token, too, the caller gets that refusal."""
     sent: list[str] = []
     enqueue_during_renewal(tmp_path / "token", [REFUSED, ADDED], sent)
     with pytest.raises(Refused):
-        enqueue_during_renewal(tmp_path / "token", [REFUSED, REFUSED], sent)
-    assert sent == ["old", "new", "old", "new"]
+        enqueue_during_renewal(tmp_path / "token", [REFUSED] * 3, sent)
+    assert sent == ["old", "new", "old", "new", "new"]
 
 
 def test_a_call_in_doubt_keeps_its_token(tmp_path: Path) -> None:

@@ -111,6 +111,8 @@ def made() -> str:
     """The generated module."""
     document = json.loads(COPY.read_text(encoding="utf-8"))
     parts = [HEAD, *interfaces(document["components"]["schemas"])]
+    names = json.dumps(list(document["components"]["schemas"]["EnqueueBody"]["properties"]), indent=2)
+    parts.append(f"{comment('@internal The fields of a new job.')}export const NEW_JOB_FIELDS = {names};\n")
     about = "The parameters in path and query, the body and the answer of each route."
     parts.append(f"{comment(about)}export interface Routes {{\n{''.join(routes(document['paths']))}}}\n")
     return re.sub(r"[ \t]+\n", "\n", "\n".join(parts))

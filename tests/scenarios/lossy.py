@@ -6,6 +6,7 @@ import gzip
 import json
 import os
 import re
+import time
 from email.message import Message
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -16,6 +17,11 @@ from urllib.parse import urlsplit
 
 POLL_S: Final = 0.05
 """How long `shutdown` may take."""
+COPY_AFTER_S: Final = 1.0
+"""A request that equals one which has been under way for this long is a client's copy, due to a slow machine.
+
+The server neither counts nor refuses such a copy, and responds to it only after the first request.
+"""
 
 
 class Request(NamedTuple):
@@ -70,6 +76,7 @@ class LossyServer(ThreadingHTTPServer):
         self.lease_seconds: int | None = None
         self.requests: list[Request] = []
         self.connections = self.holding = 0
+        self.under_way: dict[tuple[str, str, bytes], tuple[float, Event]] = {}
         self.let_go = Event()
         self.lock = Lock()
         Thread(target=self.serve_forever, args=[POLL_S], daemon=True).start()
@@ -125,11 +132,24 @@ class _Handler(BaseHTTPRequestHandler):
             self.close_connection = True
             return
         body = self.rfile.read(size)
+        same, ended = (self.path, str(self.headers), body), Event()
+        began_s, first_ended = self.server.under_way.get(same, (time.monotonic(), ended))
+        if time.monotonic() > began_s + COPY_AFTER_S and not first_ended.is_set():
+            first_ended.wait()
+            self._forward(body, {})
+            return
         self.server.requests.append(request := Request(self.path, self.headers, body))
         refusal = self.server.refusal_of(request)
         if refusal.keys() & {"status", "unknown", "raw", "gzip", "silent"}:
             self._refuse(refusal)
             return
+        self.server.under_way[same] = time.monotonic(), ended
+        try:
+            self._forward(body, refusal)
+        finally:
+            ended.set()
+
+    def _forward(self, body: bytes, refusal: dict[str, Any]) -> None:
         if self.server.login is not None:
             del self.headers["Authorization"]
         if self.server.lease_seconds and body:

@@ -1,8 +1,8 @@
 # Which node gets a request, how often, and with which key.
 # test_scenarios.py describes the format.
 
-- name: A node that cannot serve a request is skipped at once, and the node that has answered is asked first
-  nodes: [lossy, node]
+- name: A node that cannot serve a request is skipped at once
+  nodes: [lossy, lossy, lossy, lossy, lossy]
   steps:
     - proxy:
         refusals:
@@ -11,16 +11,16 @@
           - {status: 500, json: {code: internal, detail: a fault}}
           - {raw: ""}
     - &enqueue {enqueue: [1, {queue: $queue}]}
-    - *enqueue
-    - {requests: enqueue, gives: {count: 1}}
+    - {requests: enqueue, gives: {keys: [1, 1, 1, 1, 1]}}
+
+- name: The node that has answered is asked first
+  nodes: [lossy, node]
+  steps:
+    - {proxy: {refusals: [{<<: *no_leader, always: true}]}}
     - &open {open: [$nodes, {}]}
-    - *enqueue
-    - *open
-    - *enqueue
-    - *open
-    - *enqueue
-    - *enqueue
-    - {requests: enqueue, gives: {count: 4}}
+    - &dequeue_none {dequeue: [{queue: $queue}], gives: null}
+    - *dequeue_none
+    - {requests: dequeue, gives: {count: 1}}
 
 - name: If all nodes are unavailable, a call waits for the shortest time that they give
   nodes: [lossy, lossy, lossy]
@@ -47,14 +47,14 @@
     - {end: all, gives: {done: 1}}
     - {logged: [], gives: [no_node_reached]}
 
-- name: A refusal has the details of its answer, and is not repeated
-  nodes: [lossy, node]
+- name: A refusal has the details of its answer, and each node gives it at most once
+  nodes: [lossy, lossy]
   steps:
     - {enqueue: [1, {queue: $queue, quuee: mail}], raises: {error: Refused, code: invalid_field, pointer: /quuee, request_id: {like: '^(?!null)\w'}, message: {like: unknown field}}}
     - {proxy: {refusals: [{status: 414, headers: {X-Request-Id: r1}}, {status: 431}]}}
     - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_414, request_id: r1}}
     - {enqueue: [1, {queue: $queue}], raises: {error: Refused, code: http_431}}
-    - {requests: enqueue, gives: {count: 3}}
+    - {requests: enqueue, gives: {count: 4}}
 
 - name: A refusal is read although the proxy does not read the request
   nodes: [lossy]

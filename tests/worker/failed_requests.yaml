@@ -28,6 +28,7 @@
 - {error: [Unavailable, not_upgraded], parts: 2, then: split}
 - {error: [Unavailable, not_upgraded], then: repeat}
 - {error: [Refused, invalid_field], detail: "/jobs/0/steps: unknown field", then: repeat}
+- {error: [Refused, invalid_field], detail: "/enqueue/12/cost: unknown field", then: repeat}
 - {error: [Unavailable, not_upgraded], if_never: drop, then: give_up}
 
 # -- A node refuses the request, or the request is too large for a proxy.

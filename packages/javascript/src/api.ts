@@ -1959,6 +1959,37 @@ export interface StatisticsHistoryAnswer {
   series?: SeriesAnswer[];
 }
 
+/** @internal The fields of a new job. */
+export const NEW_JOB_FIELDS = [
+  "type",
+  "Type",
+  "payload",
+  "queue",
+  "priority",
+  "on_failure",
+  "expires_in_seconds",
+  "lease_seconds",
+  "max_attempts",
+  "backoff",
+  "unique_key",
+  "unique_scope",
+  "unique_seconds",
+  "tags",
+  "fairness_key",
+  "shared_limit",
+  "limit_weight",
+  "limit_key",
+  "cost",
+  "order_key",
+  "attributes",
+  "delay_seconds",
+  "run_at",
+  "depends_on",
+  "on_parent_failure",
+  "unique_replace",
+  "unique_max_wait_seconds"
+];
+
 /** The parameters in path and query, the body and the answer of each route. */
 export interface Routes {
   /** Identifies the server as cqueue. */

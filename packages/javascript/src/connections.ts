@@ -19,9 +19,22 @@ export interface Tls {
   keyFile?: string | undefined;
 }
 
-/** One request to one node. */
+/** A node. login: the header for a name and a password in the address, which are for a proxy. */
+export type Address = { origin: string; login: string | undefined };
+
+/** A request that is under way. `send` fills in `drop`, which hangs up, and the IP `address` that it has reached. */
+export interface Handle {
+  drop?: () => void;
+  address?: string | undefined;
+  /** A silent request to the same name. This request then takes a new connection, if possible to another address. */
+  insteadOf?: Handle | undefined;
+}
+
+/** One request. */
 export interface Send {
-  url: string;
+  target: string;
+  /** Whether the node may hold it back. */
+  waits: boolean;
   method: string;
   headers: Record<string, string>;
   /** Bytes: Node.js would encode the headers like a body that is a string. */
@@ -102,14 +115,17 @@ export class Connections {
     return { ...this.#pems, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
   }
 
-  /** Send a request. waits: whether the node may hold it back. Throws `Unavailable` or `OutcomeUnknown`. */
-  send({ url, method, headers, body, silenceMs, queueMs, signal }: Send, waits: boolean): Promise<Reply> {
+  /** Send a request. Throws `Unavailable` or `OutcomeUnknown`. */
+  send({ origin, login }: Address, sent: Send, handle: Handle = {}): Promise<Reply> {
+    const { method, body, silenceMs, queueMs, signal, waits } = sent;
+    const url = origin + sent.target;
+    const headers = login ? { Authorization: login, ...sent.headers } : sent.headers;
     const protocol = url.slice(0, url.indexOf(":") + 1) as "http:" | "https:";
     const agent = this.#agents[waits ? `${protocol}waits` : protocol];
+    if (handle.insteadOf?.address) this.#suspect(handle.insteadOf.address);
     return new Promise((resolve, reject) => {
       let isSent = false;
       let isOver = false;
-      let address: string | undefined;
       const tls = protocol === "https:" ? this.#tlsOf(url) : undefined;
       const request = this.#modules[protocol].request(url, { method, headers, agent, lookup: this.#lookup, ...tls });
       // A request that still waits for a connection would emit its error only when it gets one.
@@ -117,6 +133,7 @@ export class Connections {
         lose(new Error(why));
         request.destroy();
       };
+      handle.drop = () => isOver || cut("another node has responded");
       const onAbort = () => cut("the call was stopped");
       signal?.addEventListener("abort", onAbort);
       let timer = setTimeout(() => cut(`all ${SOCKETS_MAX} connections are in use`), queueMs);
@@ -127,6 +144,7 @@ export class Connections {
       };
       const lose = (error: Error) => {
         const { origin: node, hostname } = new URL(url);
+        const { address } = handle;
         if (address && !isOver && !signal?.aborted && !hostname.includes(address)) this.#suspect(address);
         end();
         const why = error.message || String(error);
@@ -136,9 +154,9 @@ export class Connections {
       request.on("socket", (socket) => {
         clearTimeout(timer);
         isSent = !socket.connecting;
-        if (isSent) address = socket.remoteAddress;
+        if (isSent) handle.address = socket.remoteAddress;
         if (isSent || isOver) return;
-        socket.once("connect", () => (address = socket.remoteAddress));
+        socket.once("connect", () => (handle.address = socket.remoteAddress));
         // After an early answer, Node.js has no listener for a write that fails, which would end the process.
         socket.on("error", ignore);
         // If the program has blocked its event loop, the connection may be there, and is noticed before this.

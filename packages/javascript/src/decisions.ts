@@ -2,6 +2,7 @@
  * Decides what follows from a failed request of a worker. cqueue/worker/decisions.py has the same rules, and
  * tests/worker/failed_requests.yaml has the cases for both.
  */
+import { NEW_JOB_FIELDS } from "./api.js";
 import { CqueueError, Refused, Unavailable } from "./errors.js";
 
 export type Decision = "repeat" | "split" | "leave_out" | "fail_job" | "give_up";
@@ -18,6 +19,7 @@ export interface Shape {
 }
 
 export const NOT_UPGRADED = "not_upgraded";
+const UNKNOWN = new RegExp(`^(/enqueue/\\d+/(${NEW_JOB_FIELDS.join("|")})|(?!/enqueue/).*): unknown field$`);
 const REFUSED_TOKEN = new Set(["unauthenticated", "invalid_token"]);
 
 /** blockedLeases: for how many leases the request has failed while nodes answer probes; undefined: none answers. */
@@ -41,9 +43,9 @@ export function causeOf(error: unknown): "old_node" | "outage" | "refusal" | "un
   return error instanceof Refused ? "refusal" : "unclear";
 }
 
-/** The code of an error. Older nodes refuse fields that they do not know, as all nodes do within new jobs. */
+/** The code of an error. Older nodes refuse fields that they do not know, but a handler may also misspell one. */
 export function codeOf(error: unknown): string {
   if (!(error instanceof CqueueError)) return "unexpected_error";
   const { code, message } = error;
-  return message.endsWith(": unknown field") && !message.startsWith("/enqueue/") ? NOT_UPGRADED : code;
+  return UNKNOWN.test(message) ? NOT_UPGRADED : code;
 }

@@ -6,15 +6,19 @@
  *     Unavailable                the same; after all nodes, pause for the time that they gave
  *     OutcomeUnknown, no answer  try the next node with the same key, if the call may be repeated
  *     Refused                    throw it
+ *     Refused, in NODE_CODES     try the other nodes, and throw it if none of them may still accept the request
+ *
+ * While a node says nothing, hedging.ts decides what happens.
  */
 import { randomBytes } from "node:crypto";
 import { unescape } from "node:querystring";
 import type { DequeueBody, ProblemBody } from "./api.js";
 import { check, NAME, type Rule } from "./checks.js";
 import { clearTimeout, now, setTimeout, sleep } from "./clock.js";
-import { Connections, type Reply } from "./connections.js";
+import { type Address, Connections, type Reply } from "./connections.js";
 import { messageOf } from "./error-text.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
+import { HEDGE_ALONE_MS, HEDGE_MS, HEDGE_WAITING_MS, Hedging, NODE_CODES, type Watch } from "./hedging.js";
 import { encode } from "./jobs.js";
 import { Session } from "./sessions.js";
 import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
@@ -47,6 +51,8 @@ export interface Call extends CallOptions {
   finalCode?: string | undefined;
   /** Which jobs it takes, if any. */
   takes?: DequeueBody;
+  /** Whether it leases jobs, although it has no `takes`. */
+  leases?: boolean;
   /** Whether jobs that this dequeue does not receive stay leased. Otherwise the next dequeue releases them. */
   abandons?: boolean;
   /** Also stops the request that gives back the jobs of a stopped call. */
@@ -72,6 +78,10 @@ const NOT_PASSED_ON = new Set([408, 425]); // RFC 9110, 15.5.9; RFC 8470, 5.2
 const MISDIRECTED = new Set(["http_200", "http_404"]);
 /** A proxy will refuse the same body again. */
 const TOO_LARGE = "http_413";
+const SILENCE = new Set(["unreachable", "no_answer"]);
+const HARMLESS_LATE = /^\/jobs\/((\d+\/)?conclude|left|\d+\/output-ticket)$/;
+/** Requests that are safe to repeat at once, but need a key because a late copy could undo a newer request. */
+const UNDOES_LATE = /^\/jobs\/(\d+\/)?(extend|progress)$/;
 /** Refusals of a token from a function whose earlier tokens were accepted. Its next token may be valid again. */
 const renewable = new WeakSet<Refused>();
 
@@ -108,7 +118,8 @@ export class RetryPolicy {
   readonly #connections: Connections;
   readonly #settings: Settings;
   readonly #dequeueKeys: DequeueKeys[] = [];
-  #preferred = 0;
+  readonly #hedging: Hedging;
+  #succeededMs = -Infinity;
   #hasAnswered = false;
   /** The token of the last call that has succeeded. */
   #acceptedToken: string | undefined;
@@ -120,11 +131,12 @@ export class RetryPolicy {
     this.timeoutSeconds = settings.timeoutSeconds ?? 60;
     this.#log = logOf(settings);
     this.#connections = new Connections(settings);
+    this.#hedging = new Hedging(this.#nodes, this.#connections, errorOf);
   }
 
   /** The URL of the node that has answered last, without a login. */
   get origin(): string {
-    return this.#nodes[this.#preferred]!.origin;
+    return this.#nodes[this.#hedging.preferred]!.origin;
   }
 
   close(): void {
@@ -150,7 +162,7 @@ export class RetryPolicy {
   /** Give back the jobs of a dequeue that was stopped, which may be on their way. */
   async #release({ takes, consumer, closing }: Call, keys: DequeueKeys): Promise<void> {
     const body = encode({ ...takes, count: 0, wait: 0 });
-    const call: Call = { method: "POST", target: "/jobs/dequeue", body, again: "always", consumer };
+    const call: Call = { method: "POST", target: "/jobs/dequeue", body, again: "always", consumer, leases: true };
     const limit = new AbortController(); // a silent node must not hold up a caller that has stopped
     const abort = () => limit.abort();
     const timer = setTimeout(abort, RELEASE_SECONDS_MAX * 1000);
@@ -166,7 +178,8 @@ export class RetryPolicy {
    * A call that was neither done nor refused keeps its session for good: a node may still be working on its parts.
    */
   async #triesInSession(call: Call, keys?: DequeueKeys): Promise<Answer> {
-    const needsKey = call.key === undefined && call.again === "with key" && (this.#settings.keys ?? true);
+    const isUnsafe = call.again === "with key" || (this.#hedging.hasOthers && UNDOES_LATE.test(call.target));
+    const needsKey = call.key === undefined && isUnsafe && (this.#settings.keys ?? true);
     if (!needsKey) return this.#tries(call, keys);
     const session = Session.take();
     try {
@@ -196,23 +209,28 @@ export class RetryPolicy {
     const checkTime = (error: CqueueError, nextMs: number) => {
       if (call.givesUp?.(error, nextMs) || nextMs >= untilMs) throw error;
     };
-    for (let number = 1; ; number++) {
+    const hedging = this.#hedging;
+    let watch = this.#watchOf(call, "Idempotency-Key" in headers);
+    /** The errors of this round, by the position of their node. */
+    const errors = new Map<number, CqueueError>();
+    for (let rounds = 0; ; ) {
       const current =
         kept ??
         (typeof token === "function"
           ? await tokenOf(token, answerSeconds, signal).catch((error: unknown) => Promise.reject(doubt ?? error))
           : token);
       signal?.throwIfAborted();
-      const at = this.#preferred;
-      const { origin, login } = this.#nodes[at]!;
-      const authorization = current ? `Bearer ${current}` : login;
-      if (authorization) headers["Authorization"] = authorization;
+      let at = hedging.preferred;
+      while (errors.has(at)) at = (at + 1) % this.#nodes.length;
+      if (current) headers["Authorization"] = `Bearer ${current}`;
+      else delete headers["Authorization"];
       if (keys) headers["Dequeue-Key"] = keys.next();
       let error: unknown;
       try {
         const queueMs = Math.max(untilMs - now(), silenceMs);
-        const request = { url: origin + target, method, headers, body, silenceMs, queueMs, signal };
-        const answer = this.#read(await this.#connections.send(request, waitMs > 0), keys);
+        const request = { target, method, headers, body, silenceMs, queueMs, signal, waits: waitMs > 0 };
+        const answer = this.#read(await hedging.send(this.#nodes[at]!, request, watch), keys);
+        this.#succeededMs = dueMs - waitMs;
         this.#acceptedToken = current;
         return answer;
       } catch (caught) {
@@ -225,26 +243,68 @@ export class RetryPolicy {
       }
       if (typeof token === "function" && error instanceof Refused && error.code === "invalid_token") {
         if (this.#acceptedToken) renewable.add(error);
-        if (!mayRenew) throw doubt ?? error;
-        mayRenew = false; // the token may have expired on its way
-        continue;
+        if (mayRenew) {
+          mayRenew = false; // the token may have expired on its way
+          continue;
+        }
       }
-      if (error instanceof OutcomeUnknown && mayRepeat) doubt = error;
-      else if (!(error instanceof Unavailable) || error.code === call.finalCode) throw error;
-      else if (error.code !== "unreachable") pauseMs = Math.min(pauseMs, error.retryAfterSeconds * 1000);
-      if (this.#preferred === at) this.#preferred = (at + 1) % this.#nodes.length; // else another call has moved on
-      checkTime(doubt ?? error, now());
-      if (number % this.#nodes.length > 0) continue;
+      if (!(error instanceof CqueueError)) throw error;
+      if (error instanceof OutcomeUnknown && mayRepeat) {
+        doubt = error;
+        // The delay grows, so that a call does not hop between nodes that are all slow.
+        watch &&= { ...watch, delayMs: Math.max(watch.delayMs, HEDGE_WAITING_MS) };
+      } else if (error instanceof Unavailable && error.code !== call.finalCode) {
+        if (error.code !== "unreachable") pauseMs = Math.min(pauseMs, error.retryAfterSeconds * 1000);
+      } else if (!NODE_CODES.has(error.code)) throw error;
+      errors.set(at, error);
+      if (hedging.preferred === at) hedging.preferred = (at + 1) % this.#nodes.length; // else a call has moved on
+      const isRoundOver = errors.size === this.#nodes.length;
+      if (error instanceof Refused && !isRoundOver) continue;
+      const putOff = isRoundOver || now() >= untilMs ? this.#weigh(errors, doubt) : undefined;
+      const reported = doubt ?? putOff ?? error;
+      checkTime(reported, now());
+      if (!isRoundOver) continue;
 
+      errors.clear();
+      rounds++;
       this.#warn(error, dueMs);
       if (!(pauseMs > 0 && pauseMs < Infinity)) {
-        const longestMs = Math.min(PAUSE_MS_MIN * 2 ** (number / this.#nodes.length), PAUSE_MS_MAX);
-        pauseMs = (0.5 + Math.random() / 2) * longestMs;
+        pauseMs = (0.5 + Math.random() / 2) * Math.min(PAUSE_MS_MIN * 2 ** rounds, PAUSE_MS_MAX);
       }
-      checkTime(doubt ?? error, now() + pauseMs);
+      checkTime(reported, now() + pauseMs);
       await sleep(pauseMs, { signal });
       pauseMs = Infinity;
     }
+  }
+
+  #watchOf(call: Call, hasKey: boolean): Watch | undefined {
+    const { method, target, again, takes, leases = Boolean(takes), waitSeconds } = call;
+    const { hasOthers } = this.#hedging;
+    const isHarmless = hasKey || method === "GET" || (again === "always" && (leases || HARMLESS_LATE.test(target)));
+    if (isHarmless && !waitSeconds && !leases) return { mode: "copy", delayMs: hasOthers ? HEDGE_MS : HEDGE_ALONE_MS };
+    if (!hasOthers) return undefined;
+    if (isHarmless) return { mode: "leave", delayMs: waitSeconds ? HEDGE_WAITING_MS : HEDGE_MS };
+    // Without keys, a check before each call would double the requests of a busy client.
+    const isBusy = this.#settings.keys === false && now() < this.#succeededMs + HEDGE_MS;
+    return isBusy ? undefined : { mode: "check first", delayMs: HEDGE_MS };
+  }
+
+  /**
+   * Throw the first refusal of a round if it counts as the cluster's. Otherwise return the error to report.
+   *
+   * A refusal does not count if another node has only put the request off. If the request may have taken effect, most
+   * nodes have to refuse it.
+   */
+  #weigh(errors: Map<number, CqueueError>, doubt: OutcomeUnknown | undefined): CqueueError | undefined {
+    const refusals = [...errors].filter(([, error]) => error instanceof Refused);
+    if (refusals.length === 0) return undefined;
+    const putOff = [...errors.values()].find(isPutOff);
+    if (putOff || (doubt && 2 * refusals.length <= this.#nodes.length)) return putOff;
+    const [at, refusal] = refusals[0]!;
+    this.#hedging.preferred = at;
+    // A function may have given a valid token for the try whose outcome is unknown.
+    const mayHaveChanged = typeof this.#settings.token === "function" && refusal.code === "invalid_token";
+    throw (mayHaveChanged && doubt) || refusal;
   }
 
   #headersOf(call: Call, body?: Buffer): Record<string, string> {
@@ -270,7 +330,7 @@ export class RetryPolicy {
         return { value, text };
       }
     }
-    const error = errorOf(status, headers, text);
+    const error = errorOf({ status, headers, text });
     if (!MISDIRECTED.has(error.code)) this.#hasAnswered ||= !error.code.startsWith("http_");
     // A proxy that has reached a node before does not find one for a moment, such as during a change of its settings.
     else if (this.#hasAnswered) throw new OutcomeUnknown(error.message, error.code, error);
@@ -278,11 +338,16 @@ export class RetryPolicy {
   }
 
   #warn(error: CqueueError, dueMs: number): void {
-    const isSilent = error.code === "unreachable" || error.code === "no_answer";
-    if (this.#hasWarned || !isSilent || now() < dueMs + WARN_AFTER_MS) return;
+    if (this.#hasWarned || !SILENCE.has(error.code) || now() < dueMs + WARN_AFTER_MS) return;
     this.#hasWarned = true;
     this.#log("no_node_reached", { nodes: this.#nodes.map(({ origin }) => origin), why: error.message });
   }
+}
+
+/** Whether a node has responded that it cannot serve a request now, and has found no fault with its token. */
+function isPutOff(error: CqueueError): boolean {
+  const isFromNode = !SILENCE.has(error.code) && !error.code.startsWith("http_");
+  return isFromNode && !(error instanceof Refused) && error.code !== "too_many_failures";
 }
 
 /** What the program's function returns. It has as much time as a node has for its answer. */
@@ -310,7 +375,7 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
 }
 
 /** The error that an unsuccessful answer means. */
-function errorOf(status: number, headers: Record<string, unknown>, text: string): CqueueError {
+function errorOf({ status, headers, text }: Reply): CqueueError {
   const problem = parsed(text) as Partial<ProblemBody> | null | undefined;
   const isForeign = typeof problem?.code !== "string" || typeof problem.detail !== "string";
   const detail = isForeign ? `answered with status ${status}, unlike a cqueue node` : problem.detail!;
@@ -332,9 +397,6 @@ function parsed(text: string): unknown {
     return undefined;
   }
 }
-
-/** login: the header for a name and a password in the address, which are for a proxy. */
-type Address = { origin: string; login: string | undefined };
 
 function addressesOf(nodes: readonly string[]): Address[] {
   let protocol = "http:"; // that of the last address also counts for those without one

@@ -24,7 +24,7 @@ export function callOf(
   route: string,
   parameters: object,
   body: unknown,
-): Pick<Call, "method" | "target" | "again" | "waitSeconds"> {
+): Pick<Call, "method" | "target" | "again" | "waitSeconds" | "leases"> {
   check("route", route, ROUTE);
   check("parameters", parameters, OBJECT);
   const [method, pattern] = route.split(" ") as [string, string];
@@ -48,6 +48,7 @@ export function callOf(
     method,
     target: query.size > 0 ? `${path}?${query}` : path,
     again: againOf(method, path, filter !== undefined),
+    leases: path === "/jobs/dequeue" || next !== undefined,
     waitSeconds: Number(given["wait"] ?? wait ?? next?.wait) || 0,
   };
 }

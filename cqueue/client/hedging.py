@@ -1,0 +1,141 @@
+"""Decides what a client does while a node says nothing about a request. Does no I/O.
+
+A silent node may still carry out its request, even minutes later. So the request's `Watch` has one of these modes:
+
+    copy          A late request is harmless, as with an idempotency key. After each delay one more node gets a copy (a
+                  hedged request), and the first response wins. When no copy is left or allowed, as `leave`.
+    leave         The request waits on purpose, or leases jobs, which a copy would release. The client checks the node,
+                  and if the check fails, hangs up before it asks the next node.
+    check first   A late request would do harm, as a purge by a filter does. It is sent only after a check of the node.
+    check         The request is such a check, `GET /readyz`. It fails if another node is the first to be ready.
+
+packages/javascript/src/hedging.ts has the same rules.
+"""
+
+from __future__ import annotations
+
+import time
+from math import inf
+from typing import Final
+
+from cqueue.client.retry import FOREIGN, NODE_CODES, Lost, NotSent, Response, Send, SendOutcome, Watch, failure_of
+from cqueue.errors import OutcomeUnknown, Refused
+
+CHECK_EVERY_S: Final = 2.0
+"""The requests of a process share one check of a node in this time, and so do its long polls."""
+COPIES_MAX: Final = 10
+REQUESTS_PER_COPY: Final = 10
+"""A process may send `COPIES_MAX` copies at once, and earns another one with this many requests."""
+PASSED_OVER: Final = NotSent("it is silent or not ready, while another node is ready")
+"""The outcome of a check that has failed."""
+
+_OK: Final = range(200, 300)
+_SERVER_FAULT: Final = 500
+
+
+class Shared:
+    """What all clients of a process share, because many programs create a client for each request.
+
+    credit: the requests that have not been spent on copies yet. A rare update that threads lose does no harm.
+    checked_s: when a node was last checked, by its URL and the delay of the check.
+    failed_s: when a check of a node last failed, by its URL.
+    """
+
+    def __init__(self) -> None:
+        self.credit = COPIES_MAX * REQUESTS_PER_COPY
+        self.checked_s: dict[tuple[str, float], float] = {}
+        self.failed_s: dict[str, float] = {}
+
+    def take_copy(self) -> bool:
+        """Pay for one copy. Returns False if the credit is too low."""
+        if self.credit < REQUESTS_PER_COPY:
+            return False
+        self.credit = min(self.credit, COPIES_MAX * REQUESTS_PER_COPY) - REQUESTS_PER_COPY
+        return True
+
+
+shared = Shared()
+
+
+def check_of(node: str, watch: Watch) -> Send:
+    """The request that checks a node. A node responds to it without a token, and even when it is overloaded."""
+    return Send(node, "GET", "/readyz", {}, None, CHECK_EVERY_S + watch.delay_s, watch._replace(mode="check"))
+
+
+class Race:
+    """A request that has waited `waited_s` seconds so far, and the extra requests that are sent for it.
+
+    outcome: the outcome for the caller, once it is known. All requests that are still open are then to be dropped.
+    """
+
+    def __init__(self, request: Send, watch: Watch, waited_s: float = 0.0) -> None:
+        self._request, self._watch = request, watch
+        self._began_s = time.monotonic() - waited_s
+        self._due_s = self._began_s + request.patience_s
+        self._others = watch.policy.others(request.node)
+        # A single address may be a load balancer, which gives a new connection to another node.
+        self.needs_new_connections = not self._others
+        self._untried = [] if watch.mode == "leave" else list(self._others or [request.node] * 2)
+        self._open_copies = 0
+        self._own: SendOutcome | None = None
+        self._doubt: SendOutcome | None = None
+        self.outcome: SendOutcome | None = None
+
+    @property
+    def wait_s(self) -> float:
+        """In how many seconds to call `next_request`."""
+        return max(self._due_s - time.monotonic(), 0.0)
+
+    def next_request(self) -> Send | None:
+        """Return the extra request that is due now, if any. May also set `outcome`."""
+        request, watch, now_s = self._request, self._watch, time.monotonic()
+        if self.outcome is None and watch.mode != "check" and shared.failed_s.get(request.node, -inf) > self._began_s:
+            self.outcome = Lost(PASSED_OVER.why)
+        if self.outcome is not None or now_s < self._due_s:
+            return None
+        self._due_s = now_s + request.patience_s
+        if self._untried and (watch.mode == "check" or shared.take_copy()):
+            self._open_copies += 1
+            return request._replace(node=self._untried.pop(0), watch=None)
+        if self._own is not None:
+            self.outcome = Lost("another node has not responded to a copy of the request")
+        elif self._others and watch.mode != "check":
+            kind = request.node, watch.delay_s
+            if now_s >= shared.checked_s.get(kind, -inf) + CHECK_EVERY_S:
+                shared.checked_s[kind] = now_s
+                return check_of(request.node, watch)
+        return None
+
+    def ended(self, sent: Send, reply: SendOutcome) -> None:
+        """Take the outcome of the request, or of an extra request. A check has left its result in `shared`."""
+        is_own, is_check = sent is self._request, self._watch.mode == "check"
+        if self.outcome is not None or not (is_own or sent.watch is None):
+            return
+        if isinstance(reply, Response) and self._wins(reply, is_own=is_own):
+            self.outcome = reply
+            if not is_own:
+                self._watch.policy.pass_over(self._request.node, sent.node)
+                if is_check:
+                    self.outcome, shared.failed_s[self._request.node] = PASSED_OVER, time.monotonic()
+            return
+        if isinstance(reply, Lost) or (isinstance(reply, Response) and isinstance(failure_of(*reply), OutcomeUnknown)):
+            self._doubt = reply
+        if is_own:
+            self._own = reply
+        else:
+            self._open_copies -= 1
+        if is_check and self._untried:
+            self._due_s = 0.0
+        elif self._own is not None:
+            # The request counts as not done only if no copy may have been done, so open copies get one more delay.
+            self._untried, self._due_s = [], time.monotonic() + self._request.patience_s
+            self.outcome = self._doubt or (None if self._open_copies else self._own)
+
+    def _wins(self, reply: Response, *, is_own: bool) -> bool:
+        """Whether no other node would give a better response."""
+        if reply.status in _OK:
+            return is_own or "html" not in reply.headers.get("content-type", "")
+        if self._watch.mode == "check":
+            return is_own and reply.status < _SERVER_FAULT  # a proxy may keep the route to itself
+        error = failure_of(*reply)
+        return isinstance(error, Refused) and error.code not in NODE_CODES and not error.code.startswith(FOREIGN)

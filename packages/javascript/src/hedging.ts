@@ -1,0 +1,176 @@
+/**
+ * What a client does while a node says nothing about a request. cqueue/client/hedging.py has the same rules.
+ *
+ * A silent node may still carry out its request, even minutes later. So each request has one of these modes:
+ *
+ *     copy          after each delay one more node gets a copy, and the first response wins; after that, as `leave`
+ *     leave         the node is checked, and if the check fails, the client hangs up before it asks the next node
+ *     check first   the request is sent only after a check of the node
+ *     check         the request is such a check, `GET /readyz`, which fails if another node is the first to be ready
+ */
+import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
+import type { Address, Connections, Handle, Reply, Send } from "./connections.js";
+import { type CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
+
+/** What to do when a node has been silent for `delayMs`. */
+export type Watch = { mode: "copy" | "leave" | "check first" | "check"; delayMs: number };
+type Outcome = Reply | Error;
+
+export const HEDGE_MS = 250;
+export const HEDGE_WAITING_MS = 1_000;
+/** A single address is most often a single node, to which a copy only adds load. */
+export const HEDGE_ALONE_MS = 2_000;
+/** The refusals that can stem from one node's tokens, settings or version. What a token may not see is not found. */
+export const NODE_CODES = new Set([
+  ...["unauthenticated", "invalid_token", "insufficient_scope", "not_found", "schedule_not_found"],
+  ...["body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb"],
+]);
+
+const UPLOAD_BYTES_PER_MS = 2_000;
+const CHECK_EVERY_MS = 2_000;
+/** A timer may fire this much before its time. */
+const EARLY_MS = 10;
+/** For this long, new clients do not begin with a node that another client has passed over. */
+const AVOID_MS = 10_000;
+const COPIES_MAX = 10;
+const REQUESTS_PER_COPY = 10;
+const PASSED_OVER = "it is silent or not ready, while another node is ready";
+
+// All clients of a process share these, because many programs create a client for each request.
+/** The requests that have not been spent on copies yet. */
+let credit = COPIES_MAX * REQUESTS_PER_COPY;
+const checkedMs = new Map<string, number>();
+const failedMs = new Map<string, number>();
+const passedOverMs = new Map<string, number>();
+
+function takeCopy(): boolean {
+  if (credit < REQUESTS_PER_COPY) return false;
+  credit = Math.min(credit, COPIES_MAX * REQUESTS_PER_COPY) - REQUESTS_PER_COPY;
+  return true;
+}
+
+/** Sends the requests of one client, and the extra requests while their node is silent. */
+export class Hedging {
+  /** The position of the node to ask first. */
+  preferred: number;
+  readonly hasOthers: boolean;
+  readonly #nodes: readonly Address[];
+  readonly #connections: Connections;
+  readonly #errorOf: (reply: Reply) => CqueueError;
+
+  constructor(nodes: readonly Address[], connections: Connections, errorOf: (reply: Reply) => CqueueError) {
+    this.#nodes = nodes;
+    this.#connections = connections;
+    this.#errorOf = errorOf;
+    this.hasOthers = this.#others(nodes[0]!).length > 0;
+    const usable = nodes.findIndex(({ origin }) => now() >= (passedOverMs.get(origin) ?? -Infinity) + AVOID_MS);
+    this.preferred = Math.max(usable, 0);
+  }
+
+  /** The reply to a request, which may come from another node. Throws `Unavailable` or `OutcomeUnknown`. */
+  send(node: Address, request: Send, watch?: Watch): Promise<Reply> {
+    credit++;
+    if (!watch) return this.#connections.send(node, request);
+    if (watch.mode !== "check first") return this.#race(node, request, watch);
+    return this.#failsCheck(node, watch, request.signal).then((hasFailed) => {
+      request.signal?.throwIfAborted();
+      if (!hasFailed) return this.#connections.send(node, request);
+      throw new Unavailable(`${node.origin} cannot be reached: ${PASSED_OVER}`, "unreachable", { retryAfterSeconds: 1 });
+    });
+  }
+
+  #others(node: Address): Address[] {
+    const at = this.#nodes.indexOf(node);
+    return [...this.#nodes.slice(at), ...this.#nodes.slice(0, at)].filter(({ origin }) => origin !== node.origin);
+  }
+
+  async #failsCheck(node: Address, { delayMs }: Watch, signal: AbortSignal | undefined): Promise<boolean> {
+    const beganMs = now();
+    const limits = { silenceMs: CHECK_EVERY_MS + delayMs, queueMs: CHECK_EVERY_MS, signal, waits: true };
+    const check = { method: "GET", target: "/readyz", headers: {}, body: undefined, ...limits };
+    await this.#race(node, check, { mode: "check", delayMs }).catch(() => undefined);
+    return hasFailedSince(node, beganMs);
+  }
+
+  #race(node: Address, request: Send, watch: Watch): Promise<Reply> {
+    return new Promise((resolve, reject) => {
+      const isCheck = watch.mode === "check";
+      const beganMs = now();
+      const delayMs = watch.delayMs + Math.floor((request.body?.length ?? 0) / UPLOAD_BYTES_PER_MS);
+      const handles: Handle[] = [];
+      let untried: Address[] | undefined;
+      let open = 0;
+      let own: Outcome | undefined;
+      let doubt: Outcome | undefined;
+      let isOver = false;
+
+      const finish = (outcome: Outcome) => {
+        isOver = true;
+        clearTimeout(timer);
+        for (const handle of handles) handle.drop?.();
+        if ("status" in outcome) resolve(outcome);
+        else reject(outcome);
+      };
+      const lose = (why: string) =>
+        finish(new OutcomeUnknown(`${node.origin} did not answer to the end: ${why}`, "no_answer"));
+      const ask = (asked: Address, isOwn: boolean) => {
+        // A single address may be a load balancer, which gives a new connection to another node.
+        const handle: Handle = { insteadOf: isOwn || this.hasOthers ? undefined : handles[0] };
+        const end = (outcome: Outcome) => isOver || ended(asked, outcome, isOwn);
+        handles.push(handle);
+        open++;
+        this.#connections.send(asked, request, handle).then(end, end);
+      };
+      const ended = (asked: Address, outcome: Outcome, isOwn: boolean) => {
+        open--;
+        if (request.signal?.aborted) return finish(outcome);
+        if ("status" in outcome && this.#wins(outcome, isCheck, isOwn)) {
+          if (!isOwn) {
+            this.preferred = this.#nodes.indexOf(asked);
+            passedOverMs.set(node.origin, now());
+            if (isCheck) failedMs.set(node.origin, now());
+          }
+          return finish(outcome);
+        }
+        if (("status" in outcome ? this.#errorOf(outcome) : outcome) instanceof OutcomeUnknown) doubt = outcome;
+        if (isOwn) own = outcome;
+        if (isCheck && untried?.length !== 0) return goOn();
+        if (!own) return;
+        if (doubt || open === 0) return finish(doubt ?? own);
+        // The request counts as not done only if no copy may have been done, so open copies get one more delay.
+        untried = [];
+        timer.refresh();
+      };
+      const goOn = () => {
+        if (isOver || request.signal?.aborted) return;
+        if (!isCheck && hasFailedSince(node, beganMs)) return lose(PASSED_OVER);
+        timer.refresh();
+        untried ??= watch.mode === "leave" ? [] : this.hasOthers ? this.#others(node) : [node, node];
+        if (untried.length > 0 && (isCheck || takeCopy())) return ask(untried.shift()!, false);
+        if (own) return lose("another node has not responded to a copy of the request");
+        const kind = `${node.origin} ${watch.delayMs}`;
+        if (isCheck || !this.hasOthers || now() < (checkedMs.get(kind) ?? -Infinity) + CHECK_EVERY_MS - EARLY_MS) return;
+        checkedMs.set(kind, now());
+        const stop = new AbortController();
+        handles.push({ drop: () => stop.abort() });
+        void this.#failsCheck(node, watch, stop.signal).then((hasFailed) => hasFailed && goOn());
+      };
+
+      // If the program has blocked its event loop, the response may be there, and is noticed before `goOn`.
+      const timer = setTimeout(() => setImmediate(goOn), delayMs);
+      ask(node, true);
+    });
+  }
+
+  /** Whether no other node would give a better response. */
+  #wins(reply: Reply, isCheck: boolean, isOwn: boolean): boolean {
+    if (reply.status < 300) return isOwn || !reply.headers["content-type"]?.includes("html");
+    if (isCheck) return isOwn && reply.status < 500; // a proxy may keep the route to itself
+    const error = this.#errorOf(reply);
+    return error instanceof Refused && !NODE_CODES.has(error.code) && !error.code.startsWith("http_");
+  }
+}
+
+function hasFailedSince({ origin }: Address, sinceMs: number): boolean {
+  return (failedMs.get(origin) ?? -Infinity) > sinceMs;
+}
