@@ -87,7 +87,7 @@ class Server:
         self.raft_addr = raft_addr
         self._command = command
         self._is_ready = is_ready
-        self._environ = environ
+        self.environ = environ
         self._said: IO[bytes] = os.fdopen(os.memfd_create("said"), "w+b")
         self.pid = 0
         self.start()
@@ -100,15 +100,15 @@ class Server:
         for stream in (1, 2):
             os.dup2(self._said.fileno(), stream)
         environ = {name: text for name, text in os.environ.items() if not name.startswith(("CQUEUE_", "CFQUEUE_"))}
-        os.execvpe(self._command[0], self._command, environ | self._environ)  # noqa: S606 - replaced, no shell in it
+        os.execvpe(self._command[0], self._command, environ | self.environ)  # noqa: S606 - replaced, no shell in it
 
-    def wait_until_ready(self) -> None:
+    def wait_until_ready(self, within_s: float = READY_S_MAX) -> None:
         """Ask until it is up.
 
         Raises:
             NotServed: it ended, or was not up in time.
         """
-        until_s = time.monotonic() + READY_S_MAX
+        until_s = time.monotonic() + within_s
         while not self.is_ready():
             if self.has_ended() or time.monotonic() > until_s:
                 why = "was not ready in time" if self.pid else "ended"
@@ -206,11 +206,11 @@ def start_nodes(
 
 
 @contextmanager
-def running(nodes: list[Server]) -> Iterator[list[Server]]:
+def running(nodes: list[Server], within_s: float = READY_S_MAX) -> Iterator[list[Server]]:
     """Wait until all `nodes` are ready; end them when the block ends."""
     try:
         for node in nodes:
-            node.wait_until_ready()
+            node.wait_until_ready(within_s)
         yield nodes
     finally:
         for node in nodes:

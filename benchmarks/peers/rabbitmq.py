@@ -14,6 +14,7 @@ from benchmarks.peers.peer import FSYNC, INSTALLED, Client, Peer, Stage, Talk, c
 _DEBIAN: Final = Path("/usr/lib/rabbitmq/lib")
 _PATIENCE: Final = "handshake_timeout = 60000\n"
 """A thousand clients connect before the first of them speaks."""
+_LOOPBACK: Final = "-kernel inet_dist_use_interface {127,0,0,1}"
 _FRAME_BYTES: Final = 131_072
 _HEAD: Final = struct.Struct(">BHI")
 _METHOD: Final = struct.Struct(">HH")
@@ -162,7 +163,7 @@ class RabbitMQ(Peer):
         for port, name in zip(ports, names, strict=True):
             place = directory / str(port)
             place.mkdir()
-            listener = f"listeners.tcp.1 = 127.0.0.1:{port}\n"
+            listener = f"listeners.tcp.1 = 127.0.0.1:{port}\ndistribution.listener.interface = 127.0.0.1\n"
             (place / "rabbitmq.conf").write_text(listener + _PATIENCE + members)
             (place / "enabled_plugins").write_text("[].")
             told = {
@@ -174,7 +175,7 @@ class RabbitMQ(Peer):
                 "RABBITMQ_MNESIA_BASE": str(place),
                 "RABBITMQ_LOG_BASE": str(place),
                 "ERL_CRASH_DUMP_SECONDS": "0",
-                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
+                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"+sbwt none +sbwtdcpu none +sbwtdio none {_LOOPBACK}",
             }
             nodes.append(Server(["sh", "-c", command], port, self.is_up, environ=environ | told))
         return nodes

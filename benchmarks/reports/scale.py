@@ -38,6 +38,7 @@ RUNS: Final = {
     "million": "benchmarks.cluster.million",
     "failover": "benchmarks.cluster.failover",
     "fsync": "benchmarks.cluster.fsync",
+    "slow_disks": "benchmarks.cluster.slow_disks",
     "limits": "benchmarks.cluster.limits",
     "clusters": "benchmarks.cluster.clusters",
     "soak": "benchmarks.cluster.soak",

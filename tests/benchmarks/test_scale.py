@@ -5,6 +5,7 @@ The measured figures are not checked: such short runs on a busy machine mean not
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -29,6 +30,7 @@ MOMENTS = {
     "failover": ["--times", "1"],
     "auth": ["--repetitions", "1", "--slice-s", "0.02"],
     "fsync": ["--repetitions", "1", "--slice-s", "0.02"],
+    "slow_disks": ["--repetitions", "1", "--slice-s", "0.1", "--alone"],
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
     "memory": ["--jobs", "1000"],
     "batching": ["--calls", "1000", "--pairs", "1"],
@@ -63,6 +65,8 @@ def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Pat
     """It starts real processes."""
     if name == "relay" and not PostgreSQL().is_there():
         do_without("no PostgreSQL (`make relay` installs it)")
+    if name == "slow_disks" and shutil.which("cc") is None:
+        do_without("no C compiler")
     file = tmp_path / "results.json"
     scale.write(Runs({"another": given_runs().runs["failover"]}), file)
     where = [] if name in KEEPS_NOTHING else ["--dir", str(tmp_path)]
