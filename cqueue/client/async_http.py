@@ -237,7 +237,9 @@ class Http:
                     running[asyncio.create_task(self._race(pool, extra, reused))] = extra
             return race.outcome
         finally:
-            for task in running:
+            for task, sent in running.items():
+                if begun and sent is request and not task.done():
+                    begun.abort()  # at once, so that a cancelled dequeue takes no job that its caller releases next
                 with suppress(RuntimeError):  # the calling task is discarded after the end of its loop
                     task.cancel()
 

@@ -336,7 +336,7 @@
     - {get: [$first], eventually: true, gives: {progress: {percent: 1}}}
     - {get: [$second], eventually: true, gives: {status: IN_PROGRESS}}
     - {stop: [stopping]}
-    - {dequeue_many: [5, {queue: $queue}], gives: [{payload: 1}]}
+    - {dequeue_many: [5, {queue: $queue, wait: 20}], gives: [{payload: 1}]}
 
 - name: A job that waits in a worker beyond the expiry of its queue does not begin
   steps:
