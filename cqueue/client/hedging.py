@@ -117,6 +117,9 @@ class Race:
                 self._watch.policy.pass_over(self._request.node, sent.node)
                 if is_check:
                     self.outcome, shared.failed_s[self._request.node] = PASSED_OVER, time.monotonic()
+                else:
+                    # Requests that got no copy must not wait for a check that this race now drops.
+                    shared.checked_s.pop((self._request.node, self._watch.delay_s), None)
             return
         if isinstance(reply, Lost) or (isinstance(reply, Response) and isinstance(failure_of(*reply), OutcomeUnknown)):
             self._doubt = reply

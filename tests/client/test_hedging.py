@@ -150,6 +150,19 @@ def test_extra_requests_are_bounded_while_all_nodes_are_slow(clock: SimpleNamesp
     assert extras == {"/jobs/enqueue": hedging.COPIES_MAX, "/readyz": 5}
 
 
+def test_a_request_takes_over_the_check_of_a_race_that_a_copy_has_won(clock: SimpleNamespace) -> None:
+    """Otherwise it would stay at the silent node until the next check is allowed."""
+    hedging.shared.credit = hedging.REQUESTS_PER_COPY
+    sent = first_send(jobs.enqueue())
+    first, second = Race(sent, sent.watch), Race(sent, sent.watch)
+    clock.now_s += retry.HEDGE_S
+    copy = first.next_request()
+    clock.now_s += retry.HEDGE_S
+    assert first.next_request().target == "/readyz"
+    first.ended(copy, ADDED)
+    assert second.next_request().target == "/readyz"
+
+
 def test_a_check_passes_if_no_other_node_is_ready() -> None:
     """During an election, waiting workers stay where they are."""
     sent = hedging.check_of("http://a", Drive().policy.waiting)

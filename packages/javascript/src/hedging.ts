@@ -129,6 +129,8 @@ export class Hedging {
             this.preferred = this.#nodes.indexOf(asked);
             passedOverMs.set(node.origin, now());
             if (isCheck) failedMs.set(node.origin, now());
+            // Requests that got no copy must not wait for a check that this race now drops.
+            else checkedMs.delete(`${node.origin} ${watch.delayMs}`);
           }
           return finish(outcome);
         }
