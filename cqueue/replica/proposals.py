@@ -29,6 +29,9 @@ So requests on slow disks wait for no earlier commit, and those of a busy node s
 """
 SPACING_S_MIN: Final = 0.002
 PROPOSE_AGAIN_S: Final = 1.0
+OUTDATED_S: Final = 300.0
+"""Requests of this age are no longer proposed: their callers have repeated them at other nodes, under idempotency keys
+that the cluster is about to forget."""
 ENTRY_OPERATIONS_MAX: Final = 1_000
 ENTRY_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of an entry, so that it does not delay a heartbeat.
@@ -131,7 +134,10 @@ class Proposals:
         epoch = self._consensus.epoch
         if epoch.leader is None:
             return
-        for batch in self._batches.values():
+        for number, batch in self._batches.items():
+            if now_s - batch.begun_s > OUTDATED_S and batch.requests and all(each.done for each in batch.requests):
+                batch.requests, batch.operations = [], []
+                batch.data = log_entry.encode(self._session, number, min(self._batches), [])
             if batch.epoch != epoch or now_s - batch.proposed_s >= PROPOSE_AGAIN_S * batch.proposals:
                 batch.proposals = 1 if batch.epoch != epoch else batch.proposals + 1
                 batch.epoch, batch.proposed_s = epoch, now_s

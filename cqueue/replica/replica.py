@@ -40,7 +40,7 @@ from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, acc
 from cqueue.replica.leader_duties import LeaderDuties
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
-from cqueue.replica.proposals import Batch, Proposals
+from cqueue.replica.proposals import OUTDATED_S, Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
@@ -50,6 +50,8 @@ SHORT_BYTES: Final = 250
 
 _TRIES_S: Final = 1.0
 """How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
+_THAW_S: Final = 3.0
+"""For how long a member that was frozen refuses operations: those that have waited in its sockets arrive by then."""
 _ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
 """The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
 _OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
@@ -106,6 +108,7 @@ class Replica:
         self._leader_duties = LeaderDuties(clock)
         self._events_max = events_max
         self._draining = False
+        self._active_s, self._thawed_s = inf, -inf
         self.machine.keep_feed(self._events_max)
         self._index_waiters = IndexWaiters()
         self._subscriptions = Subscriptions(clock, lambda: self.machine.state.feed, lambda: self._consensus.is_current)
@@ -145,6 +148,7 @@ class Replica:
             decoded = without_ignorable(decoded, self._consensus.level)
             body = ipc.encode(decoded)
         now_s = self._clock.monotonic_s()
+        self._note_active(now_s)
         self._request_number += 1
         encoded = body if kind == ipc.OPERATE else b""
         request = Request(kind, decoded, reply, self._request_number, now_s + self._request_timeout_s, encoded)
@@ -194,6 +198,11 @@ class Replica:
         consensus = self._consensus
         return consensus.is_behind_disk and consensus.leader_id is not None and not consensus.is_current
 
+    def _note_active(self, now_s: float) -> None:
+        if now_s - self._active_s > OUTDATED_S and not self._consensus.is_alone:
+            self._thawed_s = now_s
+        self._active_s = now_s
+
     def _report(self, kind: int) -> bytes:
         if kind == ipc.STATUS:
             return ipc.encode(self.status())
@@ -206,6 +215,8 @@ class Replica:
 
     def _why_not_now(self, operation: Operation) -> Failure | None:
         """Why an operation must not be logged at present; None if it may be."""
+        if self._active_s < self._thawed_s + _THAW_S:
+            return Failure("not_ready", "this node was frozen for minutes, and refuses requests that may be as old", 1)
         if too_new := self._consensus.why_not_yet(operation):
             return Failure("not_upgraded", too_new, 5)
         if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
@@ -258,6 +269,7 @@ class Replica:
         Called before the iteration's `Consensus.tick`.
         """
         now_s = self._clock.monotonic_s()
+        self._note_active(now_s)
         consensus = self._consensus
         self._host_checks.advance(self.machine, now_s)
         is_full_tick = consensus.is_full_tick

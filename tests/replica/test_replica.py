@@ -196,3 +196,20 @@ def test_a_node_that_decodes_its_operations_once_reaches_the_same_state() -> Non
         assert encode(applied) == encode(twice.apply(index, entry))
         assert once.snapshot() == twice.snapshot(), operation
     assert [encode(operation) for operation, _ in decoded] == [body for _, body in decoded]
+
+
+def test_a_member_that_was_frozen_for_minutes_drops_its_old_requests(cluster: Cluster) -> None:
+    """Their callers have repeated them elsewhere, under keys that may be forgotten by now."""
+    leader, frozen, _ = leader_and_others(cluster)
+    cluster.network.stall(frozen, leader)
+    proposed = operate(cluster, frozen, ENQUEUE)
+    cluster.world.run_until(cluster.world.now_s + 0.1)
+    cluster.nodes[frozen].paused_until_s = cluster.world.now_s + 301
+    cluster.world.run_until(cluster.world.now_s + 301)
+    cluster.network.heal_all()
+    unread = operate(cluster, frozen, ENQUEUE)
+    cluster.world.run_until(cluster.world.now_s + 4)
+    answered(cluster, operate(cluster, frozen, ENQUEUE))
+
+    assert (proposed.failure, unread.failure) == ("outcome_unknown", "not_ready")
+    assert len(replica_of(cluster, frozen).machine.state.jobs) == 1

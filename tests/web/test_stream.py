@@ -613,6 +613,19 @@ def test_a_disconnected_client_keeps_its_jobs_for_its_grace_period(web: Web, lea
     assert web.send("POST", f"/jobs/{second}/conclude", {"lease_token": tokens[second]}).json["code"] == "lease_lost"
 
 
+def test_a_lease_that_was_extended_elsewhere_outlasts_its_stream(web: Web) -> None:
+    """A frozen node notices the end of a connection only when it continues."""
+    web.given_jobs(2)
+    client = StreamClient(web.port)
+    client.ask("subscribe", {"credit": 2, "lease_seconds": 600, "grace_seconds": 30})
+    kept, cut = client.jobs(2)
+    web.send("POST", f"/jobs/{kept['id']}/extend", {"lease_token": kept["lease_token"], "lease_seconds": 900})
+    client.web_socket.close()
+
+    eventually(lambda: web.send("GET", f"/jobs/{cut['id']}").json["lease_expires_at"] < cut["lease_expires_at"])
+    assert web.send("GET", f"/jobs/{kept['id']}").json["lease_expires_at"] > kept["lease_expires_at"]
+
+
 def test_a_client_that_disconnects_while_waiting_gets_no_job(web: Web) -> None:
     """The next consumer gets the job, as its first attempt."""
     client = StreamClient(web.port)

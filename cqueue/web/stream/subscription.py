@@ -12,14 +12,15 @@ from contextlib import suppress
 from typing import Any, Final
 
 import gevent
-from msgspec import Raw
+from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
 from cqueue.core.types import constants, operations
 from cqueue.core.types.jobs import IN_PROGRESS, Job
-from cqueue.core.types.results import Outcome, Refusal
+from cqueue.core.types.queries import GetJob
+from cqueue.core.types.results import Found, Outcome, Refusal
 from cqueue.errors import CqueueError
-from cqueue.node.ipc import OPERATE, encode
+from cqueue.node.ipc import OPERATE, PEEK, QUERY, RESULT, encode
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import ReplicaClient, result_of
@@ -38,7 +39,10 @@ PUSH_JOBS: Final = 250
 """Maximum number of jobs in one message."""
 SEEN_TOGETHER: Final = constants.UNSEEN_ANSWERS_MAX // 2
 """How many dequeue results accumulate before the replica is told which of them the client has received."""
+CLOCKS_DIFFER_MS: Final = 1_000
+"""How much later than this process has computed it a lease may end, without having been extended elsewhere."""
 
+_decode_found: Final = msgpack.Decoder(Found | Refusal).decode
 _ENDING: Final = (operations.Conclude, operations.Fail, operations.Release)
 """Operations after which the client no longer holds the job."""
 _CHANGING_END: Final = (operations.Extend, operations.EndLease)
@@ -209,16 +213,23 @@ class Subscription:
             self._replica.release(unseen)
 
     def cut_leases(self) -> None:
-        """Shorten the leases of the held jobs to the grace period, in which the client can reconnect."""
+        """Shorten the leases of the held jobs to the grace period, in which the client can reconnect.
+
+        A lease that was extended elsewhere stays: the client may have left this node long ago, while it was frozen.
+        """
         until_ms = fields.now_ms() + self._grace_ms
         holds = [hold for some in (self._held, *self._ending.values()) for hold in some.items()]
-        cut = [
-            operations.Extension(job_id, token, self._grace_ms)
-            for job_id, (token, due_ms, _) in holds
-            if due_ms > until_ms
-        ]
-        if cut:
-            with suppress(CqueueError):
+        cut, kind = [], QUERY
+        with suppress(CqueueError):
+            for job_id, (token, due_ms, _) in holds:
+                if due_ms > until_ms:
+                    _, outcome, _, body = self._link.ask(kind, encode(GetJob(job_id)))
+                    if outcome != RESULT:
+                        return
+                    found, kind = _decode_found(body), PEEK  # the first read has brought this node up to date
+                    if isinstance(found, Found) and found.job.due_ms <= due_ms + CLOCKS_DIFFER_MS:
+                        cut.append(operations.Extension(job_id, token, self._grace_ms))
+            if cut:
                 self._link.ask(OPERATE, encode(operations.Extend(cut)))
 
     def switch(self, reply: ReplicaReply) -> None:
