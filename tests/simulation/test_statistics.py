@@ -11,6 +11,7 @@ from hypothesis.stateful import initialize, invariant, run_state_machine_as_test
 
 from cqueue.core.state import statistics
 from cqueue.core.state.change_feed import Changed, ChangeFilter
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.histograms import Figures, FiguresFound, Report, add_time
 from cqueue.core.types.jobs import DEAD, IN_PROGRESS, QUEUED, WAITING
 from cqueue.core.types.operations import SetBounds
@@ -91,12 +92,12 @@ class StatisticsAgainstFeed(QueueAgainstModel):
     """
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(LEVEL)
         self.machine.keep_feed(1_000_000)
         self.counted, self.after = Counted(), (0, 0)
         self.depths: dict[int, Counter[Of]] = {}
 
-    @initialize()  # type: ignore[misc] # replaces the one that chooses a level
+    @initialize()  # type: ignore[misc] # replaces the start of the base class
     def start(self) -> None:
         """Start as a cluster of the latest version: older ones have no statistics."""
         self.start_a_session()
@@ -104,6 +105,8 @@ class StatisticsAgainstFeed(QueueAgainstModel):
 
     # These take most of the time, and another test checks them.
     invariants_hold = the_model_agrees = recent_events_agree = applied_batches_agree = None  # type: ignore[assignment]
+    # The change feed does not show the run times in these reports. tests/core/test_run_times.py checks them.
+    report_costs_and_output = None
 
     @invariant()
     def statistics_agree(self) -> None:
