@@ -335,6 +335,11 @@ class FileStore(Store):
             segment.restore()
         sqlite_journal.bar_earlier_versions(directory)
 
+    def cancel_rejoin(self) -> None:
+        """Delete the request that `cqueue cluster rejoin` has left, if there is one."""
+        (self._directory.parent / data_directory.REJOIN).unlink(missing_ok=True)
+        sync_directory(self._directory.parent)
+
     def close(self) -> None:
         """Sync the committed changes, discard uncommitted changes, and release the files and the lock."""
         if self._lock is None:

@@ -20,7 +20,7 @@ from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members, forced_term, history_of
-from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, REJOIN, SQLITE_JOURNAL, damaged
+from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, SQLITE_JOURNAL, damaged
 from cqueue.raft.elections import Elections
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
@@ -84,7 +84,6 @@ def force(directory: Path, members: list[str]) -> NodeData:
         journal.setCurrentTerm(term, None)
         journal.add(MEMBERS + encode_members(forced), journal[-1].index + 1, term)
         journal.set_voter()
-        (directory / REJOIN).unlink(missing_ok=True)
         journal.commit()
         return _found(node, journal)
 

@@ -147,6 +147,9 @@ class Store:
             NotWritten: a sync in the background failed.
         """
 
+    def cancel_rejoin(self) -> None:
+        """Withdraw a request to set this data aside at the next start, because it is now the data of the cluster."""
+
     def close(self) -> None:
         """Sync what was committed, and release the files. Uncommitted changes may be incomplete, and are discarded."""
 
@@ -412,6 +415,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     def accept_state(self) -> None:
         """In a forced bootstrap: give a node a new source if it has no data of its cluster, or a diverged state."""
+        self._store.cancel_rejoin()
         if self.origin.has_diverged or (self.configuration is None and not self.origin.source):
             self.set_origin(Origin(f"survivor-{short_digest(self._meta)}"))
 

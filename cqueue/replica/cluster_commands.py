@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -153,7 +153,7 @@ def _why_no_majority(consensus: Consensus) -> str:
     if consensus.recovering:
         return "this node started without its data, or is new, and waits for the members to bring it up to date"
     if consensus.leader_id is None and not any(is_linked for _, is_linked in consensus.peer_states):
-        return "no other member can be reached: they may be down, or this node was removed from the cluster"
+        return "no other member can be reached: they may be down or have another secret, or this node was removed"
     if consensus.leader_id is None:
         return "no leader is known: an election is under way, or a majority of the nodes is out of reach"
     return "the cluster did not answer in time"
@@ -164,7 +164,7 @@ def _why_without_data(consensus: Consensus) -> str:
     if consensus.leader_id is not None:
         return f"too few members have all data; still being brought up to date: {behind}"
     why = f"too few members have their data; started without it: {behind}. Start the others"
-    if consensus.recovering:
+    if consensus.recovering or consensus.last_index == 1:
         return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
     return (
         f"{why}. If a majority has lost its data for good, continue with the data of this node: run "
@@ -382,7 +382,8 @@ class ConsistencyCheck:
         me = self._consensus.node_id
         if comparison.number in self._kept:
             comparison.digests[me] = self._kept[comparison.number]
-        silent = [node_id for node_id in self._consensus.members if node_id not in comparison.digests]
+        known = comparison.digests.keys() | self._consensus.other_origins.keys()
+        silent = [node_id for node_id in self._consensus.members if node_id not in known]
         if comparison.request.done or comparison.until_s <= now_s or not silent:
             self.open = None
             self._answer(comparison, index)
@@ -403,7 +404,9 @@ class ConsistencyCheck:
 
     def _answer(self, comparison: _Comparison, index: int) -> None:
         if comparison.index:
-            verdict = compare_digests(comparison.index, self._consensus.members, comparison.digests)
+            verdict = compare_digests(
+                comparison.index, self._consensus.members, comparison.digests, self._consensus.other_origins
+            )
             comparison.request.answer(ipc.RESULT, index, ipc.encode(verdict))
             has_majority = any(member.state == "equal" for member in verdict.members)
             for member in verdict.members:
@@ -553,8 +556,10 @@ class ConsumerSurvey:
             self._end_if_complete(message["number"])
 
 
-def compare_digests(index: int, members: list[str], digests: dict[str, tuple[int, bytes]]) -> Verdict:
-    """Compare the members' digests at `index`.
+def compare_digests(
+    index: int, members: list[str], digests: dict[str, tuple[int, bytes]], odd: Collection[str] = ()
+) -> Verdict:
+    """Compare the members' digests at `index`. The members `odd` have another origin, and differ without a digest.
 
     If they differ, the nodes that disagree with a majority are reported as different; without such a majority, all are.
     """
@@ -573,7 +578,8 @@ def compare_digests(index: int, members: list[str], digests: dict[str, tuple[int
         else "differs"
         for node_id in members
     }
-    result = "differ" if len(known) > 1 else "equal" if known.total() == len(members) else "incomplete"
+    states |= {node_id: "differs" for node_id in members if node_id in odd and node_id not in found}
+    result = "differ" if "differs" in states.values() else "equal" if known.total() == len(members) else "incomplete"
     return Verdict(
         index, result, [MemberDigest(node_id, states[node_id], found.get(node_id, b"").hex()) for node_id in members]
     )

@@ -185,6 +185,12 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
         snapshots = FileSnapshots(None, on_made=replica.metrics.snapshot_made)
     writer = ThreadWriter() if settings.data_dir else None
     journal = Journal(store, writer)  # first, because it frees the old entries before the state takes its memory
+    if not settings.is_cluster and journal.configuration and len(journal.configuration.members) > 1:
+        others = ",".join(journal.configuration.others(settings.node_id))
+        raise Unusable(
+            f"--peers: missing; {settings.data_dir} has the data of a member of a cluster. Add --peers {others}",
+            exit_code=EXIT_DATA,
+        )
     if snapshots.latest is not None:
         replica.restore(snapshots.state())
     needs_no_log = not isinstance(snapshots, FileSnapshots)

@@ -130,10 +130,14 @@ def test_the_advice_for_a_damaged_and_for_a_restored_member_can_be_typed_word_fo
     start(one, two, three)
     with under_load(one, two, three):
         three.type("cqueue backup nightly")
-        three.stop()
+        three.type("cqueue serve --data-dir /var/lib/cqueue --raft-addr node3:4000")
+        assert three.node.wait() == 4
+        assert "--peers: missing" in three.node.log
+        three.node.wait_gone()
         min((data / "journal").iterdir()).write_text("damaged")
         three.type(START)
         assert three.node.wait() == 4
+        three.node.wait_gone()
         follow(three.node.log)
 
         three.stop()
@@ -144,6 +148,7 @@ def test_the_advice_for_a_damaged_and_for_a_restored_member_can_be_typed_word_fo
         assert three.ask("GET", "/jobs/1?consistency=stale").status == 503
         assert b"cqueue_node_excluded 1" in three.ask("GET", "/metrics").data
         assert "has other data" in one.type("cqueue cluster status")
+        assert "DIFFERS" in one.type("cqueue cluster verify", code=1)
         follow(advice)
     assert len(list(data.glob("set-aside-*/journal"))) == 3
 

@@ -7,7 +7,7 @@ import pytest
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.node import ipc
 from cqueue.node.ipc import ADD, Order
-from cqueue.raft import forced_bootstrap
+from cqueue.raft import forced_bootstrap, rejoin
 from cqueue.simulation import forks, slips
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import run, simulated
@@ -102,6 +102,14 @@ def test_members_that_all_rejoin_do_not_begin_an_empty_cluster(stage):
         slips.repair(stage.cluster, node)
     stage.run(5.0)
     assert [status(stage, node_id).leader for node_id in IDS] == [None] * 3
+
+
+def test_a_forced_bootstrap_cancels_a_rejoin(stage):
+    rejoin.request(stage.cluster.nodes[N1].disk.path)
+    stage.make_whole_cluster(N1)
+    restart(stage, N1)
+    wait_ready(stage, N1)
+    assert len(replica_of(stage.cluster, N1).machine.state.jobs) == 1
 
 
 def test_a_node_may_restart_before_its_cluster_has_formed():
