@@ -12,6 +12,7 @@ Sources: docs/architecture.md; sessions: cqueue.core.state.deduplication; reads:
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import copy
 from math import inf
 from typing import Final
 
@@ -127,7 +128,7 @@ class Replica:
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
         self._divergence = DivergenceWatch(consensus)
-        self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self.state, self._start)
+        self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self._compared, self._start)
         self._long_requests |= {
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
             ipc.VERIFY: self._consistency_check,
@@ -386,6 +387,13 @@ class Replica:
     def state(self) -> Iterator[Piece]:
         """Encode the present state."""
         return self.machine.snapshot_pieces()
+
+    def _compared(self) -> Iterator[Piece]:
+        """Encode the state without its statistics, in which healthy members of earlier versions may differ."""
+        machine = copy(self.machine)
+        machine.state = copy(machine.state)
+        machine.state.statistics = None
+        return machine.snapshot_pieces()
 
     def _settle(self, request: Request, result: Result) -> None:
         request.proposed = False

@@ -200,7 +200,7 @@ def test_the_times_of_many_jobs_are_estimated(queue: Driver, count: int) -> None
     assert counts_of(queue) == [(3 * count, 3 * count, 0, 0)]
     assert (waits.keys(), runs.keys()) == ({4}, {96})
     assert waits[4] == runs[96]
-    assert abs(waits[4] - 3 * count) < count / 10
+    assert abs(waits[4] - 3 * count) < max(count / 10, 8)  # from the 128th job on, a sample stands for 8
 
 
 def test_a_batch_of_different_jobs_is_counted_by_queue_and_type(queue: Driver) -> None:
@@ -559,3 +559,16 @@ def test_jobs_from_before_a_consumer_was_known_are_not_counted() -> None:
     queue.restart()
     queue.pass_time(60_000)
     assert consumers_of(queue) == [ann]
+
+
+def test_reading_the_statistics_does_not_change_them() -> None:
+    """Otherwise a member that was asked for them would differ from the other members."""
+    read, unread = Driver(), Driver()
+    for queue in (read, unread):
+        queue.enqueue(*300 * ["A"])
+        for job_id in queue.dequeue_ids(300):
+            queue.conclude(job_id)
+            if queue is read or job_id == 7:
+                report_of(queue)
+
+    assert read.machine.snapshot() == unread.machine.snapshot()

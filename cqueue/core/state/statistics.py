@@ -511,11 +511,10 @@ class Statistics:
         start = at = figures.concluded
         figures.concluded = end = start + len(jobs)
         while True:
-            step = 1 << max(at.bit_length() - _SAMPLE_BITS, 0)
-            at += -at % step
+            at += -at % _sample_step(at)
             if at >= end:
                 break
-            job = jobs[at - start]
+            job, step = jobs[at - start], _sample_step(at)
             run_ms = run_ms_of(job, job.finished_ms, self.runs_ms.get(job.id))
             add_time(figures.waits, job.finished_ms - run_ms - _ready_ms(job), step)
             add_time(figures.runs, run_ms, step)
@@ -548,6 +547,11 @@ class Statistics:
         statistics.failures = Failures.load(record.failures)
         statistics.consumers = Consumers(record.consumers)
         return statistics
+
+
+def _sample_step(position: int) -> int:
+    """For how many concluded jobs the one at this position of its minute stands, if it is in the sample."""
+    return 1 << max(position.bit_length() - _SAMPLE_BITS, 0)
 
 
 def run_ms_of(job: Job, ended_ms: int, reported_ms: int | None) -> int:
