@@ -126,7 +126,10 @@ def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
 @click.argument("names", nargs=-1, type=QUEUE, required=True, metavar="QUEUE...")
 @change_options
 def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
-    """Resume paused queues."""
+    """Resume paused queues.
+
+    This also ends the pauses that throttled jobs have caused, for the queues and for their limit keys.
+    """
     _change_each(nodes, names, calls.resume_queue, as_json=as_json)
 
 
@@ -301,6 +304,14 @@ def list_limits(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
 def show_limits(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_json: bool) -> None:
     """Show limits."""
     ask_each(nodes, [calls.get_limit(name, **freshness) for name in names], _limit_record_of, as_json=as_json)
+
+
+@limit.command("resume", cls=Command, examples=[("cqueue limit resume payment-api", "end the pause after a 429")])
+@names_argument
+@change_options
+def resume_limits(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
+    """End the pauses that throttled jobs have caused."""
+    ask_each(nodes, [calls.resume_limit(name) for name in names], _limit_record_of, as_json=as_json)
 
 
 @limit.command("delete", cls=Command, examples=[("cqueue limit delete payment-api", "delete a limit")])

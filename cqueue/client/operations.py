@@ -167,6 +167,7 @@ class Operations(StreamOperations):
     set_limit = operation(queues.set_limit)
     get_limit = operation(queues.get_limit)
     list_limits = operation(queues.list_limits)
+    resume_limit = operation(queues.resume_limit)
     delete_limit = operation(queues.delete_limit)
     set_quota = operation(queues.set_quota)
     list_quotas = operation(queues.list_quotas)

@@ -114,6 +114,11 @@ def list_limits(**page: Unpack[Paging]) -> Request[LimitPage]:
     return Request("GET", query("/limits", page), reader(LimitPage))
 
 
+def resume_limit(name: str, *, key: str | None = None) -> Request[Limit]:
+    """End the pause of a shared limit after a throttled job."""
+    return Request("POST", path("limits", name, "resume"), reader(Limit), key=key)
+
+
 def delete_limit(name: str, *, key: str | None = None) -> Request[None]:
     """Delete a shared limit. Its jobs stay, and are no longer limited."""
     return Request("DELETE", path("limits", name), nothing, None, RetryMode.WITH_KEY, key)

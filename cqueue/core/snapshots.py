@@ -17,11 +17,11 @@ from msgspec import Raw, Struct
 from msgspec.structs import astuple
 
 from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Remembered
-from cqueue.core.lifecycle import expiry, queue_limits
+from cqueue.core.lifecycle import expiry, queue_limits, turns
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
 from cqueue.core.lifecycle.retention import load_finished
 from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
-from cqueue.core.state.children import Sweep
+from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
@@ -32,6 +32,7 @@ from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
+from cqueue.core.structures.waiting_lines import LineRecord, Selector
 from cqueue.core.types import id_ranges
 from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
@@ -91,6 +92,9 @@ class Snapshot(Struct, array_like=True):
     quotas: dict[str, int] = {}
     quota_families: dict[str, int] = {}
     outputs: list[Output] = []
+    lines: list[LineRecord] = []
+    missed_turns: list[tuple[Selector, int]] = []
+    families: list[tuple[int, Family]] = []
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -129,6 +133,9 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         {pattern: quota.max_bytes for pattern, quota in state.accounts.quotas.items()},
         {pattern: quota.family_id for pattern, quota in state.accounts.quotas.items() if quota.family_id},
         [state.outputs[job_id] for job_id in sorted(state.outputs)],
+        state.lines.dump(),
+        list(state.lines.missed.items()),
+        list(state.families.items()),
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -206,6 +213,7 @@ def _load_state(snapshot: Snapshot) -> State:
         state.output_ends.move(output.id, 0, output.due_ms)
     for sweep in snapshot.sweeps:
         state.children.add(sweep)
+    _load_turns(state, snapshot)
     try:
         _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues])
     except (KeyError, AttributeError) as error:
@@ -220,7 +228,19 @@ def _load_state(snapshot: Snapshot) -> State:
     for pattern, max_bytes in snapshot.quotas.items():
         state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())
         state.accounts.quotas[pattern].family_id = snapshot.quota_families.get(pattern, 0)
+    turns.advance_lines(state)  # sets their timers
     return state
+
+
+def _load_turns(state: State, snapshot: Snapshot) -> None:
+    """Restore the consumers that wait at limits, and the families that share quotas."""
+    for limit, waiters in snapshot.lines:
+        for waiter in waiters:
+            state.lines.add(limit, *waiter)
+        state.lines.touch(limit)
+    state.lines.missed, state.families = dict(snapshot.missed_turns), dict(snapshot.families)
+    for family in state.families.values():
+        state.family_bytes.update(family.granted)
 
 
 def skip_given_numbers(data: Piece) -> list[Piece]:

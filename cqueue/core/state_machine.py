@@ -27,6 +27,7 @@ from cqueue.core.handlers.queue_settings import (
     drop_queue,
     drop_quota,
     note_push,
+    resume_limit,
     set_bounds,
     set_limit,
     set_queue,
@@ -34,7 +35,7 @@ from cqueue.core.handlers.queue_settings import (
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, run_out, settle
-from cqueue.core.lifecycle import eviction, expiry, job_output, retention, rollouts
+from cqueue.core.lifecycle import eviction, expiry, job_output, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
 from cqueue.core.lifecycle.transitions import finish, requeue
@@ -94,6 +95,7 @@ _HANDLERS: Final[dict[type, Callable[[State, Any], Result]]] = {
     DropQueue: drop_queue,
     SetLimit: set_limit,
     DropLimit: drop_limit,
+    ops.ResumeLimit: resume_limit,
     ops.SetQuota: set_quota,
     ops.DropQuota: drop_quota,
     NotePush: note_push,
@@ -150,7 +152,7 @@ class StateMachine:
         self.state.feed = Feed(changes_max, self.state.index) if changes_max else None
 
     def available(self, operation: ops.Dequeue, count_max: int) -> int:
-        """How many jobs `operation` could get now, ignoring its `count`; at most `count_max`."""
+        """How many jobs `operation` could get now, at most `count_max`; see `dequeue.available`."""
         return available(self.state, operation, count_max)
 
     def finds_nothing(self, operation: ops.Dequeue, now_ms: int) -> bool:
@@ -193,6 +195,7 @@ class StateMachine:
             state.key_refills.from_ms,
             state.shared_limits.refills.from_ms,
             state.output_ends.from_ms,
+            state.lines.due.from_ms,
             state.uniques.windows.from_ms,
             state.schedules.due.from_ms,
         )
@@ -209,11 +212,14 @@ class StateMachine:
         self.keys.repeated = 0
         self.slot_outcomes = []
         state, level = self.state, log_entry.RULES[data[0] - 1]
-        if level != state.rules.level:
+        rules = state.rules
+        if level != rules.level:
             change_rules(state, level)
         if operations and type(operations[0]) is ops.Outage:
             state.grace.begin(operations[0], state.now_ms)
         state.begin(index, stamp_ms)
+        if state.rules is not rules and state.rules.limits_give_turns:  # waiting dequeues have to join the lines
+            state.ready_now.update([(name, None) for name, queue in state.queues.items() if len(queue.ready)])
         if state.rules.results_cause_eviction:
             eviction.trim_results(state)
         if self.due_from_ms() <= state.now_ms:
@@ -229,6 +235,8 @@ class StateMachine:
             _follow_up(state)
         if state.children.parents_to_wake:
             wake_parents(state)
+        if state.lines.changed:
+            turns.advance_lines(state)
         return Applied(session, number, results)
 
     def _perform_all(self, operations: list[ops.Operation]) -> list[Result]:
@@ -310,6 +318,7 @@ def _refill_limits(state: State, count_max: int) -> None:
         refresh_key(state, state.queues[name], key)
     for name in state.shared_limits.refills.take_due(now_ms, constants.SHARED_LIMITS_MAX):
         update_limit(state, state.shared_limits[name])
+    state.lines.changed.update(state.lines.due.take_due(now_ms, len(state.lines.by_limit)))
 
 
 def _expire_unserved(state: State, count_max: int) -> None:

@@ -11,15 +11,12 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import merge
-from itertools import chain, islice, product
+from itertools import product
 from typing import Any, Final
 
-from cqueue.core.state.state import Ready, State
+from cqueue.core.state.state import Ready
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures.limiters import ROOM_MAX
-from cqueue.core.types.jobs import QUEUED
-from cqueue.core.types.log_entry import inner_of
-from cqueue.core.types.operations import Conclude, Dequeue, Enqueue, Fail, Idempotent, Operation, Release
+from cqueue.core.types.operations import Dequeue, Enqueue, Idempotent, Operation
 from cqueue.core.types.results import Dequeued
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure
@@ -27,9 +24,6 @@ from cqueue.replica.requests import ReplyCallback, Request
 
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
-
-Report = Conclude | Fail | Release
-"""The operations with which a consumer ends its leases."""
 
 Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...], bool]
 """(queues, types, tags, knows_step_errors) of a dequeue, which determine the jobs it can get."""
@@ -45,7 +39,7 @@ _KEYS_MAX: Final = 128
 """Maximum number of index keys for a group of waiting dequeues; a group with more is indexed by its queues alone."""
 
 _JOINING_MAX: Final = 64
-"""The most groups of dequeues, and queues of a limit, that `join` searches. The others are woken after the entry."""
+"""The most groups of dequeues that `join` searches. The others are woken after the entry."""
 
 _WAITS_MAX: Final = 2_000
 """Maximum number of waiting (consumer, queue) pairs that a node reports to other nodes."""
@@ -227,32 +221,11 @@ class WaitQueue:
         if not self._found_by:
             return []
         operation = _operation_of(request)
-        if isinstance(operation, Enqueue):
-            joined = self._join_enqueue(operation, machine)
-        elif machine.state.shared_limits.defined and isinstance(report := inner_of(operation), Report):
-            joined = self._join_report(report, machine.state)
-        else:
-            return []
+        joined = self._join_enqueue(operation, machine) if isinstance(operation, Enqueue) else []
         for dequeue in joined:
             dequeue.parked, dequeue.woken = False, True
             dequeue.deadline_s = request.deadline_s
         return joined
-
-    def _join_report(self, report: Report, state: State) -> list[Request]:
-        """Take the oldest dequeue of each group in the other queues that a reported job's shared limit holds back.
-
-        Otherwise a consumer that asks for its next job as it reports would get the free units each time, and the other
-        queues would wait until its backlog is done.
-        """
-        jobs = filter(None, (state.jobs.get(reported.id) for reported in report.jobs))
-        groups: dict[_Group, None] = {}
-        for own_queue, name in dict.fromkeys((job.queue, job.group_keys.shared) for job in jobs if job.group_keys):
-            limit = state.shared_limits.defined.get(name)
-            for _, queue, _ in limit.between(limit.room, ROOM_MAX)[:_JOINING_MAX] if limit else ():
-                if queue != own_queue and state.queues[queue].counts[QUEUED]:
-                    waiting = chain.from_iterable(self._found_by.get(queue, {}).values())
-                    groups.update(dict.fromkeys(islice(waiting, _JOINING_MAX)))
-        return sorted(request for group in groups for request in self._take([group], 1))
 
     def _join_enqueue(self, operation: Enqueue, machine: StateMachine) -> list[Request]:
         """Take the oldest dequeues that can get the new jobs, which saves these dequeues a log entry of their own.

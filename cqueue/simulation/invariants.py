@@ -416,19 +416,24 @@ def _rate_limits_hold(machine: StateMachine) -> Iterator[str]:
 
 
 def _balances_are_bounded(machine: StateMachine) -> Iterator[str]:
-    """No balance of cost is above its burst or deeper in debt than an hour's rate, and no pause is longer than that."""
+    """No balance of cost has a surplus or a debt of more than an hour's rate, and no pause is longer than that."""
     state = machine.state
     for owner in (*state.queues.values(), *state.shared_limits, *(limiter for _, limiter in limiters(state))):
         budget = owner.budget
-        if budget is not None and (budget.spent < 0 or budget.opens_ms > state.now_ms + constants.DEBT_MS_MAX):
+        surplus_max = budget.rate_milli * constants.DEBT_MS_MAX if budget and state.rules.refunds_are_whole else 0
+        if budget is not None and (
+            budget.spent < -surplus_max or budget.opens_ms > state.now_ms + constants.DEBT_MS_MAX
+        ):
             yield f"{budget} is out of bounds"
 
 
 def _shared_limits_hold(machine: StateMachine) -> Iterator[str]:
-    """For each queue and job weight, a shared limit's gate is open exactly if the limit has room for such a job now."""
+    """For each queue and job weight, a shared limit's gate follows its line or, before level 8, its room."""
     for limit in machine.state.shared_limits:
         for weight, queue, limiter in limit.places:
             has_room = not any(limit.reasons(weight, machine.now_ms))
+            if machine.state.rules.limits_give_turns:
+                has_room = not machine.state.lines.hides(limit.name, queue, weight)
             if has_room != (limiter.room > 0):
                 held_back = "holds back" if has_room else "lets through"
                 yield f"shared limit {limit.name} {held_back} jobs with weight {weight} of queue {queue}"

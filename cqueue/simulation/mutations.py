@@ -5,6 +5,7 @@ PySyncObj does, or what an obvious implementation would do. tests/simulation che
 without it.
 
 `--without` also takes a name from `RULES`, and then restores an earlier behaviour of jobs, which the model detects.
+Without one of `TURNS`, jobs wait for ever, which the check of progress detects even without the model.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def without(name: str | None) -> Iterator[None]:
     if name is None:
         yield
         return
-    owner, attribute, replacement = (_REPLACEMENTS | _OLD_RULES)[name]
+    owner, attribute, replacement = (_REPLACEMENTS | _OLD_RULES | _TURNS)[name]
     with replaced(owner, **{attribute: replacement}):
         yield
 
@@ -329,3 +330,8 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
 }
 """For each rule about jobs, the patch that restores the earlier behaviour: (class or module, attribute, value)."""
 RULES: Final = tuple(_OLD_RULES)
+_TURNS: Final[dict[str, tuple[Any, str, Any]]] = {
+    name.replace("_", "-"): (Rules, name, False)
+    for name in ("limits_give_turns", "weights_skip_idle_queues", "throttled_jobs_back_off", "oldest_family_finishes")
+}
+TURNS: Final = tuple(_TURNS)

@@ -342,9 +342,11 @@ class Balances:
 
     Before each hand-out, the estimates that were paid in any period are at most one burst and the rate of that period.
     An estimate counts as refunded if its lease ended in an entry whose reports may have corrected it.
+    From feature level 8 on, a refund may exceed the burst, so it also counts for later periods.
 
     _paid: (time, cost) of the payments to each limit since any limit was last changed.
     _leased: the jobs that were leased before the entry, by lease token.
+    _refunds: the sum of the whole refunds to each limit.
     _was_changing: whether a change of limits had not reached all keys before the entry.
     """
 
@@ -352,6 +354,7 @@ class Balances:
         self._paid: dict[tuple[str, ...], list[tuple[int, int]]] = {}
         self._leased: dict[int, Job] = {}
         self._was_changing = False
+        self._refunds: Counter[tuple[str, ...]] = Counter()
 
     def check(self, machine: StateMachine, operations: Operations, _results: Results) -> Iterator[str]:
         """Yield the violations of an entry with these operations, which was just applied."""
@@ -360,16 +363,20 @@ class Balances:
         self._leased = {job.lease_token: copy(job) for job in machine.state.jobs if job.status == IN_PROGRESS}
         was_changing = self._was_changing
         self._was_changing = any(queue.unreached_keys for queue in machine.state.queues.values())
+        refunded = [job for token, job in before.items() if token not in self._leased and any(map(_may_correct, plain))]
+        for job in refunded if machine.state.rules.refunds_are_whole else ():
+            self._refunds.update(dict.fromkeys(_cost_limits(machine, job), job.cost))
         if was_changing or any(isinstance(each, SetQueue | SetLimit | DropLimit) for each in plain):
             self._paid = {}
             return
-        for token, job in before.items() if any(map(_may_correct, plain)) else ():
-            for name in _cost_limits(machine, job) if token not in self._leased else ():
+        for job in () if machine.state.rules.refunds_are_whole else refunded:
+            for name in _cost_limits(machine, job):
                 self._paid.setdefault(name, []).append((machine.now_ms, -job.cost))
         for token, job in sorted(self._leased.items()):
             for name, (rate_milli, burst) in _cost_limits(machine, job).items() if token not in before else ():
                 paid = self._paid.setdefault(name, [])
-                for since_ms, cost in _too_fast([*paid, (machine.now_ms, 0)], rate_milli, burst or rate_milli // 1_000):
+                saved = (burst or rate_milli // 1_000) + self._refunds[name]
+                for since_ms, cost in _too_fast([*paid, (machine.now_ms, 0)], rate_milli, saved):
                     yield f"job {job.id} was handed out although {name} has paid {cost} since {since_ms}"
                 paid.append((machine.now_ms, job.cost))
 

@@ -18,8 +18,10 @@ from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5
 from cqueue.node import ipc
 from cqueue.raft import raft_log
 from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are registered
+    backlogs,
     checkers,
     disk,
+    draining,
     election_scenarios,
     mutations,
     node_scenarios,
@@ -105,6 +107,7 @@ def run(
     faults: frozenset[str] = KINDS,
     without: str | None = None,
     with_children: bool = True,
+    with_progress: bool = False,
 ) -> Verdict:
     """Simulate a cluster under random faults, repair the faults, wait for the nodes to agree, and check the run.
 
@@ -115,6 +118,7 @@ def run(
         faults: names from `KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
+        with_progress: whether to check afterwards that every job gets its turn; see `backlogs` and `draining`.
     """
     world = World(seed)
     rng = world.random
@@ -156,7 +160,17 @@ def run(
                 verdict.searched = True
             except Undecided:
                 pass
+        if with_progress and not verdict.violations:
+            replicas = [node.replica for node in cluster.nodes.values() if node.replica is not None]
+            snapshot = max(replicas, key=lambda replica: replica.index).machine.snapshot()
+            verdict.violations = check_progress(seed, snapshot)
     return verdict
+
+
+def check_progress(seed: int, snapshot: bytes) -> list[str]:
+    """Check that jobs get their shares under backlogs, and that all jobs of a snapshot end. Returns the violations."""
+    with replaced(constants, INDEX_JOBS_MAX=backlogs.BACKLOG):
+        return backlogs.check(seed) + draining.check(seed, snapshot)
 
 
 @contextmanager

@@ -503,7 +503,9 @@ class OperationGenerator:
         steps = tuple([(name, rng.choice(VALUES)) for name in names[len(failed) :]])
         errors = tuple([ops.StepError(name, rng.choice((b"3", b"3", None)), self._chance(0.3)) for name in failed])
         log = rng.choice(((), ("a", "b")))
-        return ops.Report(job_id, token, rng.randint(0, 100), None, log, steps, errors or rng.choice(((), None)))
+        percent = rng.randint(0, 100)
+        used = percent if percent % 2 else None
+        return ops.Report(job_id, token, percent, None, log, steps, errors or rng.choice(((), None)), used=used)
 
     def _change_jobs(self) -> Operation:
         """Generate an operator's change, such as cancel or redrive, of jobs that a query found or of random jobs."""

@@ -101,7 +101,8 @@ class GivenBack(Exception):
 class Throttled(GivenBack):
     """Raise this in a handler or step if a provider asks to slow down. The other jobs of the same limit then wait, too.
 
-    The job keeps its place, and uses up no attempt. Its limit key or shared limit is paused, or else its queue.
+    The job keeps its place, and uses up no attempt. Its limit key or shared limit is paused, or else its queue. A job
+    that is throttled again also waits a growing time of its own, so that other jobs pass.
 
     Args:
         seconds: the length of the pause, an hour at most. It may be the text of a header `Retry-After`, with seconds or

@@ -273,6 +273,8 @@ class Reporter:
         errors = [] if error is None else [{"name": failed, "error": Raw(error), "will_retry": will_retry}]
         results = {} if result is None else {"steps": [{"name": name, "value": Raw(result)}]}
         line, weight_bytes = attempt.line({**results, "step_errors": errors}), len(result or b"") + len(error or b"")
+        if attempt.context.used_cost:
+            line["used"] = attempt.context.used_cost
         outcome = await self._ask("steps", partial(Report, attempt, line, weight_bytes=weight_bytes))
         if isinstance(outcome, Undelivered):
             raise Dead(f"the step {name} was {outcome}")

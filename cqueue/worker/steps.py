@@ -24,6 +24,7 @@ from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
 from cqueue.client.values import check_arrival, decode_as, encode, is_plain
+from cqueue.worker import outcomes
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
@@ -96,6 +97,7 @@ class Steps:
         """How many calls of each step have raised."""
         self._raised: list[_Raised] = []
         self._thrown_in_step: BaseException | None = None
+        self._has_run_a_step = False
         self._begun_s = time.monotonic()
         results = [
             stored.positions[name] for name, step in stored.results.items() if step.attempt and not step.has_children
@@ -189,6 +191,7 @@ class Steps:
 
     async def _call(self, name: str, function: Callable[[], object], caller: Caller) -> Returned:
         await self.stored.store_errors(caller)
+        self._has_run_a_step = True
         token, name_token = inside.set(self.flow), running_step.set(name)
         try:
             return await caller.call(function)
@@ -304,12 +307,30 @@ class Steps:
         if ending is None or (isinstance(ending, Cancelled | asyncio.CancelledError) and self.flow.host.reason):
             sent = self.stored.send_errors()
         else:
-            sent = [self.stored.store(NewStep(name, error=b"null")) for name in self._passed_errors(ending)]
+            names = self._passed_errors(ending)
+            if replayed := self._replayed_throttling(ending, names):
+                self.flow.host.log(f"throttled by a stored error, so these steps run again: {listed(sorted(replayed))}")
+                names, ending = replayed, Suspended(min(replayed), 0, [])
+            sent = [self.stored.store(NewStep(name, error=b"null")) for name in names]
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
         if ending is None and self.stored.unasked:
             self.flow.host.log(f"the handler did not ask for these stored steps: {listed(list(self.stored.unasked))}")
         if ending is not None and ending is not error:
             raise ending
+
+    def _replayed_throttling(self, ending: BaseException, passed: set[str]) -> set[str]:
+        """The steps whose stored errors may have made the handler raise `Throttled` without calling its provider.
+
+        passed: the steps whose errors are known to have caused `ending`.
+        """
+        throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)]
+        if self._has_run_a_step or not throttles or outcomes.raised(ending).verb != "release":
+            return set()
+        if any(each.__cause__ or each.__context__ for each in throttles):
+            return passed
+        stored = [each for each in self._raised if each.name in self.stored.errors and "#gathered" not in each.name]
+        unhandled = [each for each in stored if id(each.error) not in self.flow.dealt_with]
+        return {each.name for each in unhandled or stored}
 
     def _passed_errors(self, ending: BaseException) -> set[str]:
         """The names of the steps whose errors have caused the exception `ending`, and which have to run again.
@@ -320,13 +341,11 @@ class Steps:
         causes = {id(cause) for cause in causes_of(ending)}
         # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
         causes |= {id(each.__context__) for each in causes_of(ending) if isinstance(each, Retry)} - self.flow.dealt_with
-        # The same holds for `Throttled`, even after further steps: a stored 429 would throttle the job for ever.
+        # The same holds for `Throttled`, even after further steps: a stored 429 would throttle the job again.
         throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)]
-        causes |= {id(each.__context__) for each in throttles if each is not self._thrown_in_step}
+        caught = [each.__context__ for each in throttles if each.__context__ and each is not self._thrown_in_step]
+        causes |= {id(cause) for each in caught for cause in causes_of(each)}
         passed = [raised for raised in self._raised if id(raised.error) in causes]
-        if ending is not self._thrown_in_step and throttles and self._raised and not passed:
-            advice = "to run it again, raise Throttled in the `except` block"
-            self.flow.host.log(f"the error of the step {self._raised[-1].name} stays stored: {advice}")
         for name, error, flaw in passed:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]

@@ -113,7 +113,7 @@ def given_calls() -> list[Request[Any]]:
         *(verb("q") for verb in of_schedules),  # type: ignore[operator]
         queues.set_schedule("q", job={}),
         queues.list_schedules(),
-        *(verb("q") for verb in (limits.set_limit, limits.get_limit, limits.delete_limit)),  # type: ignore[operator]
+        *(verb("q") for verb in (limits.set_limit, limits.get_limit, limits.resume_limit, limits.delete_limit)),  # type: ignore[operator]
         limits.list_limits(),
         *(limits.set_quota("q", 1), limits.list_quotas(), limits.delete_quota("q")),
         cluster.cluster(),

@@ -2,6 +2,7 @@
 
 `PROVIDER_SECONDS=300 .venv/bin/pytest -s tests/cluster/test_provider.py` runs for five minutes, and prints the figures
 of the time after the first minute. With `PROVIDER_CORRECTS=0`, the jobs do not report what they have used.
+`PROVIDER_ESTIMATES=10` makes their estimates ten times too high.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from tests.harness.processes import CQUEUE
 from tests.support import eventually
 
 SECONDS: Final = float(os.environ.get("PROVIDER_SECONDS", "4"))
+ESTIMATES: Final = float(os.environ.get("PROVIDER_ESTIMATES", "1"))
 MINUTE_S: Final = 60
 ALL, EACH = (1_500, 1_200_000), (150, 100_000)
 """The requests and tokens that the provider allows in a minute: overall, and for each customer."""
@@ -100,7 +102,7 @@ def demand() -> list[NewJob]:
             customer, tokens = f"c{number}", chance.randint(400, EACH[1] // 50)
             job: NewJob = {"type": "ask", "payload": {"customer": customer, "tokens": tokens}}
             job |= {"limit_key": customer, "fairness_key": customer, "delay_seconds": at * MINUTE_S / per_minute}
-            jobs.append(job | {"cost": round(tokens * 2 ** chance.uniform(-1, 1))})
+            jobs.append(job | {"cost": round(ESTIMATES * tokens * 2 ** chance.uniform(-1, 1))})
     return jobs
 
 

@@ -11,6 +11,7 @@ from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_7, level_of
 from cqueue.core.types.jobs import GroupKeys, Job, Options
+from cqueue.core.types.queries import CountLeft
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS
@@ -105,6 +106,53 @@ def test_a_throttled_job_keeps_its_place_and_pauses_its_limit(queue: Compared, o
     assert (queue.explain(1).reasons, queue.dequeue_ids()) == (["next", f"{owner}throttled"], [])
     queue.pass_time(constants.PAUSE_MS_MAX)
     assert [(job.id, job.attempt) for job in queue.dequeue(3)] == [(1, 1)]
+
+
+@pytest.mark.usefixtures("owner")
+def test_a_job_that_is_throttled_again_waits_longer_each_time_and_lets_others_pass(queue: Compared) -> None:
+    """Its history says so, and a worker that ends with the last job waits for it."""
+    throttle(queue, queue.dequeue()[0], 1_000)
+    for pass_ms, own_ms in ((1_000, 3_000), (3_000, 5_000), (5_000, 9_000)):
+        queue.pass_time(pass_ms)
+        assert (throttle(queue, queue.dequeue()[0], 1_000), wait_ms(queue, 1)) == ("SCHEDULED", own_ms)
+    queue.pass_time(1_000)
+    assert (queue.dequeue_ids(), queue.job(1).attempt) == ([2], 0)
+    assert queue.changes(1)[-1].error == "throttled 4 times in a row"
+    queue.cancel(3)
+    assert [queue.machine.query(CountLeft(ops.Dequeue(1, types=(kind,)))).ready for kind in ("ask", "other")] == [1, 0]
+
+
+def test_a_resume_ends_the_pause_and_the_waits_of_throttled_jobs(queue: Compared, owner: str) -> None:
+    """That of a queue covers its limit keys."""
+    for _ in range(3):
+        [job] = queue.dequeue()
+        assert job.id == 1
+        throttle(queue, job, constants.PAUSE_MS_MAX)
+        queue.restart()
+        queue.perform(ops.ResumeLimit("api") if owner == "shared_" else ops.SetQueue("default", paused=False))
+
+
+@pytest.mark.parametrize(("idle_ms", "expected_ms"), [(0, 1_000), (60_000, 5_000)])
+@pytest.mark.usefixtures("owner")
+def test_a_refund_beyond_the_burst_counts_but_is_not_saved_up(queue: Compared, idle_ms: int, expected_ms: int) -> None:
+    """After 5 seconds the debt is repaid, so the refund of 500 is 400 more than the burst."""
+    [job] = queue.dequeue()
+    queue.pass_time(5_000)
+    queue.settle(REPORTS["conclude"](job, 100))
+    queue.restart()
+    queue.pass_time(idle_ms)
+    assert (queue.dequeue_ids(2), wait_ms(queue, 3)) == ([2], expected_ms)
+
+
+@pytest.mark.usefixtures("owner")
+def test_a_running_job_pays_once_for_what_it_uses_beyond_its_estimate(queue: Compared) -> None:
+    """Each report has the sum so far."""
+    [job] = queue.dequeue()
+    for used, expected_ms in ((100, 5_000), (900, 8_000), (900, 8_000), (700, 8_000)):
+        queue.settle(ops.Progress([ops.Report(job.id, job.lease_token, used=used)]))
+        assert wait_ms(queue, 2) == expected_ms
+    queue.settle(REPORTS["conclude"](job, 1_000))
+    assert (wait_ms(queue, 2), queue.queue_state().totals["cost"]) == (9_000, 1_000)
 
 
 def test_a_pause_needs_no_limit_on_cost_and_leaves_other_keys_alone(queue: Compared) -> None:

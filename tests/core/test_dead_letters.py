@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.types import constants
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Cancel,
@@ -149,6 +150,7 @@ def test_the_job_leaves_its_place_in_all_limits_of_its_old_queue(queue: Driver, 
         assert queue.dequeue_ids(3) == [job_id]
         queue.fail(job_id)
         assert is_sound(queue)
+    queue.pass_time(constants.TURN_MS)
     assert queue.dequeue_ids(3, queues=("dead",)) == [1]
     assert queue.dequeue_ids(3, queues=("dead",)) == []
     assert is_sound(queue)

@@ -45,6 +45,7 @@ def test_the_end_of_a_lease_makes_waiting_jobs_of_its_key_available(queue: Drive
     queue.enqueue("scan", group_keys=SMTP, tags={"to": "ann"})
     queue.dequeue(2, lease_ms=LEASE_MS)
     for of in ({}, {"types": ("scan",)}, {"tags": {"to": "ann"}}):
+        assert queue.dequeue(**of) == []
         assert queue.machine.available(Dequeue(1, **of), 10) == 0  # type: ignore[arg-type]
     match end:
         case "conclude":

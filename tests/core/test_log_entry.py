@@ -162,7 +162,7 @@ def test_a_new_timestamp_replaces_the_old_one() -> None:
     assert log_entry.stamp(log_entry.stamp(SAMPLE, 5, LEVEL), 7, LEVEL) == log_entry.stamp(SAMPLE, 7, LEVEL)
 
 
-@pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 6)])
+@pytest.mark.parametrize(("level", "layout"), [(1, 1), (2, 1), (3, 2), (4, 3), (5, 4), (6, 5), (7, 6), (8, 7)])
 def test_the_format_of_an_entry_follows_the_agreed_feature_level(level: int, layout: int) -> None:
     """The format decides which rules apply, whatever another leader wrote before."""
     for before in (LEVEL_FIRST, LEVEL):
@@ -268,6 +268,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "Spawn": 26,
         "SetLimit": 21,
         "DropLimit": 22,
+        "ResumeLimit": 30,
         "NotePush": 24,
         "GetJob": 65,
         "GetStats": 66,

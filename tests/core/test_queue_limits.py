@@ -41,6 +41,7 @@ def test_the_end_of_a_lease_makes_waiting_jobs_available(queue: Driver, end: str
     queue.enqueue("mail")
     queue.dequeue(lease_ms=LEASE_MS)
     queue.enqueue("scan", tags={"to": "ann"})
+    assert queue.dequeue() == []
     assert queue.machine.available(Dequeue(1), 10) == 0
     match end:
         case "conclude":

@@ -10,7 +10,7 @@ import pytest
 from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_7, level_of
+from cqueue.core.types.feature_level import LEVEL, V0_7, level_of
 from cqueue.core.types.jobs import DependsOn, Options, Unique
 from cqueue.core.types.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
 from cqueue.core.types.queries import ListQuotas
@@ -19,12 +19,14 @@ from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
 
 QUOTA: Final = 12_000
+at_level_7: Final = pytest.mark.parametrize("team", [V0_7], indirect=True)
 
 
 @pytest.fixture
-def team() -> Iterator[Compared]:
+def team(request: pytest.FixtureRequest) -> Iterator[Compared]:
     """A cluster with a quota for `a*`, whose answers are compared with those of the model."""
     queue = Compared()
+    queue.level = getattr(request, "param", queue.level)
     queue.perform(SetQuota("a*", QUOTA))
     yield queue
     queue.compare()
@@ -156,6 +158,7 @@ def test_log_lines_and_notes_are_dropped_at_the_quota(team: Compared) -> None:
     assert (team.details(job[0]).note, log and (log.lines, log.forgotten)) == (None, ((), 1))
 
 
+@at_level_7
 def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: Compared) -> None:
     """So parents that fill the quota themselves get out."""
     spawn = ops.Spawn([ops.Spawning(*held(team, 7_000), [new(1)], "parts")])
@@ -164,6 +167,7 @@ def test_children_are_refused_until_their_parent_has_waited_for_a_minute(team: C
     assert team.settle(spawn) == "IN_PROGRESS"
 
 
+@at_level_7
 def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) -> None:
     """Its grandchildren count as the same family, also after a restart. Then the next family goes on."""
     first, second, _ = held(team), held(team), held(team, 50_000, "b")
@@ -183,6 +187,7 @@ def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) 
     assert start_child(second) == "IN_PROGRESS"
 
 
+@at_level_7
 def test_a_family_that_waits_for_an_answer_leaves_the_margin_to_the_next(team: Compared) -> None:
     """Otherwise one approval would stop all parents of the team."""
     first, second, _ = held(team), held(team), held(team, 50_000, "b")
@@ -195,6 +200,7 @@ def test_a_family_that_waits_for_an_answer_leaves_the_margin_to_the_next(team: C
     assert team.settle(spawns[1]) == "IN_PROGRESS"
 
 
+@pytest.mark.parametrize("team", [V0_7, LEVEL], indirect=True)
 def test_a_redrive_stays_within_the_extra_room(team: Compared) -> None:
     """A job that has ended reserves nothing, so a quota holds several times as many of these as can run."""
     ids = [dead(team, 1) for _ in range(QUOTA // 2_000)]

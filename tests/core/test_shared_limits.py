@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.feature_level import V0_7, level_of
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import (
     Changes,
@@ -94,8 +94,9 @@ def test_jobs_of_several_queues_share_a_limit(queue: Driver) -> None:
     assert check(queue.machine) == []
 
 
-def test_a_light_job_may_pass_a_heavy_one_that_does_not_fit(queue: Driver) -> None:
+def test_at_level_7_a_light_job_may_pass_a_heavy_one_that_does_not_fit(queue: Driver) -> None:
     """The heavy one is handed out when there are enough free units."""
+    queue.level = V0_7
     set_limit(queue, max_in_progress=4)
     given_jobs(queue, 2, 3, 2, 1)
     assert queue.dequeue_ids(queues=("mail",)) == [1]
@@ -126,7 +127,8 @@ def test_the_end_of_a_lease_wakes_the_consumers_of_other_queues(queue: Driver, e
     queue.enqueue("send", "send", queue="mail", group_keys=API)
     queue.enqueue("text", queue="sms", group_keys=API, tags={"to": "ann"})
     queue.dequeue(2, lease_ms=LEASE_MS, queues=("mail",))
-    for of in ({}, {"types": ("text",)}, {"tags": {"to": "ann"}}):
+    for of in ({"tags": {"to": "ann"}}, {}, {"types": ("text",)}):
+        assert queue.dequeue(queues=("sms",), **of) == []
         assert queue.machine.available(Dequeue(1, queues=("sms",), **of), 10) == 0  # type: ignore[arg-type]
     match end:
         case "conclude":
@@ -142,7 +144,7 @@ def test_the_end_of_a_lease_wakes_the_consumers_of_other_queues(queue: Driver, e
             queue.conclude(1)
         case _:
             queue.pass_time(LEASE_MS)
-    assert {("sms", "text"), ("sms", (None, ("to", "ann")))} <= queue.machine.state.ready_now
+    assert ("sms", None) in queue.machine.state.ready_now
     assert queue.dequeue_ids(queues=("sms",), tags={"to": "ann"}) == [3]
     assert check(queue.machine) == []
 
@@ -157,7 +159,7 @@ def test_only_as_many_consumers_are_woken_as_can_get_a_job(queue: Driver) -> Non
     queue.enqueue("send", "send")
     assert queue.machine.available(Dequeue(1), 100) == 2
     set_limit(queue, max_in_progress=1)
-    queue.dequeue(3)
+    queue.dequeue(4)
     assert queue.machine.available(Dequeue(1), 100) == 0
 
 
@@ -171,14 +173,12 @@ def test_a_job_pays_its_weight_from_the_rate(queue: Driver) -> None:
     assert queue.dequeue_ids(9, queues=QUEUES) == [1]
     assert queue.explain(2).reasons == ["next", "shared_rate_limit"]
     assert (queue.explain(3).until_ms, queue.explain(2).until_ms) == (START_MS + 500, START_MS + 1_000)
-    assert queue.machine.available(Dequeue(1, queues=("mail",)), 1) == 0
+    assert queue.machine.available(Dequeue(1, queues=QUEUES), 1) == 0
     assert queue.machine.next_due_ms() == START_MS + 500
     queue.pass_time(500)
-    assert queue.machine.state.ready_now == {("mail", "send")}
-    assert queue.machine.next_due_ms() == START_MS + 1_000
-    queue.pass_time(500)
+    assert queue.machine.state.ready_now == {("mail", None), ("sms", None)}
     assert queue.dequeue_ids(9, queues=QUEUES) == [3]
-    queue.pass_time(SECOND_MS)
+    queue.pass_time(1_500)
     assert queue.dequeue_ids(9, queues=QUEUES) == [2]
 
 
@@ -230,9 +230,9 @@ def test_a_changed_or_deleted_limit_applies_at_once(queue: Driver, change: SetLi
     set_limit(queue, max_in_progress=1, rate_milli=1)
     given_jobs(queue, 1, 1, 1)
     queue.dequeue(queues=("mail",))
-    assert queue.machine.available(Dequeue(1, queues=("sms",)), 1) == 0
+    assert queue.dequeue(queues=QUEUES) == []
     queue.perform(change)
-    assert queue.machine.state.ready_now == {("sms", "send")}
+    assert queue.machine.state.ready_now == {("mail", None), ("sms", None)}
     assert queue.dequeue_ids(9, queues=QUEUES) == [3, 2]
     assert check(queue.machine) == []
 
@@ -391,8 +391,6 @@ def _close(machine: StateMachine) -> None:
             [
                 "unexpected entry: shared limit api with 3 units in use and the jobs {(1, 'mail'): 1, (2, 'sms'): 1}",
                 "missing entry: shared limit api with 1 units in use and the jobs {(1, 'mail'): 1, (2, 'sms'): 1}",
-                "shared limit api lets through jobs with weight 1 of queue mail",
-                "shared limit api lets through jobs with weight 2 of queue sms",
             ],
         ),
         (_close, ["shared limit api holds back jobs with weight 2 of queue sms"]),

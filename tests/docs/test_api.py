@@ -380,7 +380,12 @@ LIMITS: Final[dict[str, Fact]] = {
     "QUOTAS_MAX": ("reference/api/quotas.md#put-quotasname", constants.QUOTAS_MAX),
     "QUOTA_MARGIN_PERCENT": ("reference/api/quotas.md#at-the-quota", constants.QUOTA_MARGIN_PERCENT),
     "QUOTA_PARENTS_PERCENT": ("reference/api/quotas.md#at-the-quota", constants.QUOTA_PARENTS_PERCENT),
-    "PARENT_WAIT_MS": ("reference/api/quotas.md#at-the-quota", constants.PARENT_WAIT_MS // 1000),
+    "FAMILY_STUCK_MS": ("reference/api/quotas.md#at-the-quota", constants.FAMILY_STUCK_MS // 60_000),
+    "OLDER_FAMILIES_MAX": ("reference/api/quotas.md#at-the-quota", constants.OLDER_FAMILIES_MAX),
+    "TURN_MS": ("reference/api/limits.md#turns", constants.TURN_MS),
+    "LONG_TURN_MS": ("reference/api/limits.md#turns", constants.LONG_TURN_MS // 1000),
+    "TURNED_AWAY_MAX": ("reference/api/limits.md#turns", constants.TURNED_AWAY_MAX),
+    "PASSING_MAX": ("reference/api/limits.md#turns", constants.PASSING_MAX),
     "SMALL_RESULT_BYTES_MAX": ("reference/api/quotas.md#at-the-quota", constants.SMALL_RESULT_BYTES_MAX),
     "GRACE_USED_MS_MIN": ("reference/consistency.md#leases-after-an-outage", constants.GRACE_USED_MS_MIN // 1000),
     "GRACE_MS_MAX": ("reference/consistency.md#leases-after-an-outage", constants.GRACE_MS_MAX // 1000),
@@ -402,7 +407,7 @@ STEPS: Final = {
     "SESSIONS_MAX",
 }
 """Sizes of the steps in which nodes do long work."""
-OF_OLD_LEVELS: Final = {"JOB_BYTES", "KEYS_WEIGHT_MAX"}
+OF_OLD_LEVELS: Final = {"PARENT_WAIT_MS", "JOB_BYTES", "KEYS_WEIGHT_MAX"}
 """Limits that apply only to log entries of earlier feature levels."""
 
 STREAM: Final = "reference/api/events.md#get-stream"

@@ -11,7 +11,7 @@ from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
-from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
+from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, ResumeLimit, SetBounds, SetLimit, SetQueue
 from cqueue.core.types.queries import ListQueues
 from cqueue.core.types.results import Queues
 from cqueue.core.types.settings import LimitSettings
@@ -107,6 +107,7 @@ def test_a_dequeue_on_a_single_node_sees_the_operation_sent_just_before() -> Non
         )
         first = operate(cluster, node, ops.Dequeue(1))
         answered(cluster, first)
+        answered(cluster, operate(cluster, node, ops.Dequeue(1)))  # records that a consumer waits for the limit
         index = replica_of(cluster, node).index
         nothing = operate(cluster, node, ops.Dequeue(1))
         assert nothing.answer[:2] == (ipc.RESULT, index)
@@ -176,6 +177,7 @@ OPERATIONS = [
     ops.Update([8], ops.Changes(priority=3)),
     ops.EndLease([ops.EarlyEnd(4)]),
     SetLimit("api", LimitSettings(1, 2_000)),
+    ResumeLimit("api"),
     DropLimit("api"),
     ops.Outage(1, 1),
     ops.SetQuota("a*", 1_000_000),

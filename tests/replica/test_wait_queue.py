@@ -26,10 +26,8 @@ from cqueue.core.types.operations import (
     Options,
     Redrive,
     Release,
-    SetLimit,
     SetQueue,
 )
-from cqueue.core.types.settings import LimitSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import OPERATE, QUERY, encode
 from cqueue.replica.requests import Request
@@ -374,18 +372,6 @@ def test_no_dequeue_joins_for_a_queue_that_may_hold_jobs_back(driver: Driver, se
     driver.parked(queues=("default", "other"))
     assert driver.joined(NewJob("A", b"1")) == []
     assert driver.joined(NewJob("A", b"1", "other")) == [0]
-
-
-@pytest.mark.parametrize(("units", "joined"), [(1, [1, 2]), (2, [])])
-def test_a_report_lets_the_other_queues_of_a_full_shared_limit_go_first(driver, units, joined):
-    driver.apply(SetLimit("api", LimitSettings(max_in_progress=units)))
-    for queue in "busy", "busy", "quiet", "rare":
-        driver.given_jobs(queue=queue, group_keys=GroupKeys(shared="api"))
-    driver.apply(Dequeue(1, queues=("busy",)))
-    for queue in "busy", "rare", "quiet", "quiet", "unrelated":
-        driver.parked(queues=(queue,))
-    report = Request(OPERATE, Conclude([Conclusion(1), Conclusion(99)]), lambda *_: None, 0, 0.0)
-    assert [request.number for request in driver.waiting.join(report, driver.machine)] == joined
 
 
 def test_queries_are_released_when_their_job_finishes(driver: Driver) -> None:

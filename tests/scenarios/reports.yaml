@@ -400,6 +400,28 @@
     - {send: [GET, /jobs/$throttled.id/explain, ""], gives: {reasons: [next, key_throttled]}}
     - {send: [GET, /jobs/$later.id/explain, ""], gives: {reasons: [next, key_cost_limit]}}
 
+- name: A 429 that is only replayed from a stored step pauses nothing, and the step runs again
+  steps:
+    - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
+    - work: {queues: $queue}
+      types: {asks: [{catch: [{step_of: [ask, [{fail: "429"}]]}]}, {wait_for: [go]}]}
+    - {answer: [$added, go, 1]}
+    - work: {queues: $queue}
+      types: {asks: [{first_and_later: [[{catch: [{step: [ask, 7]}]}, {throttled: 600}], [{step: [ask, 7]}]]}]}
+    - {get: [$added], gives: {status: CONCLUDED, result: 7}}
+
+- name: What a handler has used counts as soon as a step is stored
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"cost_per_second": 1}']}
+    - {enqueue: [1, {queue: $queue, type: agent}], as: agent}
+    - work: {queues: $queue, until_empty: false}
+      types: {agent: [{step_of: [ask, [{used: 900}]]}, {wait_for_go: true}]}
+    - {get: [$agent], eventually: true, gives: {steps: [{name: ask}]}}
+    - {enqueue: [1, {queue: $queue, type: later}], as: later}
+    - {send: [GET, /jobs/$later.id/explain, ""], gives: {reasons: [next, cost_limit]}}
+    - {go: true}
+    - {stop: []}
+
 - name: A step runs again if its error has led to a throttle, also after another step
   steps:
     - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}

@@ -37,6 +37,7 @@ from cqueue.core.types.operations import (
     Redrive,
     Release,
     Report,
+    ResumeLimit,
     Rule,
     ScheduleSettings,
     SetBounds,
@@ -165,6 +166,7 @@ about_limits = st.one_of(
         ),
     ),
     st.builds(DropLimit, LIMITS),
+    st.builds(ResumeLimit, LIMITS),
 )
 SCHEDULES = st.sampled_from(["nightly", "hourly", "yearly"])
 MAYBE_REACHES = st.sampled_from([None, None, None, ("d*",), ("a",)])
@@ -313,7 +315,7 @@ costly_settlements = st.one_of(
     st.tuples(st.just(Conclude), st.just(Conclusion), several(held, RESULTS, waits_ms, COSTS)),
     st.tuples(st.just(Fail), st.just(FailedAttempt), several(held, errors, st.booleans(), waits_ms, waits_ms, COSTS)),
     st.tuples(st.just(Release), throttled, several(held)),
-    st.tuples(st.just(Progress), st.builds(partial, st.just(Report), output=outputs), several(held)),
+    st.tuples(st.just(Progress), st.builds(partial, st.just(Report), output=outputs, used=COSTS), several(held)),
     st.tuples(
         st.sampled_from([partial(Redrive, force=True), partial(Purge, by_filter=True)]), st.none(), several(kept)
     ),

@@ -24,7 +24,7 @@ SIMULATED = ("core", "raft", "replica", "simulation")
 
 
 def _violations(seed: int, *, with_children: bool = True) -> str:
-    verdict = run(seed, seconds=SECONDS, with_children=with_children)
+    verdict = run(seed, seconds=SECONDS, with_children=with_children, with_progress=True)
     again = f"cqueue simulate --seed {seed} --seconds {SECONDS:g} --story"
     return "\n".join(f"{again}: {line}" for line in verdict.violations) if verdict.violations else ""
 

@@ -56,6 +56,7 @@ OPERATIONS: Final[list[ops.Operation]] = [
     ops.Conclude([ops.Conclusion(HELD)]),
     ops.Dequeue(3),
     ops.Dequeue(3, types=("mail",), tags={"for": "all"}),
+    ops.ResumeLimit("smtp"),
     ops.DropLimit("smtp"),
     ops.DropQueue("default"),
     ops.EndLease([ops.EarlyEnd(HELD)]),

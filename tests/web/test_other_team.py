@@ -30,6 +30,7 @@ WITHOUT_BODY: Final = """
     POST /queues/{name}/resume  POST /queues/{name}/purge  POST /queues/{name}/redrive  GET /limits  GET /limits/{name}
     GET /quotas  DELETE /quotas/{name}  GET /jobs/{id}/output  GET /jobs/{id}/output-events
     POST /jobs/{id}/output-ticket  GET /declarations
+    POST /limits/{name}/resume
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
     GET /cluster  GET /cluster/backup  POST /cluster/bootstrap  POST /cluster/members  DELETE /cluster/members/{id}

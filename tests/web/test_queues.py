@@ -307,7 +307,7 @@ def test_a_limit_shows_its_units_in_use_and_until_when_it_waits(web: Web) -> Non
     web.send("POST", "/jobs/dequeue", {"queue": "a"})
     assert "waiting_until" not in web.send("GET", "/limits/api").json
     web.given_jobs(queue="b", shared_limit="api")
-    assert web.send("POST", "/jobs/dequeue", {"queues": ["a", "b"]}).json["id"] == 3
+    assert web.send("POST", "/jobs/dequeue", {"queue": "b"}).json["id"] == 3
     limit = web.send("GET", "/limits/api").json
     assert limit["in_use"] == 3
     explained = web.send("GET", "/jobs/2/explain").json

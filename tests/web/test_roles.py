@@ -97,6 +97,7 @@ TABLE: Final = """
     PUT /quotas/{name}             -      -        -        -      -         -        -      yes
     DELETE /quotas/{name}          -      -        -        -      -         -        -      yes
     PUT /limits/{name}             -      -        -        -      -         yes      -      yes
+    POST /limits/{name}/resume     -      -        -        -      -         yes      -      yes
     DELETE /limits/{name}          -      -        -        -      -         yes      -      yes
     PUT /schedules/{name}          -      -        -        -      yes       yes      -      yes
     DELETE /schedules/{name}       -      -        -        -      yes       yes      -      yes

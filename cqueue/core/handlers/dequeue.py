@@ -1,7 +1,7 @@
 """Handles `Dequeue`: selects ready jobs and leases them.
 
 Queues are used in the consumer's order or by weight. Within a queue the best job comes first, by priority and id;
-fairness keys take turns.
+fairness keys take turns. At a limit, the consumers take turns; see `lifecycle.turns`.
 
 Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. The effect depends on the key's number,
 compared with the last number under the same name:
@@ -21,18 +21,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.handlers.settle import settle
-from cqueue.core.lifecycle import queue_limits
+from cqueue.core.lifecycle import queue_limits, turns
 from cqueue.core.lifecycle.expiry import has_expired, with_expiry_of_queue
 from cqueue.core.lifecycle.transitions import finish, hand_out
 from cqueue.core.memory.job_memory import carried, carried_by_ready
 from cqueue.core.state.deduplication import Delivered
-from cqueue.core.state.matching import search_of, types_of
+from cqueue.core.state.matching import has_next, search_of, types_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.ready_queue import ReadyJobs, Search
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import Job
+from cqueue.core.types.jobs import QUEUED, Job
 from cqueue.core.types.operations import Dequeue, DequeueKey, Held, Release
 from cqueue.core.types.results import Dequeued, Refusal
 
@@ -85,18 +85,16 @@ def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Jo
 
 def dequeue(state: State, operation: Dequeue) -> Dequeued:
     """Lease up to `count` jobs, limited by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
-    answer = _LeasedJobs(state, operation)
     queues = _open_queues(state, operation)
+    visit = turns.begin(state, operation, queues)
+    answer = _LeasedJobs(state, operation, visit)
     if operation.weights is None:
         for queue in queues:
             answer.take(queue, operation.count - len(answer.jobs))
-        return Dequeued(answer.jobs)
-    weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights, strict=False))
-    while queues and not answer.is_full:
-        left = operation.count - len(answer.jobs)
-        parts = shares([weights[queue.name] for queue in queues], left, state.next_token)
-        # Divide what a queue could not deliver between those that delivered their full share.
-        queues = [queue for queue, count in zip(queues, parts, strict=True) if answer.take(queue, count)]
+    else:
+        answer.take_by_weights(queues, operation.weights)
+    if visit is not None and not answer.is_full:
+        visit.give_up_turns()
     return Dequeued(answer.jobs)
 
 
@@ -108,7 +106,8 @@ def dequeue_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | No
     results: list[Dequeued] = []
     for first, alike in groupby(operations):
         count = len(list(alike))
-        if count > 1 and first.count == 1 and first.tags is None and first.weights is None:
+        are_simple = count > 1 and first.count == 1 and first.tags is None and first.weights is None
+        if are_simple and turns.begin(state, first, _open_queues(state, first)) is None:
             jobs = dequeue(state, replace(first, count=count)).jobs
             results += [Dequeued([job]) for job in jobs]
             count -= len(jobs)
@@ -139,8 +138,8 @@ class _LeasedJobs:
     _room: bytes left in the answer; negative: the next job did not fit.
     """
 
-    def __init__(self, state: State, operation: Dequeue) -> None:
-        self._state, self._operation = state, operation
+    def __init__(self, state: State, operation: Dequeue, visit: turns.Visit | None) -> None:
+        self._state, self._operation, self._visit = state, operation, visit
         self._room = constants.DEQUEUE_PAYLOAD_BYTES_MAX
         self.jobs: list[Job] = []
 
@@ -149,10 +148,55 @@ class _LeasedJobs:
         """Whether no further job can be added."""
         return self._room < 0 or len(self.jobs) == self._operation.count
 
+    def take_by_weights(self, queues: list[Queue], given: tuple[int, ...]) -> None:
+        """Divide the jobs between the queues that can deliver. given: the weights of the operation's queues."""
+        state, operation = self._state, self._operation
+        weights = dict(zip(operation.queues, given, strict=False))
+        is_one_by_one = False
+        if state.rules.weights_skip_idle_queues and operation.count:
+            queues = [queue for queue in queues if queue.counts[QUEUED] and self._can_deliver(queue)]
+            # The first queue's share of a batch could use up a shared limit.
+            is_one_by_one = self._visit is not None and any(map(_shares_a_limit, queues))
+        while queues and not self.is_full:
+            left = 1 if is_one_by_one else operation.count - len(self.jobs)
+            parts = shares([weights.get(queue.name, 1) for queue in queues], left, state.next_token)
+            # Divide what a queue could not deliver between those that delivered their full share.
+            queues = [queue for queue, count in zip(queues, parts, strict=True) if self.take(queue, count)]
+
+    def _can_deliver(self, queue: Queue) -> bool:
+        if self._visit is None:
+            if self._operation.tags or queue.with_step_errors:
+                return has_next(queue, self._operation)
+            return self._operation.types is None or any(map(queue.ready.size_of, self._operation.types))
+        if _available_in(self._state, queue, self._operation, 1, self._visit):
+            return True
+        self._visit.leave_queue(queue, [], wants_more=True)
+        return False
+
     def take(self, queue: Queue, count: int) -> bool:
         """Lease up to `count` jobs of a queue. Returns whether it delivered all of them."""
+        if not count and self._state.rules.weights_skip_idle_queues:
+            return True
+        if self._visit is None or self.is_full:
+            return self._take(queue, count)
+        before = len(self.jobs)
+        if (queue.name, "") in self._state.lines.by_limit:
+            has_all = all(self._take_in_line(queue, self._visit) for _ in range(count))
+        else:
+            has_all = self._take(queue, count)
+        self._visit.leave_queue(queue, self.jobs[before:], wants_more=not has_all and not self.is_full)
+        return has_all
+
+    def _take_in_line(self, queue: Queue, visit: turns.Visit) -> bool:
+        """Lease one job of a queue at whose own limit consumers wait."""
+        has_job = queue.room(self._state.now_ms) > 0 and has_next(queue, self._operation)
+        if is_taken := has_job and visit.may_take((queue.name, "")) and self._take(queue, 1):
+            visit.use_turn((queue.name, ""))
+        return is_taken
+
+    def _take(self, queue: Queue, count: int) -> bool:
         if count > 1 and queue.settings.cost_milli:  # each job may put the queue in debt
-            return all(self.take(queue, 1) for _ in range(count))
+            return all(self._take(queue, 1) for _ in range(count))
         if self.is_full:
             return False
         state, operation = self._state, self._operation
@@ -211,12 +255,17 @@ class _LeasedJobs:
             if has_expired(state, queue, job):
                 finish(state, state.writable(job), "expire")
                 continue
+            visit = self._visit if self._visit is not None and job.limiter_key else None
+            if visit is not None and not visit.admits(queue, job):
+                continue
             self._room -= len(job.payload) if job.details is None else carried(job)
             if self._room < 0 and (taken or self.jobs):
                 break
             if job.group_keys is not None:
                 queue_limits.take(state, queue, job.group_keys, job.cost)
             fair.hand_out(job)
+            if visit is not None:
+                visit.use_turn(*turns.limit_of(job))
             taken.append(job)
         return [state.writable(job) for job in taken] if state.shown else taken
 
@@ -224,21 +273,29 @@ class _LeasedJobs:
 def available(state: State, operation: Dequeue, count_max: int) -> int:
     """How many jobs `operation` could get now, ignoring its `count`; at most `count_max`.
 
-    With limit keys at their limits the number is approximate, but it is 0 only if there is no job.
+    At limits the number is approximate. It is 0 only if the dequeue would get no job, and has nothing to do at a line.
     """
-    count = 0
-    for queue in _open_queues(state, operation):
-        wanted = min(count_max - count, queue.room(state.now_ms)) if queue.is_limited else count_max - count
-        if wanted <= 0:
-            continue
-        types, search = types_of(queue, operation), search_of(queue, operation)
-        if isinstance(queue.ready, FairQueue):
-            count += min(_available_by_turns(state, queue.ready, types, search), wanted)
-        elif search is not None:
-            count += len(list(islice(queue.ready.found_by(search), wanted)))
-        else:
-            count += min(queue.ready.count(types), wanted)
-    return count
+    count, queues = 0, _open_queues(state, operation)
+    visit = turns.begin(state, operation, queues)
+    for queue in queues:
+        count += _available_in(state, queue, operation, count_max - count, visit)
+    return count or int(visit is not None and visit.has_news(queues))
+
+
+def _available_in(state: State, queue: Queue, operation: Dequeue, count_max: int, visit: turns.Visit | None) -> int:
+    wanted = min(count_max, queue.room(state.now_ms)) if queue.is_limited else count_max
+    if wanted <= 0 or (visit is not None and visit.waits_in_line(queue)):
+        return 0
+    types, search = types_of(queue, operation), search_of(queue, operation)
+    if isinstance(queue.ready, FairQueue):
+        return min(_available_by_turns(state, queue.ready, types, search), wanted)
+    if search is not None:
+        return len(list(islice(queue.ready.found_by(search), wanted)))
+    return min(queue.ready.count(types), wanted)
+
+
+def _shares_a_limit(queue: Queue) -> bool:
+    return any(share.jobs > share.scheduled for share in queue.demand.shares.values())
 
 
 def _open_queues(state: State, operation: Dequeue) -> list[Queue]:

@@ -23,7 +23,7 @@ from cqueue.core.types import constants, results
 from cqueue.core.types import queries as asked
 from cqueue.core.types.histograms import MINUTE_MS, FiguresFound
 from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
-from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.operations import Dequeue, Reach, reaches
 from cqueue.core.types.results import Refusal, Result, first_page
 from cqueue.core.types.schedules import Schedule
 
@@ -91,11 +91,20 @@ def _names_in_use(state: State, _query: asked.ListNamesInUse) -> results.NamesIn
     return results.NamesInUse([*names, *(schedule.name for schedule in state.schedules)], later)
 
 
+def _has_throttled(state: State, queue: Queue, dequeue: Dequeue) -> bool:
+    """Whether a job for `dequeue` is SCHEDULED only because it was throttled. A worker waits for it, as for a pause."""
+    jobs = (state.jobs[job_id] for job_id in queue.demand.throttled if not queue.settings.paused)
+    tags = (dequeue.tags or {}).items()
+    return any((dequeue.types is None or job.type in dequeue.types) and tags <= job.tags.items() for job in jobs)
+
+
 def _left(state: State, query: asked.CountLeft) -> results.Left:
     queues = [state.queues[name] for name in dict.fromkeys(query.dequeue.queues) if name in state.queues]
     counts = _sums(STATUSES, [queue.counts for queue in queues])
-    ready = sum([count_wanted(queue, query.dequeue) for queue in queues if not queue.settings.paused])
-    paused = sum([count_wanted(queue, query.dequeue) for queue in queues if queue.settings.paused])
+    look_max = constants.LOOK_JOBS_MAX
+    ready = sum([count_wanted(queue, query.dequeue, look_max) for queue in queues if not queue.settings.paused])
+    paused = sum([count_wanted(queue, query.dequeue, look_max) for queue in queues if queue.settings.paused])
+    ready = ready or int(any(_has_throttled(state, queue, query.dequeue) for queue in queues))
     if state.dependencies.ended and counts[BLOCKED]:
         ready = ready or 1  # The next entries go on to notify the children of a job that has ended.
     return results.Left(ready, paused, counts[SCHEDULED], counts[BLOCKED], counts[IN_PROGRESS])

@@ -6,10 +6,14 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.lifecycle import eviction, expiry, rollouts
-from cqueue.core.lifecycle.queue_limits import change_limit, plan_refill
+from cqueue.core.lifecycle.queue_limits import change_limit, plan_refill, update_key, update_limit
 from cqueue.core.lifecycle.retention import check_queues, delete_job, delete_queue, plan_check
+from cqueue.core.lifecycle.transitions import requeue
 from cqueue.core.memory.job_memory import labels_bytes, tags_chars
+from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
+from cqueue.core.structures.budgets import resumed
+from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from cqueue.core.types.operations import (
@@ -17,6 +21,7 @@ from cqueue.core.types.operations import (
     DropQueue,
     DropQuota,
     NotePush,
+    ResumeLimit,
     SetBounds,
     SetLimit,
     SetQueue,
@@ -51,6 +56,8 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         rollouts.begin(state, queue, before)
         expiry.plan(state, queue)
     rollouts.change_key_limits(state, queue, before)
+    if operation.paused is False and state.rules.resume_ends_throttling:
+        _end_throttling(state, queue)
     state.settings_changed(queue)
     if not queue.settings.paused:
         # Jobs may have been held back by the previous settings.
@@ -59,6 +66,20 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     if queue.is_forgettable:
         delete_queue(state, queue)
     return shown
+
+
+def _end_throttling(state: State, queue: Queue) -> None:
+    """End the pauses of a queue and of its limit keys, and the waits of its throttled jobs."""
+    queue.budget = resumed(queue.budget)
+    plan_refill(state, queue)
+    for key in queue.ready.keys.paused_keys() if isinstance(queue.ready, FairQueue) else ():
+        update_key(state, queue, key, lambda limiter: limiter.resume(state.now_ms))
+    _wake_throttled(state, list(queue.demand.throttled))
+
+
+def _wake_throttled(state: State, job_ids: list[int]) -> None:
+    for job in state.jobs.some(sorted(job_ids)[: constants.SWEEP_JOBS_MAX]):
+        requeue(state, state.writable(job), "become_due")
 
 
 def closes_circle(state: State, queue: str, target: str) -> bool:
@@ -146,6 +167,19 @@ def set_limit(state: State, operation: SetLimit) -> LimitState | Refusal:
     if operation.limit not in defined and len(defined) >= constants.SHARED_LIMITS_MAX:
         return Refusal("too_many_limits", f"there are {constants.SHARED_LIMITS_MAX} shared limits, no more can be made")
     return limit_state(state, change_limit(state, operation.limit, operation.settings))
+
+
+def resume_limit(state: State, operation: ResumeLimit) -> LimitState | Refusal:
+    """End the pause of a shared limit, and the waits of its throttled jobs."""
+    known = find_limit(state, operation.limit)
+    if isinstance(known, Refusal):
+        return known
+    limit = state.shared_limits[operation.limit]
+    limit.budget = resumed(limit.budget)
+    update_limit(state, limit)
+    jobs = state.jobs.some([job_id for queue in state.queues.values() for job_id in queue.demand.throttled])
+    _wake_throttled(state, [job.id for job in jobs if job.group_keys and job.group_keys.shared == limit.name])
+    return limit_state(state, limit)
 
 
 def drop_limit(state: State, operation: DropLimit) -> Accepted | Refusal:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, may_restart, redrive, restart
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.queue_settings import closes_circle
-from cqueue.core.handlers.spawn import bring
+from cqueue.core.handlers.spawn import bring, with_fairness_key
 from cqueue.core.handlers.steps import (
     begin_waits,
     check_answerable,
@@ -48,7 +48,18 @@ from cqueue.core.state.state import State
 from cqueue.core.structures.containers import follow_each_other
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Event, Job, delay_ms
+from cqueue.core.types.jobs import (
+    CANCELLED,
+    CONCLUDED,
+    DEAD,
+    FINISHED,
+    IN_PROGRESS,
+    WAITING,
+    Backoff,
+    Event,
+    Job,
+    delay_ms,
+)
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import Done, Outcome, Refusal, Settled
 
@@ -135,9 +146,12 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         return out_of_reach(job_id)
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
+    if type(item) is ops.Spawning and job.fairness_key and state.rules.new_jobs_inherit_fairness_key:
+        item = replace(item, jobs=[with_fairness_key(new, job.fairness_key) for new in item.jobs])
     needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None
     if needs and (refusal := eviction.check_quotas(state, needs, eviction.MARGIN)):
-        return _end_at_quota(state, job, refusal)
+        why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
+        return _end_at_quota(state, job, why)
     if isinstance(item, ops.Spawning):
         outcome = refusal or _spawn(state, job, item, reach)
     else:
@@ -170,9 +184,8 @@ def _needs_of(job: Job, item: Any) -> eviction.Needs:
     return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes > 0 else needs
 
 
-def _end_at_quota(state: State, job: Job, refusal: Refusal) -> Refusal:
+def _end_at_quota(state: State, job: Job, why: str) -> Refusal:
     """End a held job whose report does not fit into the margin of a quota. The answer makes its consumer stop."""
-    why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
     if job.status == IN_PROGRESS:
         _fail(state, job, ops.FailedAttempt(job.id, error=why, retryable=False))
     return Refusal("lease_lost", f"job {job.id} has failed, because {why}")
@@ -406,10 +419,23 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
         return None
-    transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms, keeps_wait=is_throttled)
+    why = None
+    if is_throttled and state.rules.throttled_jobs_back_off:
+        wait_ms, why = _back_off(job, item.pause_ms)
+    transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms, why, keeps_wait=is_throttled)
     expire_when_due(state, job, job.due_ms)
     job.attempt -= 1
     return None
+
+
+def _back_off(job: Job, pause_ms: int) -> tuple[int, str | None]:
+    """Count that a job was throttled. From the second time on, returns a wait beyond the pause, and its reason."""
+    details, pause_ms = job.with_details(), min(pause_ms, constants.PAUSE_MS_MAX)
+    details.throttles += 1
+    if details.throttles == 1:
+        return 0, None
+    backoff = Backoff("exponential", pause_ms, constants.PAUSE_MS_MAX)
+    return pause_ms + delay_ms(backoff, job.id, details.throttles), f"throttled {details.throttles} times in a row"
 
 
 def _spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> Outcome:
@@ -419,7 +445,7 @@ def _spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> O
     adds_nothing = job.status == CONCLUDED or (job.cancel_requested and ends_lease)
     ids = [] if adds_nothing else bring(state, job, item, reach)
     if isinstance(ids, Refusal):
-        return ids
+        return _end_at_quota(state, job, ids.detail) if ids.code == "lease_lost" else ids
     job, refusal = state.jobs[job.id], None
     if item.conclusion is not None:
         _conclude(state, job, item.conclusion)
@@ -451,6 +477,8 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
         return refusal
     details = job.with_details()
     details.progress_ms = state.now_ms
+    if item.used is not None and state.rules.progress_charges_costs:
+        queue_limits.charge_overrun(state, job, item.used)
     if item.percent is not None:
         details.percent = item.percent
     if item.note is not None and not eviction.check_quotas(state, {job.queue: len(item.note)}, eviction.FULL):

@@ -6,17 +6,25 @@ from collections import Counter
 from itertools import islice
 
 import msgspec
+from msgspec.structs import replace
 
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.steps import check_room, step_exists, wanted_waits
-from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle import eviction, families
 from cqueue.core.lifecycle.steps import NULL, replace_steps, steps_of
 from cqueue.core.state.children import Ranges, count_in, ids_in, ranges_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import Job, Origin, Step
+from cqueue.core.types.jobs import GroupKeys, Job, Options, Origin, Step
 from cqueue.core.types.operations import Enqueue, NewJob, Reach, Spawning
 from cqueue.core.types.results import Refusal
+
+
+def with_fairness_key(new: NewJob, key: str) -> NewJob:
+    """The new job with this fairness key, unless it names one."""
+    options = new.options or Options()
+    keys = options.group_keys or GroupKeys()
+    return new if keys.fairness else replace(new, options=replace(options, group_keys=replace(keys, fairness=key)))
 
 
 def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
@@ -53,11 +61,17 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     value = msgspec.json.encode(ranges)
     refusal = _check_children(item.jobs, end) or _check_steps(job, item, [value])
     origin = Origin(job.id, ranges[0][0])
-    share = eviction.share_of_children(state, job, item.jobs)
-    enqueued = refusal or enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=share)
+    has_families = state.rules.oldest_family_finishes and state.accounts.quotas
+    share_of = families.share_of_children if has_families else eviction.share_of_children
+    share = refusal or share_of(state, job, item.jobs)
+    if isinstance(share, Refusal):
+        return share
+    enqueued = enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=share)
     if isinstance(enqueued, Refusal):
         return enqueued
-    if share == eviction.MARGIN:
+    if has_families:
+        families.record_children(state, job, item.jobs)
+    elif share == eviction.MARGIN:
         eviction.lend_margin(state, job, item.jobs)
     steps = {**steps_of(job), item.step: Step(value, state.now_ms, job.attempt, "children")}
     replace_steps(state, job, steps, job.with_details().waits)

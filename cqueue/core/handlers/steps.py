@@ -71,7 +71,7 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
         for name, step in new.items():
             add_step(job, name, step, state.account_of(job))
     if state.rules.steps_renew_attempts and not all(step.is_error for step in new.values()):
-        details.uncounted_attempts = job.attempt - 1
+        details.uncounted_attempts, details.throttles = job.attempt - 1, 0
     return None
 
 

@@ -100,6 +100,7 @@ def _check_move(state: State, job: Job, name: str) -> Refusal | None:
     holder = state.uniques.holder(name, unique.key, state.now_ms) if unique else None
     refusal = check_capacity(state, [NewJob(job.type, b"", name)], 0, job, ignores_depth=job.origin is not None)
     refusal = refusal or check_moved_memory(state, job, name, eviction.NEW_WORK)
+    refusal = refusal or (eviction.check_redrive(state, job) if job.is_dead_letter else None)
     if refusal is None and holder is not None and holder != job.id:
         return Refusal("unique_key_taken", f"job {holder} of the queue {name} has the unique key of job {job.id}")
     return refusal or (check_newest(state, job) if job.details and name == job.details.dead_letter_source else None)

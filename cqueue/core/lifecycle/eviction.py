@@ -8,6 +8,7 @@ were deleted first, and from the queue with the most jobs instead of the most by
 from __future__ import annotations
 
 from bisect import insort
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
@@ -25,7 +26,7 @@ from cqueue.core.memory.job_memory import (
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import grouped
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import Job
+from cqueue.core.types.jobs import QUEUED, Job
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
 
@@ -120,26 +121,32 @@ def check_quotas(state: State, needs: Needs, share: Share = NEW_WORK, source: st
     source: the queue from which the data moves. Its quotas have counted the data already.
     """
     counted = () if source is None else state.accounts.quotas_of(source)
-    added: dict[Quota, int] = {}
-    for queue, added_bytes in needs.items():
-        for quota in state.accounts.quotas_of(queue):
-            added[quota] = added.get(quota, 0) + added_bytes
-    for quota, added_bytes in added.items():
-        if quota not in counted and _kept_bytes(quota, share) + added_bytes > quota.limit(share.percent):
+    for quota, added_bytes in by_quota(state, needs).items():
+        if quota not in counted and kept_bytes(quota, share) + added_bytes > quota.limit(share.percent):
             is_too_large = share == NEW_WORK and added_bytes > quota.max_bytes
             why = f"is smaller than the {added_bytes} bytes of this request" if is_too_large else "is used up"
             return Refusal("queue_full", f"the quota {quota.pattern!r} of {quota.max_bytes} bytes {why}")
     return None
 
 
-def _kept_bytes(quota: Quota, share: Share) -> int:
+def by_quota(state: State, needs: Needs) -> dict[Quota, int]:
+    """The bytes that a request adds to each quota."""
+    added: dict[Quota, int] = {}
+    for queue, added_bytes in needs.items():
+        for quota in state.accounts.quotas_of(queue):
+            added[quota] = added.get(quota, 0) + added_bytes
+    return added
+
+
+def kept_bytes(quota: Quota, share: Share) -> int:
+    """What a quota holds without the finished jobs that a request with this share may delete."""
     return quota.bytes - sum(quota.finished_bytes[: share.lines])
 
 
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
-    """How much of their quotas children may fill. Parents that fill a quota themselves must not wait for ever.
+    """How much of their quotas children may fill, up to feature level 7. `lifecycle.families` has the later rule.
 
-    So an old family gets extra room. If even that is full, one family at a time may use the margin, until each of its
+    An old family gets extra room. If even that is full, one family at a time may use the margin, until each of its
     descendants has ended or sleeps. The caller then calls `lend_margin`.
     """
     if not state.accounts.quotas:
@@ -155,8 +162,29 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
 
 
 def check_redrive(state: State, job: Job) -> Refusal | None:
-    """The refusal if a finished job cannot reserve its room again, even in the extra room of its quotas."""
-    return check_quotas(state, {job.queue: RESERVED_FOR_NEW_BYTES}, PARENTS) if job.finished_index else None
+    """The refusal if a job and the dependents that return with it cannot reserve their room in their quotas again."""
+    needs = Counter({job.queue: RESERVED_FOR_NEW_BYTES} if job.finished_index else {})
+    if state.accounts.quotas and state.rules.redrive_counts_dependents:
+        seen = {job.id}
+        needs += _needs_of_dependents(state, [job.id], seen)
+        if quotas := by_quota(state, needs).keys():
+            # Dependents return over several log entries, so those of earlier redrives may not be counted yet.
+            earlier_ids = [each.job_id for each in state.dependencies.ended if each.status == QUEUED]
+            earlier = _needs_of_dependents(state, earlier_ids, seen)
+            needs.update({name: size for name, size in earlier.items() if quotas & state.accounts.quotas_of(name)})
+    return check_quotas(state, needs, PARENTS)
+
+
+def _needs_of_dependents(state: State, pending_ids: list[int], seen: set[int]) -> Counter[str]:
+    """The room for the jobs that were cancelled because of these jobs, also indirectly. Skips and extends `seen`."""
+    needs: Counter[str] = Counter()
+    while pending_ids:
+        for job in filter(None, state.jobs.find(state.dependencies.children(pending_ids.pop()))):
+            if job.id not in seen and job.was_cancelled_by_parent:
+                seen.add(job.id)
+                pending_ids.append(job.id)
+                needs[job.queue] += RESERVED_FOR_NEW_BYTES
+    return needs
 
 
 def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
@@ -178,7 +206,7 @@ def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) 
     """Delete finished jobs until the quotas of these queues are within `share`, if that can be reached."""
     for queue in sorted(queues) if state.accounts.overfull else ():
         for quota in state.accounts.quotas_of(queue):
-            if quota.bytes > quota.max_bytes and _kept_bytes(quota, share) <= quota.limit(share.percent):
+            if quota.bytes > quota.max_bytes and kept_bytes(quota, share) <= quota.limit(share.percent):
                 _trim_quota(state, quota, quota.limit(share.percent), share.lines)
 
 

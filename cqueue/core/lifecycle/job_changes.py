@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal, NamedTuple, get_args
 
-from cqueue.core.lifecycle import expiry
+from cqueue.core.lifecycle import expiry, turns
 from cqueue.core.lifecycle.expiry import expire_in, set_deadline
 from cqueue.core.lifecycle.retention import load_finished, rank_again
 from cqueue.core.state.queues import Finished, Queue
@@ -242,6 +242,10 @@ def change_rules(state: State, level: int) -> None:
         rank_again(state)
     elif state.rules.jobs_follow_queue_settings and not before.jobs_follow_queue_settings:
         _convert_all(state)
+    if state.rules.limits_give_turns and not before.limits_give_turns:
+        for limit in state.shared_limits:
+            for weight, name, _ in limit.places:
+                turns.show_or_hide(state, state.queues[name], limit.name, weight)
 
 
 def _convert_all(state: State) -> None:

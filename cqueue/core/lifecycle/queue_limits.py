@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from cqueue.core.lifecycle import turns
 from cqueue.core.memory.job_memory import SHARED_LIMIT_BYTES
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
@@ -29,6 +30,7 @@ def refill(state: State, queue: Queue) -> None:
 def plan_refill(state: State, queue: Queue) -> None:
     """Schedule the time at which the rate limit and the budget of `queue` allow the next job, if they do not now."""
     due_ms = queue.opens_ms
+    state.lines.touch((queue.name, ""))
     if due_ms or queue.refill_due_ms:
         queue.refill_due_ms = state.refills.move(queue.name, queue.refill_due_ms, due_ms)
 
@@ -45,6 +47,7 @@ def update_key(state: State, queue: Queue, key: str, change: Callable[[KeyLimite
         tag = (None, (what.name, what.value)) if isinstance(what, Tag) else None
         state.ready_now.add((queue.name, what.removesuffix(WITH_ERRORS) if isinstance(what, str) else tag))
     plan_key_refill(state, queue, limiter)
+    state.lines.touch((queue.name, key))
 
 
 def plan_key_refill(state: State, queue: Queue, limiter: KeyLimiter) -> None:
@@ -71,7 +74,7 @@ def pay(state: State, queue: Queue, jobs: int, cost: int, paid: int = 0) -> None
     if queue.bucket is not None or queue.budget is not None:
         if queue.bucket is not None:
             queue.bucket.refund(-jobs, state.now_ms)
-        queue.budget = queue.budget and queue.budget.pay(cost, paid, state.now_ms)
+        queue.budget = queue.budget and queue.budget.pay(cost, paid, state.now_ms, is_whole=_is_whole(state, jobs))
         plan_refill(state, queue)
 
 
@@ -80,17 +83,36 @@ def correct(state: State, job: Job, used: int, *, is_unbegun: bool = False) -> N
 
     is_unbegun: no handler has begun the job, so its rate limits get their tokens back, too, up to their bursts.
     """
-    queue, group_keys, jobs, now_ms = state.queues[job.queue], job.group_keys, -is_unbegun, state.now_ms
-    pay(state, queue, jobs, used, job.cost)
+    overrun = 0 if job.details is None else job.details.overrun
+    _replace_payment(state, job, -is_unbegun, max(used - overrun, 0), job.cost)
+
+
+def charge_overrun(state: State, job: Job, used: int) -> None:
+    """Charge what a running job has used so far beyond its estimate. A repeated report changes nothing."""
+    details = job.with_details()
+    if (unpaid := used - job.cost - details.overrun) > 0:
+        details.overrun += unpaid
+        _replace_payment(state, job, 0, unpaid, 0)
+
+
+def _is_whole(state: State, jobs: int) -> bool:
+    """Whether a refund may exceed the burst: only that of a job which has run, so that no tokens of `jobs` return."""
+    return state.rules.refunds_are_whole and not jobs
+
+
+def _replace_payment(state: State, job: Job, jobs: int, cost: int, paid: int) -> None:
+    """Replace `paid` by `cost` in all limits of a leased job. jobs: -1 to return the job's tokens, too; else 0."""
+    queue, group_keys, now_ms, is_whole = state.queues[job.queue], job.group_keys, state.now_ms, _is_whole(state, jobs)
+    pay(state, queue, jobs, cost, paid)
     if group_keys is not None and group_keys.shared:
         limit = state.shared_limits[group_keys.shared]
-        if limit.bucket is not None and is_unbegun:
+        if limit.bucket is not None and jobs:
             limit.bucket.refund(group_keys.weight, now_ms)
-        if limit.budget is not None and (is_unbegun or limit.settings.consumers_adjust):
-            limit.budget = limit.budget.pay(used, job.cost, now_ms)
+        if limit.budget is not None and (jobs or limit.settings.consumers_adjust):
+            limit.budget = limit.budget.pay(cost, paid, now_ms, is_whole=is_whole)
         update_limit(state, limit)
     elif group_keys is not None and group_keys.limit:
-        update_key(state, queue, group_keys.limit, lambda limiter: limiter.pay(jobs, used, job.cost, now_ms))
+        update_key(state, queue, group_keys.limit, lambda key: key.pay(jobs, cost, paid, now_ms, is_whole=is_whole))
 
 
 def pause(state: State, job: Job, pause_ms: int, *, pauses_queue: bool) -> None:
@@ -118,7 +140,9 @@ def limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, 
     if job.limit_key and isinstance(queue.ready, FairQueue):
         yield from queue.ready.keys.limiters[job.limit_key].reasons()
     if job.group_keys is not None and job.group_keys.shared:
-        yield from state.shared_limits[job.group_keys.shared].reasons(job.group_keys.weight, state.now_ms)
+        line = state.lines.by_limit.get(("", job.group_keys.shared))
+        weight = max(job.group_keys.weight, next(iter(line.waiting))[1] if line and line.waiting else 0)
+        yield from state.shared_limits[job.group_keys.shared].reasons(weight, state.now_ms)
 
 
 def hold(state: State, queue: Queue, group_keys: GroupKeys) -> None:
@@ -145,6 +169,8 @@ def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     limiter = limit.enter(group_keys.weight, queue.name)
     if limiter is not None:
         queue.as_fair().keys.limiters.put(limiter.key, limiter)
+        if state.rules.limits_give_turns:
+            turns.show_or_hide(state, queue, limit.name, group_keys.weight)
         update_limit(state, limit)
         queue.account.grow(SHARED_LIMIT_BYTES)
 
@@ -171,24 +197,29 @@ def _use(state: State, queue: Queue, group_keys: GroupKeys, sign: int) -> None:
     """Count the beginning (`sign` 1) or the end (`sign` -1) of the lease of a job with a shared limit."""
     limit = state.shared_limits[group_keys.shared]
     limit.in_use += sign * group_keys.weight
+    if (weight := group_keys.weight) > 1:
+        limit.by_weight[weight] = limit.by_weight.get(weight, 0) + sign * weight
     queue.demand.shares[group_keys.shared].leased += sign
     update_limit(state, limit)
 
 
 def update_limit(state: State, limit: SharedLimit) -> None:
-    """Recompute what a shared limit allows now, and open or close its limiters in all queues accordingly.
+    """Recompute what a shared limit allows now. Up to feature level 7, open or close its limiters in all queues.
 
     That is cheap, unless consumers wait for jobs that may run now, and have to be woken.
     """
     before = limit.room
     limit.update(state.now_ms)
+    state.shared_limits.plan(limit)
+    if state.rules.limits_give_turns:
+        state.lines.touch(("", limit.name))
+        return
     room = ROOM_MAX if limit.room > before else 0
     for _, name, limiter in limit.between(min(before, limit.room), max(before, limit.room)):
         if limiter.held_back and room:
             update_key(state, state.queues[name], limiter.key, _open)
         else:
             limiter.room = room
-    state.shared_limits.plan(limit)
 
 
 def _open(limiter: KeyLimiter) -> None:

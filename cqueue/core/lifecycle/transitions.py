@@ -6,6 +6,7 @@ keeps ready jobs, timers, unique keys, counts and byte totals consistent.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -275,7 +276,7 @@ def _begin_lease(state: State, job: Job, details: Details) -> None:
     if details.progress_ms:
         state.account_of(job).grow(size=-len(details.note or ""))
         details.percent = details.note = None
-        details.progress_ms = 0
+        details.progress_ms = details.overrun = 0
     if job.output_bytes:
         job_output.begin_lease(state, job)
 
@@ -304,6 +305,7 @@ def requeue(
     queue = _change_status(state, job, event, error)
     details = job.with_details()
     if before not in WAITING:
+        details.throttles *= keeps_wait
         details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
         if details.expires_ms:
             state.expiries.add(details.expires_ms, [job.id])
@@ -416,6 +418,8 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
     state.finished_now.append(job.id)
     if job.details is None:
         return
+    if job.id in state.families:
+        state.family_bytes -= Counter(state.families.pop(job.id).granted)
     if job.output_bytes:
         job_output.plan_deletion(state, job, queue.settings.output_retention_ms)
     if not lives_on:

@@ -313,7 +313,7 @@ def add_lease(job: Job, account: Account, rules: Rules) -> None:
 
 def is_error(change: Change) -> bool:
     """Whether it is a failed attempt, or a cancellation with a reason."""
-    return change.event in FAILURES or change.error is not None
+    return change.event in FAILURES or (change.error is not None and change.event != "release_later")
 
 
 def is_backing_off(job: Job) -> bool:

@@ -86,6 +86,18 @@ class Sweep(Struct, array_like=True, frozen=True, gc=False):
     last: int
 
 
+class Family(Struct, array_like=True):
+    """A job and its descendants, since they first asked a quota for room for children; see `lifecycle.families`.
+
+    granted: {pattern of a quota: the bytes that the children have got}.
+    lacked_bytes, lacked_ms: while it is the oldest family and does not fit, the least that it has lacked, and when.
+    """
+
+    granted: dict[str, int] = {}
+    lacked_bytes: int = 0
+    lacked_ms: int = 0
+
+
 class _Group(Struct):
     """The ids of the stored children of one group. A dead letter has failed, whatever its status."""
 

@@ -6,8 +6,7 @@ from itertools import islice
 
 from cqueue.core.state.queues import Queue
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.ready_queue import Search, Tag
-from cqueue.core.types import constants
+from cqueue.core.structures.ready_queue import Rank, Search, Tag
 from cqueue.core.types.jobs import WITH_ERRORS
 from cqueue.core.types.operations import Dequeue
 
@@ -33,10 +32,22 @@ def search_of(queue: Queue, operation: Dequeue) -> Search | None:
     return Search(tags, types, skips_step_errors=queue.with_step_errors > 0 and not operation.knows_step_errors)
 
 
-def count_wanted(queue: Queue, operation: Dequeue) -> int:
-    """How many ready jobs `operation` asks for, whatever limits allow now. With tags, the count may stop at 10,000."""
+def count_wanted(queue: Queue, operation: Dequeue, look_max: int) -> int:
+    """How many ready jobs `operation` asks for, whatever limits allow now. A search may stop at `look_max`."""
     types, search, ready = types_of(queue, operation), search_of(queue, operation), queue.ready
     if search is None:
         return len(ready) if types is None else sum(map(ready.size_of, set(types)))
     plain, with_keys = (ready.plain, ready.tags.found_by(search).size) if isinstance(ready, FairQueue) else (ready, 0)
-    return with_keys + len(list(islice(plain.found_by(search), constants.LOOK_JOBS_MAX)))
+    return with_keys + len(list(islice(plain.found_by(search), look_max)))
+
+
+def next_rank(queue: Queue, operation: Dequeue) -> Rank | None:
+    """The rank of the best job for `operation` that no limiter hides, in a queue with keys."""
+    fair, search = queue.as_fair(), search_of(queue, operation)
+    return fair.first(types_of(queue, operation)) if search is None else fair.first_found(search)
+
+
+def has_next(queue: Queue, operation: Dequeue) -> bool:
+    """Whether the queue has a job for `operation` that no limiter hides."""
+    has_keys = isinstance(queue.ready, FairQueue)
+    return bool(next_rank(queue, operation) if has_keys else count_wanted(queue, operation, 1))

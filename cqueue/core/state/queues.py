@@ -17,8 +17,9 @@ from cqueue.core.structures.containers import Counts, Jobs, TimeCounts, TimerWhe
 from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.keyed_jobs import Turns
-from cqueue.core.structures.limiters import ROOM_MAX, TokenBucket, bucket_for, content_of
+from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket, bucket_for, content_of
 from cqueue.core.structures.ready_queue import ReadyJobs
+from cqueue.core.structures.waiting_lines import Selector
 from cqueue.core.types.jobs import BLOCKED, SCHEDULED, STATUSES, WITH_ERRORS, Event, Job, Status
 from cqueue.core.types.operations import SetQueue
 from cqueue.core.types.settings import PushNote, QueueSettings
@@ -58,6 +59,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     expired_ms: int = 0
     budget: Budget | None = None
     unreached_keys: list[str] = []
+    turned_away: list[Selector] = []
 
 
 class Queue:
@@ -88,6 +90,7 @@ class Queue:
         expired_ms: when a job last expired; 0: never.
         unreached: {setting that was switched on or off: ids of the jobs to which the change is not applied yet}.
         unreached_keys: the limit keys to which a change of the limits is not applied yet, the next one last.
+        turned_away: the consumers that have asked for jobs which limits held back; see `lifecycle.turns`.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
@@ -113,6 +116,7 @@ class Queue:
         self.budget: Budget | None = None
         self.unreached_keys: list[str] = []
         self.refill_due_ms = 0
+        self.turned_away: list[Selector] = []
         self.push: PushNote | None = None
         self._totals_before = self._totals_before_that = dict(self.totals)
         self._later: Counts[str] = Counts()
@@ -205,6 +209,10 @@ class Queue:
             self.ready = FairQueue(self.ready, self.settings)
         return self.ready
 
+    def limiter_of(self, key: str) -> KeyLimiter | None:
+        """The limiter for a value of `Job.limiter_key`, if the queue has one."""
+        return self.ready.keys.limiters.get(key) if isinstance(self.ready, FairQueue) else None
+
     def turn_minutes(self, minutes: int) -> None:
         """Advance the window of `recent` event counts after `minutes` of log time have passed."""
         totals = dict(self.totals)
@@ -256,6 +264,7 @@ class Queue:
             self.expired_ms,
             self.budget,
             self.unreached_keys,
+            self.turned_away,
         )
 
     @classmethod
@@ -272,6 +281,7 @@ class Queue:
         queue.push, queue.pauses, queue.expired_ms = record.push, record.pauses, record.expired_ms
         queue.unreached = {switch: range(start, stop) for switch, start, stop in record.unreached}
         queue.budget, queue.unreached_keys = record.budget, record.unreached_keys
+        queue.turned_away = record.turned_away
         if record.bucket is not None:
             queue.bucket = TokenBucket(record.settings.rate_milli, record.settings.rate_burst, *record.bucket)
         if record.turns is not None:

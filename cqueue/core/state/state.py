@@ -6,6 +6,7 @@ applies the limits of queues.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from cqueue.core.memory.accounts import CHANGE_BYTES, Account, Accounts, Usage
 from cqueue.core.memory.job_memory import add_change, book, change_of
 from cqueue.core.state.change_feed import Feed, FeedEvent
-from cqueue.core.state.children import Children
+from cqueue.core.state.children import Children, Family
 from cqueue.core.state.deduplication import Deliveries
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
@@ -24,6 +25,7 @@ from cqueue.core.state.schedules import Schedules
 from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.containers import Jobs, TimerWheel
 from cqueue.core.structures.limiters import SharedLimits
+from cqueue.core.structures.waiting_lines import WaitingLines
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
@@ -62,6 +64,9 @@ class State:
         retention: when to check the finished jobs of a queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
+        lines: the consumers that wait for their turn at a limit.
+        families: the unfinished families with children under a quota, by the id of their root, oldest first.
+        family_bytes: {pattern of a quota: the room that the children of these families have got}.
         outputs: the output of the jobs that have any, by id. output_ends: when to delete it.
         switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
@@ -100,6 +105,9 @@ class State:
     dead_debounced: DeadDebounced = field(default_factory=DeadDebounced)
     order_keys: OrderKeys = field(init=False)
     shared_limits: SharedLimits = field(default_factory=SharedLimits)
+    lines: WaitingLines = field(default_factory=WaitingLines)
+    families: dict[int, Family] = field(default_factory=dict)
+    family_bytes: Counter[str] = field(default_factory=Counter)
     deliveries: Deliveries = field(default_factory=Deliveries)
     type_names: dict[str, str] = field(default_factory=dict)
     due: TimerWheel[int] = field(default_factory=TimerWheel)
@@ -242,7 +250,7 @@ class State:
     @property
     def timers(self) -> tuple[TimerWheel[Any], ...]:
         """All timer wheels."""
-        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills, self.output_ends
+        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills, self.output_ends, self.lines.due
         return self.due, self.expiries, self.queue_expiries, self.retention, self.refills, self.key_refills, *others
 
     def emit(self, event: FeedEvent, jobs: list[Job], error: str | None = None) -> None:
@@ -267,11 +275,13 @@ class State:
 
     def mark_open(self, queue: Queue) -> None:
         """Record in `ready_now` that a limit or pause of `queue` may have lifted, to wake waiting consumers."""
+        self.lines.touch((queue.name, ""))
         if len(queue.ready):
             self.ready_now.add((queue.name, None))
 
     def settings_changed(self, queue: Queue) -> None:
-        """Update `pushed` and `default_times` after `queue` has changed or was deleted."""
+        """Update `lines`, `pushed` and `default_times` after `queue` has changed or was deleted."""
+        self.lines.changed.update([limit for limit in self.lines.by_limit if limit[0] == queue.name])
         times = (queue.settings.delay_ms, 0 if self.rules.jobs_follow_queue_settings else queue.settings.expires_in_ms)
         self.default_times.pop(queue.name, None)
         if any(times) and queue.name in self.queues:

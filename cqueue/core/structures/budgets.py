@@ -22,8 +22,9 @@ class Budget(Struct, array_like=True, frozen=True, gc=False):
     """A balance in log time, with integer arithmetic, as it was at `at_ms`.
 
     rate_milli: the cost that is allowed in 1,000 s; 0: any.
-    burst: the highest balance; 0: the rate of one second, at least 1.
-    spent: by how many parts the balance is below the burst.
+    burst: the highest balance that time saves up; 0: the rate of one second, at least 1.
+    spent: by how many parts the balance is below the burst. A refund can make this negative; such a surplus shrinks
+    at the rate, so that it is not saved up.
     paused_ms: when the pause ends; 0: there is none.
     """
 
@@ -51,18 +52,23 @@ class Budget(Struct, array_like=True, frozen=True, gc=False):
     @property
     def full_ms(self) -> int:
         """When the balance is at the burst again; 0 if it was at `at_ms`."""
-        return self.at_ms + -(-self.spent // self.rate_milli) if self.spent else 0
+        return self.at_ms + -(-abs(self.spent) // self.rate_milli) if self.spent else 0
 
     def at(self, now_ms: int) -> Budget:
         """The budget at a later time."""
-        spent = max(self.spent - (now_ms - self.at_ms) * self.rate_milli, 0)
+        left = max(abs(self.spent) - (now_ms - self.at_ms) * self.rate_milli, 0)
+        spent = left if self.spent > 0 else -left
         return Budget(self.rate_milli, self.burst, spent, now_ms, self.paused_ms * (self.paused_ms > now_ms))
 
-    def pay(self, cost: int, paid: int, now_ms: int) -> Budget:
-        """The budget after a job's payment has changed from `paid` to `cost`. Each counts up to the highest debt."""
+    def pay(self, cost: int, paid: int, now_ms: int, *, is_whole: bool = False) -> Budget:
+        """The budget after a job's payment has changed from `paid` to `cost`. Each counts up to the highest debt.
+
+        is_whole: a refund may raise the balance above the burst.
+        """
         now, debt_max = self.at(now_ms), self.rate_milli * constants.DEBT_MS_MAX
         spent = now.spent + min(cost * PARTS, debt_max) - min(paid * PARTS, debt_max)
-        return replace(now, spent=min(max(spent, 0), self._burst_parts + debt_max))
+        spent = spent if is_whole else max(spent, min(now.spent, 0))
+        return replace(now, spent=min(max(spent, -debt_max), self._burst_parts + debt_max))
 
     def jobs_between(self, now_ms: int, end_ms: int, cost: int) -> int:
         """How many jobs with this cost, which is not 0, may start until `end_ms`, if each goes as soon as it may."""
@@ -88,3 +94,8 @@ def paused(budget: Budget | None, pause_ms: int, now_ms: int) -> Budget:
     """The budget with a pause from now on. A pause that ends later goes on."""
     now = Budget(0, 0, 0, now_ms) if budget is None else budget.at(now_ms)
     return replace(now, paused_ms=max(now.paused_ms, now_ms + min(pause_ms, constants.PAUSE_MS_MAX)))
+
+
+def resumed(budget: Budget | None) -> Budget | None:
+    """The budget without its pause."""
+    return replace(budget, paused_ms=0) if budget is not None and budget.rate_milli else None

@@ -238,14 +238,24 @@ class FairQueue:
         if types is None:
             best = self._ranking.first()
         else:
-            kinds = [kind for kind in set(types) if kind in self.types or kind in self._few]
-            ranks = [(self.types.get(kind) or self._separate(kind)).first() for kind in kinds]
+            ranks = [alike.first() for alike in self._of_types(types)]
             best = min((rank for rank in ranks if rank is not None), default=None)
         plain = self._first_plain(types) if len(self.plain) else None
         if plain is None:
             return best
         rank = self.turn_of(plain)
         return rank if best is None else min(rank, best)
+
+    def _of_types(self, types: tuple[str, ...]) -> list[TypeQueue]:
+        kinds = [kind for kind in set(types) if kind in self.types or kind in self._few]
+        return [self.types.get(kind) or self._separate(kind) for kind in kinds]
+
+    def has_limited(self, key: str, types: tuple[str, ...] | None, search: Search | None) -> bool:
+        """Whether a job that `search` finds, or else a job of `types` (any if None), has the limiter of this key."""
+        if search is not None:
+            return self.tags.found_by(search).has_limited(self.keys.limiters[key])
+        queues = [self._others, *self.types.values()] if types is None else self._of_types(types)
+        return any(alike.has_limited(self.keys.limiters[key]) for alike in queues)
 
     def first_found(self, search: Search) -> Rank | None:
         """The sort key (rank) of the next job that `search` finds, or None if no such job may be handed out."""
@@ -333,6 +343,13 @@ class FairQueue:
                 alike.wake(limiter, group_keys)
                 self._ranking.enter(alike, UNKNOWN)
         return limiter, [what for what, _ in held_back]
+
+    def set_room(self, key: str, room: int) -> int:
+        """Override how many jobs the limiter of a key lets through. Returns the number before."""
+        before = self.update_limiter(key, lambda _: None)[0].room  # an idle limiter adopts new settings here
+        if room != before:
+            self.update_limiter(key, lambda limiter: setattr(limiter, "room", room))
+        return before
 
     def change(self, settings: QueueSettings) -> None:
         """Apply new queue settings, keeping the order of fairness keys. The caller then calls `update_limiter`."""

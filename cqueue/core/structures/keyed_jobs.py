@@ -165,6 +165,10 @@ class QueueKeys:
         self.limits = self.settings
         return sorted(self._busy)
 
+    def paused_keys(self) -> list[str]:
+        """The limit keys that a throttled job has paused, sorted."""
+        return sorted([key for key in self._busy if (budget := self.limiters[key].budget) and budget.paused_ms])
+
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
         self._account(limiter, -1)
@@ -456,6 +460,10 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
             else:
                 self._leave_group(row, row.limiter)
         return self.size
+
+    def has_limited(self, limiter: KeyLimiter) -> bool:
+        """Whether one of the jobs has this limiter."""
+        return self._near.of(limiter) > 0 or limiter in self._groups
 
     def front_rows(self, count: int) -> list[tuple[Rank, KeyedJobs]]:
         """Up to `count` of the first rows (jobs with equal keys), with their ranks. Only valid without limit keys."""

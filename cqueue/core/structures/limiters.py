@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused
+from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused, resumed
 from cqueue.core.structures.containers import Sharded, TimerWheel
 from cqueue.core.types.jobs import GroupKeys, shared_key
 from cqueue.core.types.settings import LimitSettings, QueueSettings
@@ -56,6 +56,11 @@ class TokenBucket:
     def changed(self, rate_milli: int, burst: int, now_ms: int) -> TokenBucket:
         """A bucket with new settings and the current content, as far as it fits."""
         return TokenBucket(rate_milli, burst, self._parts_at(now_ms), now_ms)
+
+    @property
+    def burst(self) -> int:
+        """The most tokens that the bucket holds."""
+        return self._capacity // PARTS
 
     def room(self, now_ms: int) -> int:
         """How many jobs may be handed out now."""
@@ -171,11 +176,11 @@ class KeyLimiter:
         if self.budget is not None:
             yield from self.budget.reasons("key_", self.budget.at_ms)
 
-    def pay(self, jobs: int, cost: int, paid: int, now_ms: int) -> None:
+    def pay(self, jobs: int, cost: int, paid: int, now_ms: int, *, is_whole: bool = False) -> None:
         """Take the tokens of so many jobs, or return them if negative, and replace a cost of `paid` by `cost`."""
         if self.bucket is not None:
             self.bucket.refund(-jobs, now_ms)
-        self.budget = self.budget and self.budget.pay(cost, paid, now_ms)
+        self.budget = self.budget and self.budget.pay(cost, paid, now_ms, is_whole=is_whole)
         self._update()
 
     def hand_out(self, cost: int, now_ms: int) -> None:
@@ -186,6 +191,11 @@ class KeyLimiter:
     def pause(self, pause_ms: int, now_ms: int) -> None:
         """Hold back the key's jobs for so long."""
         self.budget = paused(self.budget, pause_ms, now_ms)
+        self.pay(0, 0, 0, now_ms)
+
+    def resume(self, now_ms: int) -> None:
+        """End the pause."""
+        self.budget = resumed(self.budget)
         self.pay(0, 0, 0, now_ms)
 
     def hold(self) -> None:
@@ -240,8 +250,8 @@ class LimitRecord(Struct, array_like=True, frozen=True):
 class WeightLimiter(KeyLimiter):
     """Lets through or holds back all jobs of one queue that have the same shared limit and weight.
 
-    `lifecycle.queue_limits` sets `room` whenever `SharedLimit.room` changes. The queue does not count these jobs by
-    type, so `held` and `ready` are not used.
+    `room` follows the limit's line (`lifecycle.turns`), and up to feature level 7 `SharedLimit.room`. The queue does
+    not count these jobs by type, so `held` and `ready` are not used.
 
     jobs: number of its ready and leased jobs.
     """
@@ -268,14 +278,25 @@ class SharedLimit:
     Attributes:
         bucket: token bucket, if there is a rate limit; its content may be below zero.
         budget: the balance of cost and the pause, if there are any.
-        in_use: units of the IN_PROGRESS jobs.
+        in_use: units of the IN_PROGRESS jobs. by_weight: the same for each weight above 1.
         room: the greatest weight with which a job may be handed out, as of the last `update`.
         _affordable: the greatest weight that the token bucket and the budget allow.
         places: (weight, queue, limiter) for each weight and queue with ready or leased jobs, ascending.
         planned_ms: when `update` is due next; 0: never.
     """
 
-    __slots__ = ("_affordable", "bucket", "budget", "in_use", "name", "places", "planned_ms", "room", "settings")
+    __slots__ = (
+        "_affordable",
+        "bucket",
+        "budget",
+        "by_weight",
+        "in_use",
+        "name",
+        "places",
+        "planned_ms",
+        "room",
+        "settings",
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -283,6 +304,7 @@ class SharedLimit:
         self.bucket: TokenBucket | None = None
         self.budget: Budget | None = None
         self.in_use = self.planned_ms = 0
+        self.by_weight: dict[int, int] = {}
         self.room = self._affordable = ROOM_MAX
         self.places: list[tuple[int, str, WeightLimiter]] = []
 

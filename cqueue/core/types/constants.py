@@ -96,6 +96,15 @@ WEIGHT_MAX = 1_000
 FAIRNESS_WEIGHTS_MAX = 1_000
 """Fairness keys with a weight in the settings of a queue."""
 
+TURN_MS = 250
+"""How long a limit keeps free units for the consumer whose turn it is."""
+LONG_TURN_MS = 2_000
+"""The same for a consumer that has missed a turn within this time, and has asked again."""
+TURNED_AWAY_MAX = 64
+"""The most different dequeues that a queue records as waiting. Others join a line only during another's turn."""
+PASSING_MAX = 64
+"""How many waiters of a line are searched for a light job that fits beside the heavy first one."""
+
 SHARE = 100
 """A caller that uses at most 1/SHARE of a common limit, such as that on queues, is safe from heavier callers."""
 RESERVE = 10
@@ -187,8 +196,13 @@ QUOTAS_MAX = 1_000
 QUOTA_MARGIN_PERCENT = 125
 """How much of a quota may be used by what consumers report on the jobs that they hold."""
 QUOTA_PARENTS_PERCENT = 112
+"""How much of a quota a redrive may fill. The rest of the margin is for the results of the redriven jobs."""
 PARENT_WAIT_MS = 60_000
-"""The children of a job that is older than this may fill `QUOTA_PARENTS_PERCENT` of a quota."""
+"""Up to feature level 7, the children of a job that is older than this may fill as much as a redrive."""
+FAMILY_STUCK_MS = 600_000
+"""A parent of the oldest family dies if its children do not fit, and no room has become free for this long."""
+OLDER_FAMILIES_MAX = 1_000
+"""If this many of a quota's oldest families sleep, every further family may fill the quota like the oldest."""
 SMALL_RESULT_BYTES_MAX = 256
 """A result of this size is stored even beyond a quota's margin."""
 RESERVED_HISTORY_BYTES = 1_536

@@ -205,7 +205,7 @@ class Change(Struct, array_like=True, frozen=True, gc=False):
     """One change in the history of a job: the event, the resulting status, the time and the log index.
 
     attempt, lease_token, consumer: describe the lease during or after which the change happened.
-    error: the text that the consumer reported with `fail`, or why the job was cancelled.
+    error: the text that the consumer reported with `fail`, or why the job was cancelled or has to wait.
     """
 
     event: ChangeEvent
@@ -426,6 +426,8 @@ class Details(Struct, array_like=True, gc=False):
         is_debounced: whether its request would have replaced a waiting job with its unique key.
         origin: the job whose child it is; None: it is no child.
         cleanup: the link to its clean-up, or to the job whose clean-up it is; None: neither.
+        throttles: how many of its leases in a row were throttled, since a step last stored a result.
+        overrun: what progress reports under its last lease have paid beyond its estimated cost.
     """
 
     tags: dict[str, str] | None = None
@@ -462,6 +464,8 @@ class Details(Struct, array_like=True, gc=False):
     is_debounced: bool = False
     origin: Origin | None = None
     cleanup: Cleanup | None = None
+    throttles: int = 0
+    overrun: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""

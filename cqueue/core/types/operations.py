@@ -64,6 +64,7 @@ if TYPE_CHECKING:
         """Change settings of a queue. This stub is for type checkers; the real struct is built in the `else` branch."""
 
         queue: str
+        paused: bool | None
         labels: dict[str, str | None] | None
         reach: Reach | None
         push_url: str | None
@@ -111,6 +112,12 @@ class SetLimit(Struct, array_like=True, frozen=True, tag=21):
 
 class DropLimit(Struct, array_like=True, frozen=True, tag=22):
     """Delete a shared limit: it no longer limits any job. Answer: `Accepted`, or `Refusal` limit_not_found."""
+
+    limit: str
+
+
+class ResumeLimit(Struct, array_like=True, frozen=True, tag=30):
+    """End the pause of a shared limit. Answer: `LimitState`, or `Refusal` limit_not_found."""
 
     limit: str
 
@@ -385,6 +392,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     step_errors: errors of steps to store or remove; None if the consumer never stores such errors.
     output: see `lifecycle.job_output`. output_number: counts the reports with output under one lease from 1, so that
     a repeated report adds nothing; 0: the consumer does not count.
+    used: the cost that the job has had under this lease so far.
     """
 
     id: int
@@ -396,6 +404,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     step_errors: tuple[StepError, ...] | None = None
     output: tuple[Written, ...] = ()
     output_number: Amount = 0
+    used: Cost | None = None
 
     @property
     def is_only_output(self) -> bool:
@@ -633,7 +642,8 @@ class Scoped(Struct, array_like=True, frozen=True, tag=15):
     operation: PerJob | Enqueue
 
 
-SettingsOperation = SetQueue | DropQueue | SetLimit | DropLimit | SetQuota | DropQuota | SetSchedule | ChangeSchedule
+LimitOperation = SetLimit | DropLimit | ResumeLimit
+SettingsOperation = SetQueue | DropQueue | LimitOperation | SetQuota | DropQuota | SetSchedule | ChangeSchedule
 ClientOperation = Enqueue | Dequeue | PerJob | Scoped | SettingsOperation
 
 

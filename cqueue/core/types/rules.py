@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
 
 
 class Rules(Struct, frozen=True):
@@ -193,6 +193,25 @@ class Rules(Struct, frozen=True):
     """Before, a redrive of a waiting job was refused, even with `from_step` or with failed children."""
     updated_children_are_marked: Annotated[bool, V0_7]
     """Before, a child did not record that a client had replaced its payload."""
+
+    limits_give_turns: Annotated[bool, V0_8]
+    """Before, the free units of a limit went to whichever dequeue came first."""
+    weights_skip_idle_queues: Annotated[bool, V0_8]
+    """Before, queues that could deliver no job distorted the weights of the other queues of a dequeue."""
+    new_jobs_inherit_fairness_key: Annotated[bool, V0_8]
+    """Before, children and next jobs had only the fairness key that they named."""
+    throttled_jobs_back_off: Annotated[bool, V0_8]
+    """Before, a job kept its place however often it was throttled."""
+    resume_ends_throttling: Annotated[bool, V0_8]
+    """Before, resuming a queue did not end the pauses that throttled jobs had caused."""
+    refunds_are_whole: Annotated[bool, V0_8]
+    """Before, the refund of an estimated cost was cut at the burst."""
+    progress_charges_costs: Annotated[bool, V0_8]
+    """Before, `used` in a progress report was ignored."""
+    oldest_family_finishes: Annotated[bool, V0_8]
+    """Before, any family could fill a quota, and after a minute some extra room, so that none might finish."""
+    redrive_counts_dependents: Annotated[bool, V0_8]
+    """Before, a redrive needed room in its quotas only for the job itself."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -29,11 +29,13 @@ class Rate(NamedTuple):
         return self.burst or max(1, self.milli // 1_000)
 
 
-def pay(balance: Balance, rate: Rate, now_ms: int, cost: int = 0, paid: int = 0) -> Balance:
-    """Bring a balance up to now, and replace a payment of `paid` by one of `cost`."""
+def pay(balance: Balance, rate: Rate, now_ms: int, cost: int = 0, paid: int = 0, *, is_whole: bool = False) -> Balance:
+    """Bring a balance up to now, and replace a payment of `paid` by one of `cost`. A whole refund exceeds the burst."""
     hour = Fraction(rate.milli * constants.DEBT_MS_MAX, 1_000_000)
-    spent = max(balance.spent - Fraction((now_ms - balance.at_ms) * rate.milli, 1_000_000), Fraction(0))
-    spent = min(max(spent + min(Fraction(cost), hour) - min(Fraction(paid), hour), Fraction(0)), rate.size + hour)
+    passed = Fraction((now_ms - balance.at_ms) * rate.milli, 1_000_000)
+    spent = balance.spent - min(max(balance.spent, -passed), passed)
+    least = -hour if is_whole else max(min(spent, Fraction(0)), -hour)
+    spent = min(max(spent + min(Fraction(cost), hour) - min(Fraction(paid), hour), least), rate.size + hour)
     return Balance(now_ms, spent if rate.milli else Fraction(0), balance.paused_ms if balance.paused_ms > now_ms else 0)
 
 

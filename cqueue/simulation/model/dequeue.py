@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec.structs import replace
-
 from cqueue.core.handlers.dequeue import shares
+from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6
+from cqueue.core.types.feature_level import V0_6, V0_8
 from cqueue.core.types.operations import Dequeue, Reach
-from cqueue.simulation.model import output, own_values, rate_limits
+from cqueue.simulation.model import output, own_values, rate_limits, turns
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -18,6 +17,7 @@ from cqueue.simulation.model.jobs import (
     fairness_key,
     has_step_errors,
     has_tags,
+    shared_limit,
     show_job,
 )
 from cqueue.simulation.model.state import State
@@ -25,41 +25,119 @@ from cqueue.simulation.model.state import State
 
 def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Record:
     """Take jobs from the queues in order, or by weight; what one queue lacks is taken from the others."""
-    jobs: list[Record] = []
-    sizes: list[int] = []
-    if operation.weights is None:
-        hand_out(state, operation, operation.count, jobs, sizes)
-        return {"jobs": jobs}
-    weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights, strict=False))
+    turns.advance(state)
+    answer = Answer(state, operation)
+    weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights or (), strict=False))
     names = [name for name in weights if state.has_queue(name) and not state.settings(name)["paused"]]
-    while names and len(jobs) < operation.count and sum(sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX:
-        parts = shares([weights[name] for name in names], operation.count - len(jobs), state.last_token + 1)
-        for name, count in zip(tuple(names), parts, strict=True):
-            before = len(jobs)
-            hand_out(state, replace(operation, queues=(name,)), before + count, jobs, sizes)
-            if len(jobs) < before + count:
-                names.remove(name)
-    return {"jobs": jobs}
+    batch_max = operation.count
+    called = [(each["who"], each["limit"], each["weight"]) for each in state.waiters if each["ends_ms"]]
+    if operation.weights is None:
+        while names:
+            answer.take(names.pop(0), operation.count - len(answer.jobs))
+    elif state.rules >= V0_8 and operation.count:
+        names = [name for name in names if answer.can_deliver(name)]
+        if any(shared_limit(job) for name in names for job in state.jobs_of(name, "QUEUED", "IN_PROGRESS")):
+            batch_max = 1
+    while names and answer.has_room():
+        left = min(operation.count - len(answer.jobs), batch_max)
+        parts = shares([weights[name] for name in names], left, state.last_token + 1)
+        names = [name for name, count in zip(names, parts, strict=True) if answer.take(name, count)]
+    for waiter in [turns.find(state, *each) for each in called if each[0] == answer.selector and answer.has_room()]:
+        if waiter and waiter["ends_ms"]:
+            state.waiters.remove(waiter)
+    return {"jobs": answer.jobs}
 
 
-def hand_out(state: State, operation: Dequeue, count: int, jobs: list[Record], sizes: list[int]) -> None:
-    """Lease the best jobs one by one, until there are `count` or the response is full.
+class Answer:
+    """The jobs of one dequeue. sizes: their sizes, and the first size that did not fit."""
 
-    The leased jobs are appended to `jobs`, and their sizes to `sizes`, which also gets the first size that did not fit.
-    """
-    while len(jobs) < count and sum(sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX:
-        job = best_job(state, operation)
-        if job is None:
-            break
-        if own_values.has_expired(state, job):
-            state.finish(job, "expire", "EXPIRED")
-            continue
-        sizes.append(content_bytes(job))
-        if jobs and sum(sizes) > constants.DEQUEUE_PAYLOAD_BYTES_MAX:
-            break
+    def __init__(self, state: State, operation: Dequeue) -> None:
+        self.state, self.operation, self.selector = state, operation, Selector.of(operation)
+        self.jobs: list[Record] = []
+        self.sizes: list[int] = []
+        self.had_turns: list[LimitId] = []
+
+    def has_room(self) -> bool:
+        """Whether the dequeue could take another job."""
+        return len(self.jobs) < self.operation.count and sum(self.sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX
+
+    def visible(self, name: str) -> list[Record]:
+        """The jobs of a queue that the dequeue may take, or wait in line for."""
+        state, wanted = self.state, wanted_jobs(self.state, self.operation, name)
+        if state.rules < V0_8:
+            return [job for job in wanted if not rate_limits.reasons(state, job)]
+        is_closed = wanted and rate_limits.queue_reasons(state, state.queue(name))
+        return [job for job in wanted if not is_closed and not turns.is_hidden(state, job)]
+
+    def can_deliver(self, name: str) -> bool:
+        """Whether a queue has a job for which the dequeue does not wait in line. If not, the dequeue is turned away."""
+        for job in self.visible(name):
+            waiters = [turns.find(self.state, self.selector, *each) for each in turns.limits_of(job)]
+            if all(waiter is None or waiter["ends_ms"] for waiter in waiters):
+                return True
+        self.leave_queue(name, [], wants_more=True)
+        return False
+
+    def may_take(self, limit: LimitId, weight: int) -> bool:
+        """Whether it is the turn of this dequeue at a limit."""
+        had_turn = limit in self.had_turns
+        return self.state.rules < V0_8 or turns.may_take(self.state, self.selector, limit, weight, had_turn=had_turn)
+
+    def take(self, name: str, count: int) -> bool:
+        """Lease the best jobs of a queue one by one: by fairness, priority, then id. Returns whether it had `count`."""
+        if not count or not self.has_room():
+            return not count
+        state, before = self.state, len(self.jobs)
+        skipped: list[tuple[LimitId, int]] = []
+        while len(self.jobs) < before + count and self.has_room():
+            ready = [job for job in self.visible(name) if turns.limits_of(job)[-1] not in skipped]
+            if not ready or not self.may_take((name, ""), 1):
+                break
+            job = min(ready, key=partial(fairness.rank, state.queue(name)))
+            if own_values.has_expired(state, job):
+                state.finish(job, "expire", "EXPIRED")
+            elif self.may_take(*turns.limits_of(job)[-1]):
+                self.add(job)
+            else:
+                skipped.append(turns.limits_of(job)[-1])
+        has_all = len(self.jobs) == before + count
+        if state.rules >= V0_8:
+            self.leave_queue(name, self.jobs[before:], wants_more=not has_all and self.has_room())
+        return has_all
+
+    def add(self, job: Record) -> None:
+        """Lease a job if it fits into the response, and use up the turns at its limits."""
+        state = self.state
+        self.sizes.append(content_bytes(job))
+        if self.jobs and not self.has_room():
+            return
         expires_ms = own_values.expires_ms(state, job) if state.rules >= V0_6 else job["expires_ms"]
-        lease(state, job, operation)
-        jobs.append(show_job(job) | {"expires_ms": expires_ms})
+        lease(state, job, self.operation)
+        self.jobs.append(show_job(job) | {"expires_ms": expires_ms})
+        for limit, weight in turns.limits_of(job):
+            if waiter := turns.find(state, self.selector, limit, weight):
+                state.waiters.remove(waiter)
+                self.had_turns.append(limit)
+
+    def leave_queue(self, name: str, taken: list[Record], *, wants_more: bool) -> None:
+        """Put the consumers that a queue has turned away in line behind the `taken` jobs, and record this consumer."""
+        state, queue = self.state, self.state.queue(name)
+        is_limited = queue["max_in_progress"] or queue["rate_milli"] or queue["cost_milli"]
+        others = [each for each in queue["turned_away"] if each != self.selector]
+        goes_on = wants_more and any(not queue_name for queue_name, _ in self.had_turns)
+        for other in others + [self.selector] * goes_on if taken else ():
+            wanted = wanted_jobs(state, other.as_dequeue(), name)
+            if not wanted:
+                turns.forget(queue, other)
+            if is_limited and not all(turns.is_hidden(state, job) for job in wanted):
+                turns.join(state, other, (name, ""), 1)
+            for limit in [limit for job in taken for limit in turns.limits_of(job)[1:]]:
+                if any(limit in turns.limits_of(job) for job in wanted):
+                    turns.join(state, other, *limit)
+        if not wants_more:
+            turns.forget(queue, self.selector)
+        elif wanted_jobs(state, self.operation, name) and self.selector not in queue["turned_away"]:
+            queue["turned_away"] = [*queue["turned_away"], self.selector][: constants.TURNED_AWAY_MAX]
 
 
 def lease(state: State, job: Record, operation: Dequeue) -> None:
@@ -69,7 +147,7 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job.update(lease_token=state.last_token, consumer=operation.consumer, percent=None, note=None, progress_ms=0)
     job.update(due_ms=state.now_ms + (operation.lease_ms or own_values.value(state, job, "lease_ms")))
     job.update(started_ms=state.now_ms, started_index=state.index, was_taken=job["is_taken"], is_taken=True, newer_id=0)
-    job.update(grace_ms=job["due_ms"] - state.now_ms, prolonged_ms=0)
+    job.update(grace_ms=job["due_ms"] - state.now_ms, prolonged_ms=0, overrun=0)
     queue = state.queue(job["queue"])
     job["usual_attempts"] = queue["max_attempts"]
     fairness.serve(queue, fairness_key(job))
@@ -77,15 +155,6 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     output.begin_lease(job)
     rate_limits.pay(state, job, 1, job["cost"])
     state.release_key(job)
-
-
-def best_job(state: State, operation: Dequeue) -> Record | None:
-    """The next job to lease, from the first queue that can hand out a job: by fairness, priority, then id."""
-    for name in operation.queues:
-        ready = [job for job in wanted_jobs(state, operation, name) if not rate_limits.reasons(state, job)]
-        if ready and not state.settings(name)["paused"]:
-            return min(ready, key=partial(fairness.rank, state.queue(name)))
-    return None
 
 
 def wanted_jobs(state: State, operation: Dequeue, queue: str) -> list[Record]:

@@ -35,7 +35,7 @@ from cqueue.simulation.model.state import State
 COUNTERS_AND_TIMES: Final = (
     *("attempt", "lease_token", "started_ms", "started_index", "finished_ms", "finished_index"),
     *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before", "uncounted_attempts"),
-    *("output", "output_bytes"),
+    *("output", "output_bytes", "throttles", "overrun"),
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")
@@ -340,7 +340,8 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
         return code
-    if state.full_quota([(queue, own_bytes(job) + reserved_bytes(job))], source=job["queue"]):
+    is_full = job["dead_letter_source"] and not room.admits_redrive(state, job)
+    if is_full or state.full_quota([(queue, own_bytes(job) + reserved_bytes(job))], source=job["queue"]):
         return "queue_full"
     grows = may_grow(job, changes)
     if job["unique"] and state.key_holder(queue, job["unique"].key) not in {None, job["id"]}:

@@ -26,7 +26,7 @@ REDRIVABLE: Final = ("DEAD", "CANCELLED", "EXPIRED")
 INTERNAL: Final = (
     *("history", "kept", "forgotten", "finish_number", "expires_in_ms", "cancelled_by_parent", "is_held_back"),
     *("own", "receives_before", "was_dead_letter", "usual_attempts", "ready_ms", "late_ms", "is_taken", "newer_id"),
-    *("was_taken", "is_debounced", "grace_ms", "prolonged_ms", "output"),
+    *("was_taken", "is_debounced", "grace_ms", "prolonged_ms", "output", "throttles", "overrun"),
 )
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
@@ -113,8 +113,8 @@ def awaits_first_consumer(job: Record) -> bool:
 
 
 def is_error(change: Record) -> bool:
-    """Whether a change in a job's history is a failed attempt, or has an error text."""
-    return change["event"] in FAILURES or change["error"] is not None
+    """Whether a change in a job's history is a failed attempt, or a cancellation with a reason."""
+    return change["event"] in FAILURES or (change["error"] is not None and change["event"] != "release_later")
 
 
 # -- memory ----------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ from cqueue.core.types.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers
+from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers, turns
 from cqueue.simulation.model.children import has_passed_failures
 from cqueue.simulation.model.dependencies import follow_up, go_on
 from cqueue.simulation.model.dequeue import dequeue
@@ -72,6 +72,7 @@ class Model(State):
         other.unique_keys, other.keys = list(self.unique_keys), list(self.keys)
         other.clients = [dict(client) for client in self.clients]
         other.notifications = [{**each, "children": list(each["children"])} for each in self.notifications]
+        other.waiters, other.roots = [dict(each) for each in self.waiters], deepcopy(self.roots)
         return other
 
     def apply(self, index: int, data: bytes) -> list[Record] | None:
@@ -108,6 +109,7 @@ class Model(State):
         settle.wake_parents(self)
         for job in [job for job in self.jobs_of(None, "BLOCKED") if cleanup_of(job).failed_id]:
             go_on(self, job)
+        turns.advance(self)
         return responses
 
     def add_cleanup(self, job: Record, queue: str) -> None:
@@ -305,6 +307,7 @@ OPERATIONS: Final[dict[type, Callable[[State, Any, Reach | None], Record]]] = {
     DropQueue: queue_settings.drop_queue,
     SetLimit: rate_limits.set_limit,
     DropLimit: rate_limits.drop_limit,
+    ops.ResumeLimit: rate_limits.resume_limit,
     NotePush: queue_settings.note_push,
     SetBounds: queue_settings.set_bounds,
     ops.SetQuota: room.set_quota,

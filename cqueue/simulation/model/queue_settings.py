@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cqueue.core.lifecycle.eviction import MARGIN
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_8
 from cqueue.core.types.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
 from cqueue.core.types.settings import KEY_LIMITS, PushNote
 from cqueue.simulation.model import costs, jobs, own_values, rate_limits, room
@@ -52,6 +52,8 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     if state.rules >= V0_5:
         own_values.note_pause(state, queue)
         begin_switches(state, queue, before)
+    if operation.paused is False and state.rules >= V0_8:
+        rate_limits.resume(state, queue, state.jobs_of(operation.queue, "SCHEDULED"))
     shown = show_queue(state, operation.queue)
     state.delete_unused_queues()
     return shown

@@ -9,8 +9,8 @@ from typing import TypeVar
 from msgspec.structs import asdict
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_7
-from cqueue.core.types.operations import DropLimit, Reach, SetLimit
+from cqueue.core.types.feature_level import V0_7, V0_8
+from cqueue.core.types.operations import DropLimit, Reach, ResumeLimit, SetLimit
 from cqueue.core.types.queries import GetLimit
 from cqueue.core.types.settings import KEY_LIMITS, LimitSettings
 from cqueue.simulation.model import costs
@@ -111,7 +111,8 @@ def pay_for_key(
     own, now_ms = limits_of_key(state, queue, key), state.now_ms
     rate_milli, burst = own["key_rate_milli"], own["key_rate_burst"]
     left = tokens(queue["buckets"].get(key), rate_milli, burst, now_ms) - jobs
-    balance = costs.pay(queue["balances"].get(key, Balance()), rate_of(own, "key_"), now_ms, cost, paid)
+    balance, is_whole = queue["balances"].get(key, Balance()), state.rules >= V0_8 and not jobs
+    balance = costs.pay(balance, rate_of(own, "key_"), now_ms, cost, paid, is_whole=is_whole)
     balance = costs.pause(balance, pause_ms) if pause_ms else balance
     queue["buckets"], queue["balances"] = without(queue["buckets"], key), without(queue["balances"], key)
     if rate_milli and left < size(rate_milli, burst):
@@ -149,7 +150,8 @@ def key_refill_ms(state: State, queue: Record, key: str) -> int:
     full_ms = (
         filled_ms(bucket, own["key_rate_milli"], size(own["key_rate_milli"], own["key_rate_burst"])) if bucket else 0
     )
-    full_ms = max(full_ms, costs.down_to_ms(queue["balances"].get(key, Balance()), rate_of(own, "key_"), 0))
+    balance = queue["balances"].get(key, Balance())
+    full_ms = max(full_ms, costs.down_to_ms(balance._replace(spent=abs(balance.spent)), rate_of(own, "key_"), 0))
     return max([0, *(end_ms for _, end_ms in key_reasons(state, queue, key))]) or full_ms
 
 
@@ -179,13 +181,13 @@ def shared_refill_ms(limit: Record, weight: int, now_ms: int) -> int:
     return filled_ms(limit["bucket"], limit["rate_milli"], wanted)
 
 
-def shared_reasons(state: State, job: Record) -> list[tuple[str, int]]:
+def shared_reasons(state: State, job: Record, weight_min: int = 1) -> list[tuple[str, int]]:
     """The reasons why the job's shared limit holds it back, each with its end time, or 0 if that is unknown."""
     name = shared_limit(job)
     limit = find_limit(state, name)
     if limit is None:
         return []
-    found, weight, used = [], job["group_keys"].weight, units_in_use(state, name)
+    found, weight, used = [], max(job["group_keys"].weight, weight_min), units_in_use(state, name)
     if limit["max_in_progress"] and used and used + weight > limit["max_in_progress"]:
         found.append(("shared_in_progress_limit", 0))
     until_ms = shared_refill_ms(limit, weight, state.now_ms)
@@ -197,7 +199,8 @@ def reasons(state: State, job: Record) -> list[tuple[str, int]]:
     """The reasons why any limits hold back a ready job, each with its end time."""
     queue = state.queue(job["queue"])
     of_key = key_reasons(state, queue, limit_key(job)) if limit_key(job) else []
-    return queue_reasons(state, queue) + of_key + shared_reasons(state, job)
+    line = [one["weight"] for one in state.waiters if one["limit"] == ("", shared_limit(job)) and not one["ends_ms"]]
+    return queue_reasons(state, queue) + of_key + shared_reasons(state, job, *line[:1])
 
 
 def pay(state: State, job: Record, jobs: int, cost: int, paid: int = 0) -> None:
@@ -206,16 +209,17 @@ def pay(state: State, job: Record, jobs: int, cost: int, paid: int = 0) -> None:
     jobs: 1 for a hand-out, -1 to undo that, and 0 for a consumer's correction of the cost.
     """
     queue, now_ms, limit = state.queue(job["queue"]), state.now_ms, find_limit(state, shared_limit(job))
+    is_whole = state.rules >= V0_8 and not jobs
     if limit_key(job):
         pay_for_key(state, queue, limit_key(job), jobs, cost=cost, paid=paid)
     if limit is not None and limit["rate_milli"]:
         left = shared_tokens(limit, now_ms) - jobs * job["group_keys"].weight
         limit["bucket"] = now_ms, tokens((now_ms, left), limit["rate_milli"], limit["rate_burst"], now_ms)
     if limit is not None and (jobs or limit["consumers_adjust"]):
-        limit["balance"] = costs.pay(limit["balance"], rate_of(limit), now_ms, cost, paid)
+        limit["balance"] = costs.pay(limit["balance"], rate_of(limit), now_ms, cost, paid, is_whole=is_whole)
     left = queue_tokens(queue, now_ms) - jobs
     set_queue_tokens(queue, now_ms, tokens((now_ms, left), queue["rate_milli"], queue["rate_burst"], now_ms))
-    queue["balance"] = costs.pay(queue["balance"], rate_of(queue), now_ms, cost, paid)
+    queue["balance"] = costs.pay(queue["balance"], rate_of(queue), now_ms, cost, paid, is_whole=is_whole)
     queue["costs"] = [*queue["costs"], (now_ms, cost - paid)]
 
 
@@ -227,6 +231,25 @@ def pause(state: State, job: Record, pause_ms: int, *, pauses_queue: bool) -> No
     else:
         owner = limit if limit and limit["consumers_adjust"] and not pauses_queue else queue
         owner["balance"] = costs.pause(costs.pay(owner["balance"], rate_of(owner), state.now_ms), pause_ms)
+
+
+def resume(state: State, owner: Record, scheduled: list[Record]) -> None:
+    """End the pause of a queue and its keys, or of a shared limit, and wake its repeatedly throttled jobs."""
+    owner["balance"] = owner["balance"]._replace(paused_ms=0)
+    for key, balance in owner.get("balances", {}).items():
+        if balance.paused_ms:
+            owner["balances"] = {**owner["balances"], key: balance._replace(paused_ms=0)}
+            pay_for_key(state, owner, key)
+    for job in [job for job in scheduled if job["throttles"] > 1][: constants.SWEEP_JOBS_MAX]:
+        job["due_ms"] = 0
+        state.change_status(job, "become_due", "QUEUED")
+
+
+def resume_limit(state: State, operation: ResumeLimit, _reach: Reach | None) -> Record:
+    """End the pause of a shared limit."""
+    if limit := find_limit(state, operation.limit):
+        resume(state, limit, [job for job in state.jobs_of(None, "SCHEDULED") if shared_limit(job) == operation.limit])
+    return show_limit(state, operation.limit)
 
 
 def shared_refills(state: State) -> list[int]:

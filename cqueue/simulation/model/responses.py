@@ -275,6 +275,10 @@ def _left(state: State, query: queries.CountLeft, _reach: Reach | None) -> Recor
     is_paused = [state.settings(name)["paused"] for name in names for _ in wanted_jobs(state, query.dequeue, name)]
     del left["queued"]
     ready = is_paused.count(False) or int(bool(state.notifications and left["blocked"]))
+    for job in [job for name in names for job in state.jobs_of(name, "SCHEDULED") if job["throttles"] > 1]:
+        is_wanted = query.dequeue.types is None or job["type"] in query.dequeue.types
+        if is_wanted and has_tags(job, query.dequeue.tags) and not state.queue(job["queue"])["paused"]:
+            ready = ready or 1
     return left | {"ready": ready, "paused": is_paused.count(True)}
 
 
@@ -408,7 +412,7 @@ def _job(job: Job | None) -> Record | None:
         "is_postponed",
         "is_debounced",
     )
-    for name in ("details", *internal):
+    for name in ("details", "throttles", "overrun", *internal):
         del shown[name]
     return shown
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 from cqueue.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
-from cqueue.core.memory.job_memory import CHILD_BYTES
+from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_7
+from cqueue.core.types.feature_level import V0_3, V0_7, V0_8
 from cqueue.core.types.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
@@ -61,6 +62,69 @@ def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share
     needs = [(new.queue, needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)) for new in news]
     others = {state.families.get(pattern, 0) for new in news for pattern in state.quotas_of(new.queue)} - {root["id"]}
     return MARGIN if state.full_quota(needs, PARENTS) and not any(is_awake(state, each) for each in others) else PARENTS
+
+
+def family_of(state: State, parent: Record) -> int:
+    """The id of the oldest ancestor that has not ended, or else of the job itself."""
+    root, job = parent, state.find(parent["id"])
+    while job:
+        root = job if job["status"] in UNFINISHED and not job["dead_letter_source"] else root
+        job = job["origin"] and state.find(job["origin"].parent_id)
+    return int(root["id"])
+
+
+def children_bytes(state: State, news: list[NewJob]) -> Counter[str]:
+    """What children need in each quota."""
+    needs: Counter[str] = Counter()
+    for new in news:
+        needs.update(dict.fromkeys(state.quotas_of(new.queue), needed_bytes(new) + CHILD_BYTES + reserved_for_new(new)))
+    return needs
+
+
+def share_of_family(state: State, parent: Record, news: list[NewJob]) -> Share | str | None:
+    """From level 8 on: how much of their quotas children may fill, or why their parent dies. None: it has to wait."""
+    root_id, share = family_of(state, parent), FULL
+    for pattern, size in children_bytes(state, news).items():
+        family = state.roots.setdefault(root_id, {"bytes": Counter(), "lacks": []})
+        family["bytes"][pattern] += 0
+        most, name = state.quotas[pattern], f"the quota {pattern!r} of {state.quotas[pattern]} bytes"
+        margin = most * MARGIN.percent // 100
+        kept = state.quota_bytes(pattern) - state.deletable_bytes(pattern, only_concluded=True)
+        of_children = min(sum(each["bytes"][pattern] for each in state.roots.values()), kept)
+        ids = [each for each in state.roots if pattern in state.roots[each]["bytes"]]
+        older = [job for job in state.jobs if job["id"] in ids[: ids.index(root_id)][: constants.OLDER_FAMILIES_MAX]]
+        if size > margin:
+            return f"its children need {size} bytes, more than {name} and its margin"
+        if kept + size > margin:
+            family["lacks"] += [] if older else [(kept + size - margin, state.now_ms)]
+            is_stuck = not older and state.now_ms - min(family["lacks"])[1] >= constants.FAMILY_STUCK_MS
+            return f"its children do not fit: {name} is used up, and no room becomes free" if is_stuck else None
+        is_oldest = all(job["waits_for"] and not is_awake(state, job["id"]) for job in older)
+        if not is_oldest and 2 * (of_children + size) > margin - (kept - of_children):
+            return None
+        share = MARGIN if kept + size > most else share
+    return share
+
+
+def admits_redrive(state: State, job: Record) -> bool:
+    """Whether a job fits into its quotas again; from level 8 on, with all dependents that are about to return."""
+    own = [job] * (job["status"] not in UNFINISHED)
+    if state.rules >= V0_8:
+        own += cancelled_by(state, {job["id"]}, [job])
+        earlier = {each["id"] for each in state.notifications if each["status"] == "redriven"}
+        patterns = {pattern for each in own for pattern in state.quotas_of(each["queue"])}
+        own += [each for each in cancelled_by(state, earlier, own) if patterns & {*state.quotas_of(each["queue"])}]
+    return not state.full_quota([(each["queue"], RESERVED_FOR_NEW_BYTES) for each in own], PARENTS)
+
+
+def cancelled_by(state: State, ids: set[int], known: list[Record]) -> list[Record]:
+    """The direct and indirect dependents of these jobs that a failure has cancelled, without the `known` jobs."""
+    found = []
+    for job in state.jobs_of(None, "CANCELLED"):
+        if job["cancelled_by_parent"] and ids & {*job["parents"].ids} and job not in known:
+            found.append(job)
+            ids = ids | {job["id"]}
+    return found
 
 
 def trim(state: State, queues: list[str], share: Share = NEW_WORK) -> None:

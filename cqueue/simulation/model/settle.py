@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import FULL, MARGIN, PARENTS
-from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, STEP_BYTES, tail
+from cqueue.core.lifecycle.eviction import FULL, MARGIN
+from cqueue.core.memory.job_memory import STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7
-from cqueue.core.types.jobs import JobLog, LogLine, Origin, Step, Wait, delay_ms
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
@@ -25,6 +25,7 @@ from cqueue.core.types.operations import (
     Fail,
     FailedAttempt,
     Held,
+    NewJob,
     NewWait,
     PerJob,
     Progress,
@@ -117,6 +118,8 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
 
 def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
     """Apply an operation that the caller may apply to the job, unless its data exceeds the margin of a quota."""
+    if isinstance(item, Spawning) and jobs.fairness_key(job) and state.rules >= V0_8:
+        item = replace(item, jobs=[inheriting(new, jobs.fairness_key(job)) for new in item.jobs])
     needs, code = [] if is_done else needs_of(job, item), None
     if full := state.full_quota(needs, MARGIN):
         why = f"its result, steps or next jobs do not fit: {full}, and so is its margin"
@@ -132,6 +135,13 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
     room.trim_quotas(state, [] if code else dict(needs), MARGIN)
     return {"code": code} if code else done(job["status"], is_cancelling=is_cancelling)
+
+
+def inheriting(new: NewJob, fairness_key: str) -> NewJob:
+    """A child or next job, with its parent's fairness key unless it has its own."""
+    options = new.options or NO_OPTIONS
+    keys = options.group_keys or GroupKeys()
+    return replace(new, options=replace(options, group_keys=replace(keys, fairness=keys.fairness or fairness_key)))
 
 
 def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
@@ -228,7 +238,7 @@ def conclude(state: State, job: Record, item: Any) -> None:
 def correct_cost(state: State, job: Record, used: int | None) -> None:
     """Replace the estimate that a leased job has paid by what it has used."""
     if used is not None and job["status"] == "IN_PROGRESS" and state.rules >= V0_7:
-        rate_limits.pay(state, job, 0, used, job["cost"])
+        rate_limits.pay(state, job, 0, max(used - job["overrun"], 0), job["cost"])
 
 
 def pay_for_release(state: State, job: Record, item: Held) -> bool:
@@ -282,9 +292,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
         state.finish(job, "cancel", "CANCELLED")
         return None
     if is_undone:
-        job["is_taken"] = job["was_taken"]
-        state.wait_again(job, "release", "QUEUED", since_ms=job["ready_ms"])
-        job["attempt"] -= 1
+        give_back(state, job, 0 if item.is_unbegun or state.rules < V0_8 else item.pause_ms)
         return None
     wait_ms = item.delay_ms
     if wanted := waits_of(item):
@@ -308,6 +316,18 @@ def release(state: State, job: Record, item: Any) -> str | None:
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
     return None
+
+
+def give_back(state: State, job: Record, pause_ms: int) -> None:
+    """Return a job to its place. If it was throttled before, too, it waits for the pause and a growing time."""
+    job.update(is_taken=job["was_taken"], throttles=job["throttles"] + bool(pause_ms))
+    if pause_ms and (times := job["throttles"]) > 1:
+        wait_ms = sum(min(each, constants.PAUSE_MS_MAX) for each in (pause_ms, pause_ms * 2 ** (times - 1)))
+        why = f"throttled {times} times in a row"
+        state.wait_again(job, "release_later", "SCHEDULED", why, wait_ms=wait_ms, since_ms=job["ready_ms"])
+    else:
+        state.wait_again(job, "release", "QUEUED", since_ms=job["ready_ms"])
+    job["attempt"] -= 1
 
 
 def waits_of(held: Held) -> list[NewWait]:
@@ -371,9 +391,23 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
         return {"code": "invalid_field"}
     if end > constants.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
         return {"code": "steps_full"}
-    share = room.share_of_children(state, job, item.jobs)
+    return store_children(state, job, item, reach, ids)
+
+
+def store_children(state: State, job: Record, item: Spawning, reach: Reach | None, ids: list[int]) -> Record:
+    """Add valid children if their quotas have room. ids: those of all children of the step, with the new ones."""
+    share = (room.share_of_family if state.rules >= V0_8 else room.share_of_children)(state, job, item.jobs)
+    if share is None:
+        return {"code": "queue_full"}
+    if isinstance(share, str):
+        fail(state, job, FailedAttempt(job["id"], error=share, retryable=False))
+        return {"code": "lease_lost"}
     added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=share)
     if "ids" in added:
+        if state.rules >= V0_8 and (sizes := room.children_bytes(state, item.jobs)):
+            family = state.roots[room.family_of(state, job)]
+            family["bytes"].update(sizes)
+            family["lacks"] = []
         patterns = [pattern for new in item.jobs for pattern in state.quotas_of(new.queue) if share == MARGIN]
         state.families = state.families | dict.fromkeys(patterns, int(room.root_of(state, job)["id"]))
         step = Step(children.value_of(ids), state.now_ms, job["attempt"], "children")
@@ -458,6 +492,9 @@ def progress(state: State, job: Record, item: Any) -> str | None:
     if item.note is not None and not state.full_quota([(job["queue"], len(item.note))], FULL):
         job["note"] = item.note
     job["progress_ms"] = state.now_ms
+    if (item.used or 0) > job["cost"] + job["overrun"] and state.rules >= V0_8:
+        rate_limits.pay(state, job, 0, item.used - job["cost"] - job["overrun"])
+        job["overrun"] = item.used - job["cost"]
     if item.log:
         log = job["log"] or JobLog()
         size = jobs.log_bytes(item.log)
@@ -519,7 +556,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
         room.make_room(state, sum(len(step.value) for step in added))
     job["steps"] = trial["steps"]
     if state.rules >= V0_6 and any(not step.is_error for step in added):
-        job["uncounted_attempts"] = job["attempt"] - 1
+        job.update(uncounted_attempts=job["attempt"] - 1, throttles=0)
     return None
 
 
@@ -619,7 +656,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     code = cleanups.why_no_redrive(state, job, force=operation.force)
     if code or not steps.has_step(job, operation.from_step, state.rules):
         return code or "step_not_found"
-    if job["status"] in FINISHED and state.full_quota([(job["queue"], RESERVED_FOR_NEW_BYTES)], PARENTS):
+    if not room.admits_redrive(state, job):
         return "queue_full"
     if operation.from_step:
         state.forget_steps(job, operation.from_step)

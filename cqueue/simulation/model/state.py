@@ -10,6 +10,7 @@ from msgspec.structs import asdict
 from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
 from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
+from cqueue.core.structures.waiting_lines import Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.types.settings import QueueSettings
@@ -52,6 +53,8 @@ class State:
     down_ms: when the last of these outages began.
     quotas: {pattern: the most bytes of the queues that match it}.
     families: {pattern of a quota: the job whose family has last added children in its margin}.
+    roots: from level 8 on, {id of a family's root: its bytes in each quota, and what it lacks}, oldest first.
+    waiters, missed: the consumers in the lines of limits, and when each has last missed a turn.
     exceeded: the patterns of the quotas that were exceeded when the last entry began.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
@@ -80,6 +83,9 @@ class State:
         self.exceeded: set[str] = set()
         self.outages: list[tuple[int, int]] = []
         self.down_ms = 0
+        self.roots: dict[int, Record] = {}
+        self.waiters: list[Record] = []
+        self.missed: dict[Selector, int] = {}
 
     # -- jobs ----------------------------------------------------------------------------------
 
@@ -223,6 +229,10 @@ class State:
 
         since_ms: the time from which a job that becomes QUEUED counts as ready. None means the current time.
         """
+        if job.get("status") not in WAITING and status in WAITING and since_ms is None:
+            job["throttles"] = 0
+        if status in FINISHED:
+            self.roots.pop(job["id"], None)
         job["status"] = status
         self.remember(job, event, error)
         if event not in {"answer", "request_cancel", "update"}:
@@ -487,6 +497,7 @@ class State:
     def delete(self, job: Record) -> None:
         """Delete a job. Only its used id and the time window of its unique key remain."""
         self.jobs.remove(job)
+        self.roots.pop(job["id"], None)
         if 0 < self.index == job["finished_index"]:
             self.deleted = [*self.deleted, job]
         self.update_turns(job["queue"])
@@ -607,7 +618,7 @@ class State:
         new: Record = {"name": name, "events": [], "cleanup_ms": None, "push": None, "pauses": [], "unreached": {}}
         new |= default_settings()
         new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0, expired_ms=0)
-        new.update(balance=Balance(), balances={}, costs=[], old_limits={}, unreached_keys=[])
+        new.update(balance=Balance(), balances={}, costs=[], old_limits={}, unreached_keys=[], turned_away=[])
         self.queues.append(new)
         return new
 

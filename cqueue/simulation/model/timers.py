@@ -7,7 +7,7 @@ from typing import Final
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
-from cqueue.simulation.model import costs, output, own_values, rate_limits
+from cqueue.simulation.model import costs, output, own_values, rate_limits, turns
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
 from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within, needed_bytes
@@ -118,7 +118,7 @@ def next_due_ms(state: State) -> int | None:
     times += [ends_ms for job in state.jobs_of(None, "QUEUED") if (ends_ms := own_values.expires_ms(state, job))]
     times += [queue["cleanup_ms"] for queue in state.queues if queue["cleanup_ms"] is not None]
     times += filter(None, map(rate_limits.queue_opens_ms, state.queues))
-    times += [refill[0] for refill in key_refills(state)] + rate_limits.shared_refills(state)
+    times += [refill[0] for refill in key_refills(state)] + rate_limits.shared_refills(state) + turns.due_times(state)
     times += [key["until_ms"] for key in state.unique_keys if key["until_ms"] is not None]
     times += [state.now_ms for _ in (*state.notifications, *state.planned)]
     times += [state.now_ms for queue in state.queues if queue["unreached"] or queue["unreached_keys"]]

@@ -110,7 +110,7 @@ class Principal(Struct, frozen=True):
             for new in operation.new_jobs if isinstance(operation, operations.Spawn) else ():
                 self.check_queue(new.queue)
             return operations.Scoped(self.queues, operation)
-        if isinstance(operation, operations.SetLimit | operations.DropLimit):
+        if isinstance(operation, operations.LimitOperation):
             raise Refused(
                 "a shared limit applies to all queues, and your token does not allow all", code="insufficient_scope"
             )

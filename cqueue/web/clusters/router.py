@@ -90,7 +90,10 @@ _NAMES: Final[dict[type, Callable[[Any], Iterable[str | None]]]] = {
         lambda request: (request.queue,),
     ),
     **dict.fromkeys((operations.ChangeSchedule, queries.GetSchedule), lambda request: (request.name,)),
-    **dict.fromkeys((operations.SetLimit, operations.DropLimit, queries.GetLimit), lambda request: (request.limit,)),
+    **dict.fromkeys(
+        (operations.SetLimit, operations.DropLimit, operations.ResumeLimit, queries.GetLimit),
+        lambda request: (request.limit,),
+    ),
 }
 """For each type of request, a function that gives the names of the queues, schedules and shared limits that it needs.
 

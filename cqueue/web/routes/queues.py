@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from cqueue.core.types.operations import DropLimit, DropQueue, SetQueue
+from cqueue.core.types.operations import DropLimit, DropQueue, ResumeLimit, SetQueue
 from cqueue.core.types.queries import GetLimit, GetQueue, ListLimits, ListQueues
 from cqueue.web.auth.principal import PRODUCERS
 from cqueue.web.auth.push_hosts import PushHosts
@@ -51,11 +51,12 @@ DROP_QUEUE: Final = change_spec(DELETED, "queue_not_found", "queue_not_empty", "
 PURGE_QUEUE: Final = change_spec(_FILTERED, "not_found", bodies=(filters.PurgeQueueBody,), headers=None)
 REDRIVE_QUEUE: Final = change_spec(_FILTERED, "not_found", bodies=(NothingBody,), headers=None)
 SET_LIMIT: Final = change_spec(
-    replace(_LIMIT, links=links_by_name("get_limit", "delete_limit")),
+    replace(_LIMIT, links=links_by_name("get_limit", "resume_limit", "delete_limit")),
     "too_many_limits",
     "not_found",
     bodies=(queues.LimitBody,),
 )
+RESUME_LIMIT: Final = change_spec(_LIMIT, "limit_not_found", "not_found", bodies=(NothingBody,))
 DROP_LIMIT: Final = change_spec(DELETED, "limit_not_found", "not_found", bodies=(NothingBody,))
 
 
@@ -153,6 +154,13 @@ def add_limit_routes(app: Application, replica: ReplicaClient) -> None:
         """Creates a limit that jobs of several queues share, or replaces its settings."""
         operation = queues.set_limit_of(replica.read_body(environ), _checked(name, "limit"))
         state, index = replica.operate(environ, queues.decode_limit, operation)
+        return Answer(200, queues.limit_json(state), index)
+
+    @route(app, "POST /limits/<name>/resume", RESUME_LIMIT)
+    def resume_limit(environ: Environ, name: str) -> Answer:
+        """Ends the pause of a shared limit after a throttled job."""
+        replica.decode_body(environ, NothingBody)
+        state, index = replica.operate(environ, queues.decode_limit, ResumeLimit(_checked(name, "limit")))
         return Answer(200, queues.limit_json(state), index)
 
     @route(app, "DELETE /limits/<name>", DROP_LIMIT)

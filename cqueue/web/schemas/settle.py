@@ -158,6 +158,7 @@ class ProgressBody(HeldBody):
     A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
 
     output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
+    used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
     """
 
     percent: fields.Percent | UnsetType = UNSET
@@ -169,6 +170,7 @@ class ProgressBody(HeldBody):
     step_errors: Annotated[list[StepErrorBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     output: Annotated[list[OutputBody], Meta(max_length=constants.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
     output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
+    used: fields.Cost | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -180,7 +182,7 @@ def _run_ms(body: EndBody) -> int | None:
     return None if seconds is UNSET else round(seconds * 1000)
 
 
-def _used(body: EndBody) -> int | None:
+def _used(body: EndBody | ProgressBody) -> int | None:
     return None if body.used is UNSET else body.used
 
 
@@ -257,7 +259,7 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     pointer = place(position, array)
     steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
-    return Report(job_id, _token(body), percent, note, log, *steps, output, body.output_number or 0)
+    return Report(job_id, _token(body), percent, note, log, *steps, output, body.output_number or 0, _used(body))
 
 
 def _written(body: OutputBody, pointer: str) -> Written:

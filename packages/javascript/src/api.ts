@@ -1173,6 +1173,7 @@ export interface ProgressAnswer {
  * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
  *
  * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
+ * used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
  */
 export interface ProgressBody {
   /** of the hand-out; proves that the lease is still valid */
@@ -1185,6 +1186,8 @@ export interface ProgressBody {
   step_errors?: StepErrorBody[];
   output?: OutputBody[];
   output_number?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** jobs to add in the same log entry; either both happen, or neither */
   enqueue?: EnqueueBody[];
   /** the jobs are children under the step with this name */
@@ -1199,6 +1202,7 @@ export interface ProgressBody {
  * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
  *
  * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
+ * used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
  */
 export interface ProgressBodyOfMany {
   /** of the hand-out; proves that the lease is still valid */
@@ -1211,6 +1215,8 @@ export interface ProgressBodyOfMany {
   step_errors?: StepErrorBody[];
   output?: OutputBody[];
   output_number?: number;
+  /** in the unit of the limits on cost, such as tokens */
+  used?: number;
   /** a job's id */
   id: number;
 }
@@ -2342,6 +2348,12 @@ export interface Routes {
     parameters: { name: string; };
     body: NothingBody;
     answer: null;
+  };
+  /** Ends the pause of a shared limit after a throttled job. */
+  "POST /limits/{name}/resume": {
+    parameters: { name: string; };
+    body: NothingBody;
+    answer: LimitAnswer;
   };
   /** Whether this node's web process answers. */
   "GET /livez": {

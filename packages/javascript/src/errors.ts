@@ -77,6 +77,8 @@ export class Retry extends Error {
 export class Throttled extends Error {
   readonly seconds: number;
   readonly wholeQueue: boolean;
+  /** @internal For the worker: only the stored error of a step has caused it, so it pauses nothing. */
+  isReplayed = false;
 
   constructor(seconds?: number | string | null, { wholeQueue = false, ...options }: { wholeQueue?: boolean; cause?: unknown } = {}) {
     super("the job was throttled", options);

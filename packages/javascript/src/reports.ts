@@ -200,7 +200,7 @@ export class Reports {
     if (decision === "split") {
       for (const half of halves(reports)) void this.#sendBatch(half);
     } else if (decision === "leave_out") {
-      if (needs === 7) this.#untimedUntilMs = now() + UNTIMED_MS;
+      if (needs === 7 && !isKept(verb)) this.#untimedUntilMs = now() + UNTIMED_MS;
       const older = reports.filter((report) => this.#encode(report, needs - 1));
       if (older.length > 0) void this.#sendBatch(older);
     } else if (decision === "repeat" && verb !== "extend") {

@@ -42,6 +42,7 @@ export class Settler {
       // The queue makes a cancelled job CANCELLED, whatever is reported.
       if (attempt.context.firmReason && isAbort(error)) return this.end(attempt, "release");
       if (error instanceof Throttled) {
+        if (error.isReplayed) return this.end(attempt, "release");
         return this.end(attempt, "release", { pause_seconds: error.seconds, pause_queue: error.wholeQueue });
       }
       if (error instanceof Dead) return this.fail(attempt, reasonOf(error), DEAD);
@@ -130,7 +131,8 @@ export class Settler {
     if (attempt.context.unsentOutput) await this.#leases.sendOutput(attempt);
     let answer: ResultAnswer;
     try {
-      answer = await this.#reports.send(attempt, "progress", report, "fail_job");
+      const used = attempt.context.usedCost;
+      answer = await this.#reports.send(attempt, "progress", used ? { ...report, used } : report, "fail_job");
     } catch (error) {
       throw error instanceof Undeliverable ? new Dead(error.textOf(`the step ${name} was`)) : cancelled(attempt);
     }

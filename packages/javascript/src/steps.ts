@@ -110,6 +110,7 @@ export class Steps {
   /** How many outcomes the handler has got. */
   #outcomes = 0;
   /** The errors that the handler got. */
+  #hasRunAStep = false;
   readonly #raised: { name: string; error: unknown; isStandIn: boolean }[] = [];
   /** The steps with errors that the handler may still end with. */
   readonly #unsent = new Set<string>();
@@ -194,6 +195,7 @@ export class Steps {
       if (!isBackingOff && (await this.#storeErrors())) {
         const running = { steps: this as Steps | undefined, name, of: this };
         this.called.add(name);
+        this.#hasRunAStep = true;
         const outcome = await inside.run(running, outcomeOf, act);
         this.called.delete(name);
         running.steps = undefined;
@@ -552,10 +554,6 @@ export class Steps {
   async #removePassed(ending: unknown): Promise<void> {
     const causes = causesOf(ending);
     const passed = this.#raised.filter(({ error }) => causes.has(error));
-    const last = this.#raised.at(-1);
-    if (ending instanceof Throttled && last && passed.length === 0 && !this.#unsent.has(last.name)) {
-      this.#owner.log(`the error of the step ${last.name} stays stored: to run it again, pass the error as \`cause\``);
-    }
     for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
       const record = this.#lastError(name)!;
       this.die(
@@ -564,7 +562,14 @@ export class Steps {
           " the job. To run the step again, redrive the job from this step",
       );
     }
-    const names = new Set(passed.map(({ name }) => name).filter((name) => this.#errors.has(name)));
+    // If no step has run, any stored error may be the 429 behind a `Throttled` that names no cause.
+    const mayBeReplayed = ending instanceof Throttled && !this.#hasRunAStep;
+    const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => !name.includes("#gathered")) : passed;
+    const names = new Set(causing.map(({ name }) => name).filter((name) => this.#errors.has(name)));
+    if (mayBeReplayed && names.size > 0) {
+      this.#owner.log(`throttled by a stored error, so these steps run again: ${listed([...names].sort())}`);
+    }
+    if (ending instanceof Throttled) ending.isReplayed = mayBeReplayed && names.size > 0;
     await Promise.allSettled([...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })));
   }
 }

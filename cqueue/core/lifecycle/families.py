@@ -1,0 +1,75 @@
+"""Divides the room of a quota between families, so that the oldest family can finish, or dies with the reason.
+
+Parents keep their children until they end. So families that each got a part of what they need would wait for each other
+for ever. The oldest family may fill the quota and its margin. The others add children only while the children of all
+families take at most half of the room that other jobs leave.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, islice, takewhile
+
+from cqueue.core.lifecycle.eviction import FULL, MARGIN, Share, by_quota, check_quotas, kept_bytes, needs_of
+from cqueue.core.memory.accounts import Quota
+from cqueue.core.memory.job_memory import CHILD_BYTES
+from cqueue.core.state.children import Family
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FINISHED, Job
+from cqueue.core.types.operations import NewJob
+from cqueue.core.types.results import Refusal
+
+
+def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share | Refusal:
+    """How much of their quotas children may fill. `queue_full`: the parent waits; `lease_lost`: it has to die."""
+    needs, root_id = needs_of(children, CHILD_BYTES), _root_id(state, parent)
+    for quota, added_bytes in by_quota(state, needs).items():
+        family = state.families.setdefault(root_id, Family())
+        family.granted.setdefault(quota.pattern, 0)
+        kept, name = kept_bytes(quota, MARGIN), f"the quota {quota.pattern!r} of {quota.max_bytes} bytes"
+        free_bytes = quota.margin_bytes - kept - added_bytes
+        if free_bytes >= min(state.family_bytes[quota.pattern], kept) + added_bytes:
+            continue
+        if added_bytes > quota.margin_bytes:
+            return Refusal("lease_lost", f"its children need {added_bytes} bytes, more than {name} and its margin")
+        older_ids = _older_ids(state, quota, root_id)
+        if free_bytes < 0 and not older_ids and _is_stuck(family, -free_bytes, state.now_ms):
+            return Refusal("lease_lost", f"its children do not fit: {name} is used up, and no room becomes free")
+        if free_bytes < 0 or not all(_sleeps(state, each) for each in older_ids):
+            return Refusal("queue_full", f"{name} is used up, or the rest is kept for the oldest family")
+    return MARGIN if check_quotas(state, needs, FULL) else FULL
+
+
+def record_children(state: State, parent: Job, children: list[NewJob]) -> None:
+    """Count the children that `share_of_children` has admitted."""
+    for quota, added_bytes in by_quota(state, needs_of(children, CHILD_BYTES)).items():
+        family = state.families[_root_id(state, parent)]
+        family.granted[quota.pattern] += added_bytes
+        family.lacked_bytes = 0
+        state.family_bytes[quota.pattern] += added_bytes
+
+
+def _root_id(state: State, parent: Job) -> int:
+    """The id of the oldest ancestor that has not ended, or else of the job itself."""
+    ids = [job.id for job in state.family_line(parent) if job.status not in FINISHED and not job.is_dead_letter]
+    return min(ids, default=parent.id)
+
+
+def _older_ids(state: State, quota: Quota, root_id: int) -> list[int]:
+    """The roots of the quota's oldest families, as far as they are older than this one."""
+    older = takewhile(lambda each: each != root_id, state.families)
+    of_quota = (each for each in older if quota.pattern in state.families[each].granted)
+    return list(islice(of_quota, constants.OLDER_FAMILIES_MAX))
+
+
+def _sleeps(state: State, root_id: int) -> bool:
+    """Whether all unfinished jobs of a family sleep, which may take days."""
+    jobs = (state.jobs[job_id] for job_id in chain([root_id], state.children.unfinished_descendants(root_id)))
+    return all(job.details and job.details.waits_for for job in jobs)
+
+
+def _is_stuck(family: Family, lacked_bytes: int, now_ms: int) -> bool:
+    """Record how much room the oldest family lacks. Returns whether that has not become less for a long time."""
+    if not 0 < family.lacked_bytes <= lacked_bytes:
+        family.lacked_bytes, family.lacked_ms = lacked_bytes, now_ms
+    return now_ms >= family.lacked_ms + constants.FAMILY_STUCK_MS

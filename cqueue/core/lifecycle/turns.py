@@ -1,0 +1,274 @@
+"""Lets the consumers that wait for one limit take turns, so that the fastest consumer does not get all of its units.
+
+- A dequeue gets a job at once if the limit has room for that job and for all who wait. Otherwise it joins the line.
+- The first waiter is called when its units are free. They are then reserved until it takes a job, finds none, or lets
+  `constants.TURN_MS` pass.
+- Dequeues do not visit the jobs that a limit hides, as there may be millions of limit keys. Instead, a queue records
+  the consumers that it has turned away. These join the line when another consumer gets a job of their limit.
+
+docs/adr/0015-units-of-shared-limits.md has the reasons.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import NamedTuple
+
+from cqueue.core.state.matching import count_wanted, has_next, next_rank, search_of, types_of
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.budgets import Budget
+from cqueue.core.structures.containers import NEVER_MS
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket
+from cqueue.core.structures.waiting_lines import LimitId, Selector, Waiter
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import IN_PROGRESS, Job, shared_key
+from cqueue.core.types.operations import Dequeue
+
+
+class _Usage(NamedTuple):
+    """The state of a queue's limit, a limit key or a shared limit."""
+
+    max_in_progress: int = 0
+    in_use: int = 0
+    bucket: TokenBucket | None = None
+    budget: Budget | None = None
+
+    def opens_ms(self, weight: int, reserved: int, *, had_turn: bool = False) -> int:
+        """When a job fits beside `reserved` units; `NEVER_MS` if a lease or a turn has to end first.
+
+        One job may use up a cost limit. So that limit is reserved as a whole, except for a dequeue that `had_turn`.
+        """
+        most, in_use, bucket, budget = self
+        if in_use + reserved and 0 < most < in_use + reserved + weight:
+            return NEVER_MS
+        is_beyond_burst = bucket is not None and reserved + weight > bucket.burst
+        if reserved and (is_beyond_burst or (budget and budget.rate_milli and not had_turn)):
+            return NEVER_MS
+        return max(bucket.has_ms(reserved + weight) if bucket else 0, budget.opens_ms if budget else 0)
+
+
+def _usage(state: State, limit: LimitId) -> _Usage:
+    name, key = limit
+    if not name and (shared := state.shared_limits.defined.get(key)):
+        return _Usage(shared.settings.max_in_progress, shared.in_use, shared.bucket, shared.budget)
+    queue = state.queues.get(name)
+    if queue is None:
+        return _Usage()
+    if not key:
+        return _Usage(queue.settings.max_in_progress, queue.counts[IN_PROGRESS], queue.bucket, queue.budget)
+    limiter = queue.limiter_of(key)
+    if limiter is None or limiter.is_idle:  # an idle limiter may have outdated settings
+        limiter = KeyLimiter(key, queue.settings)
+    return _Usage(limiter.settings.key_max_in_progress, limiter.held, limiter.bucket, limiter.budget)
+
+
+def limit_of(job: Job) -> tuple[LimitId, int]:
+    """The limit key or shared limit of a job that has one, and the job's weight there."""
+    keys = job.group_keys
+    return (("", keys.shared), keys.weight) if keys and keys.shared else ((job.queue, job.limit_key), 1)
+
+
+def advance_lines(state: State) -> None:
+    """Advance the lines whose limits have changed, or whose timers are due."""
+    for limit in sorted(state.lines.changed):
+        _advance(state, limit)
+
+
+def _advance(state: State, limit: LimitId) -> None:
+    """End the turns whose time is over, call the waiters whose units are free, and set the line's timer."""
+    lines, line, usage = state.lines, state.lines.by_limit[limit], _usage(state, limit)
+    for waiter in [waiter for waiter, (_, ends_ms) in line.called.items() if ends_ms <= state.now_ms]:
+        _miss(state, limit, waiter)
+    reserved, due_ms = sum([weight for _, weight in line.called]), NEVER_MS
+    while line.waiting:
+        waiter = _next_waiter(state, limit, usage, reserved)
+        if (opens_ms := usage.opens_ms(waiter[1], reserved)) > state.now_ms:
+            due_ms = opens_ms
+            break
+        turn_ms = lines.remove(limit, waiter)
+        lines.add(limit, waiter, turn_ms, state.now_ms + turn_ms)
+        _announce(state, limit, waiter)
+        reserved += waiter[1]
+    due_ms = min([due_ms, *(ends_ms for _, ends_ms in line.called.values())])
+    line.planned_ms = lines.due.move(limit, line.planned_ms, 0 if due_ms == NEVER_MS else due_ms)
+    lines.changed.discard(limit)
+    if not line.units:
+        del lines.by_limit[limit]
+
+
+def _next_waiter(state: State, limit: LimitId, usage: _Usage, reserved: int) -> Waiter:
+    """The first waiter or, while that waits for other heavy jobs to end, a lighter one that fits beside it."""
+    waiting = state.lines.by_limit[limit].waiting
+    _, heavy = first = next(iter(waiting))
+    beside = usage.max_in_progress - heavy - reserved
+    if heavy == 1 or not 0 < beside < usage.in_use:
+        return first
+    by_weight = state.shared_limits[limit[1]].by_weight
+    beside -= usage.in_use - sum([units for weight, units in by_weight.items() if weight >= heavy])
+    return next((each for each in islice(waiting, constants.PASSING_MAX) if each[1] <= min(beside, heavy - 1)), first)
+
+
+def _join(state: State, limit: LimitId, waiter: Waiter) -> None:
+    """Put a waiter in line. A consumer that is back soon after a missed turn polls, and gets a longer turn."""
+    if waiter not in state.lines.by_limit.get(limit, ()):
+        polls = state.lines.missed.get(waiter[0], 0) + constants.LONG_TURN_MS > state.now_ms
+        state.lines.add(limit, waiter, constants.LONG_TURN_MS if polls else constants.TURN_MS, 0)
+        _announce(state, limit, waiter)
+
+
+def _leave(state: State, limit: LimitId, waiter: Waiter) -> int:
+    """End the turn of a waiter, and return how long the turn could have lasted."""
+    turn_ms = state.lines.remove(limit, waiter)
+    _announce(state, limit, waiter)
+    return turn_ms
+
+
+def _miss(state: State, limit: LimitId, waiter: Waiter) -> None:
+    """End a turn that was not used. Its consumer gets no further turn until it asks again."""
+    selector, missed = waiter[0], state.lines.missed
+    missed.pop(selector, None)
+    while missed and missed[oldest := next(iter(missed))] + constants.LONG_TURN_MS <= state.now_ms:
+        del missed[oldest]
+    if _leave(state, limit, waiter) == constants.TURN_MS:
+        missed[selector] = state.now_ms
+    for queue in filter(None, map(state.queues.get, selector.queues)):
+        _forget(state, queue, selector)
+
+
+def _forget(state: State, queue: Queue, selector: Selector) -> None:
+    if selector in queue.turned_away:
+        queue.turned_away.remove(selector)
+        state.ready_now.add((queue.name, None))  # consumers that still wait have to say so
+
+
+def _announce(state: State, limit: LimitId, waiter: Waiter) -> None:
+    """After a waiter has moved, show or hide its jobs, and let the nodes check their waiting dequeues."""
+    (name, key), (selector, weight) = limit, waiter
+    state.lines.changed.add(limit)
+    for each in (name,) if name else selector.queues:
+        state.ready_now.add((each, None))
+        if not name and (queue := state.queues.get(each)) and queue.limiter_of(shared_key(key, weight)):
+            show_or_hide(state, queue, key, weight)
+
+
+def show_or_hide(state: State, queue: Queue, shared_limit: str, weight: int) -> None:
+    """Let the line of a shared limit decide whether dequeues visit the queue's jobs of this weight."""
+    is_hidden = state.lines.hides(shared_limit, queue.name, weight)
+    queue.as_fair().set_room(shared_key(shared_limit, weight), 0 if is_hidden else ROOM_MAX)
+
+
+def begin(state: State, operation: Dequeue, queues: list[Queue]) -> Visit | None:
+    """The `Visit` of a dequeue to these queues, or None if no limit concerns the dequeue."""
+    if state.lines.changed:
+        advance_lines(state)
+    for queue in queues:
+        if queue.is_limited or queue.turned_away or (type(queue.ready) is FairQueue and len(queue.ready.keys.limiters)):
+            return Visit(state, operation) if state.rules.limits_give_turns else None
+    return Visit(state, operation) if state.lines.calls and Selector.of(operation) in state.lines.calls else None
+
+
+class Visit:
+    """One dequeue at the lines of its limits.
+
+    _skipped: {key of a limiter that is closed for this dequeue only: (one of its jobs, its room before)}.
+    _had_turn: the limits at which the dequeue has used a turn.
+    """
+
+    def __init__(self, state: State, operation: Dequeue) -> None:
+        self._state, self._operation, self._selector = state, operation, Selector.of(operation)
+        self._had_turn: set[LimitId] = set()
+        self._first_turns = set(state.lines.calls.get(self._selector, ()))
+        self._skipped: dict[str, tuple[Job, int]] = {}
+
+    def may_take(self, limit: LimitId, weight: int = 1) -> bool:
+        """Whether the dequeue may take a job of this limit now. If not, the dequeue is in line afterwards."""
+        state, waiter, line = self._state, (self._selector, weight), self._state.lines.by_limit.get(limit)
+        if line is None and limit[0]:
+            return True  # queues and limit keys without room hide their jobs
+        usage = _usage(state, limit)
+        if line is None or waiter not in line:
+            if usage.opens_ms(weight, line.units if line else 0, had_turn=limit in self._had_turn) <= state.now_ms:
+                return True
+            _join(state, limit, waiter)
+            _advance(state, limit)
+        return waiter in state.lines.by_limit[limit].called and usage.opens_ms(weight, 0) <= state.now_ms
+
+    def use_turn(self, limit: LimitId, weight: int = 1) -> None:
+        """Record that the dequeue has got a job of this limit."""
+        if (limit, weight) in self._state.lines.calls.get(self._selector, ()):
+            _leave(self._state, limit, (self._selector, weight))
+            self._had_turn.add(limit)
+
+    def give_up_turns(self) -> None:
+        """End the turns with which the dequeue has begun, once it has taken all the jobs that it could."""
+        for limit, weight in sorted(self._first_turns & self._state.lines.calls.get(self._selector, set())):
+            _leave(self._state, limit, (self._selector, weight))
+
+    def admits(self, queue: Queue, job: Job) -> bool:
+        """Like `may_take`, for a job's limit key or shared limit. If not, the dequeue skips such jobs in this queue."""
+        if job.limiter_key not in self._skipped and self.may_take(*limit_of(job)):
+            return True
+        self._skip(queue, job)
+        return False
+
+    def _skip(self, queue: Queue, job: Job) -> None:
+        """Hide the jobs that have the same limiter as `job`, until `_end_skipping`."""
+        self._skipped[job.limiter_key] = job, queue.as_fair().set_room(job.limiter_key, 0)
+
+    def _end_skipping(self, queue: Queue) -> None:
+        """Undo all calls of `_skip`."""
+        while self._skipped:
+            key, (job, room) = self._skipped.popitem()
+            if job.group_keys is not None and job.group_keys.shared:
+                show_or_hide(self._state, queue, job.group_keys.shared, job.group_keys.weight)
+            else:
+                queue.as_fair().set_room(key, room)
+
+    def leave_queue(self, queue: Queue, taken: list[Job], *, wants_more: bool) -> None:
+        """Put the other consumers in line at the limits of the `taken` jobs, and record if this one was turned away."""
+        self._end_skipping(queue)
+        for other in [each for each in queue.turned_away if taken and each != self._selector]:
+            self._line_up(queue, other, taken)
+        if taken and wants_more and any(not name for name, _ in self._had_turn):
+            self._line_up(queue, self._selector, taken)  # the line of a shared limit may hide its next job
+        if not wants_more:
+            _forget(self._state, queue, self._selector)
+        elif self._is_unrecorded(queue):
+            queue.turned_away.append(self._selector)
+
+    def _line_up(self, queue: Queue, other: Selector, taken: list[Job]) -> None:
+        state, operation, settings = self._state, other.as_dequeue(), queue.settings
+        if not count_wanted(queue, operation, 1):
+            _forget(state, queue, other)
+            return
+        if (settings.max_in_progress or settings.rate_milli or settings.cost_milli) and has_next(queue, operation):
+            _join(state, (queue.name, ""), (other, 1))
+        for key, job in {job.limiter_key: job for job in taken}.items():
+            if key and queue.as_fair().has_limited(key, types_of(queue, operation), search_of(queue, operation)):
+                limit, weight = limit_of(job)
+                _join(state, limit, (other, weight))
+
+    def _is_unrecorded(self, queue: Queue) -> bool:
+        is_new = self._selector not in queue.turned_away and len(queue.turned_away) < constants.TURNED_AWAY_MAX
+        return is_new and count_wanted(queue, self._operation, 1) > 0
+
+    def has_news(self, queues: list[Queue]) -> bool:
+        """Whether the dequeue has to be logged even without a job: to pass a turn on, or to record that it waits."""
+        return self._selector in self._state.lines.calls or any(map(self._is_unrecorded, queues))
+
+    def waits_in_line(self, queue: Queue) -> bool:
+        """Whether the dequeue already waits in line for each job that the queue shows to it."""
+        if self._waits((queue.name, ""), 1):
+            return True
+        if not isinstance(queue.ready, FairQueue):
+            return False
+        while (rank := next_rank(queue, self._operation)) and self._waits(*limit_of(job := self._state.jobs[rank[-1]])):
+            self._skip(queue, job)
+        self._end_skipping(queue)
+        return rank is None
+
+    def _waits(self, limit: LimitId, weight: int) -> bool:
+        line = self._state.lines.by_limit.get(limit)
+        return line is not None and (self._selector, weight) in line.waiting

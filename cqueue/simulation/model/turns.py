@@ -1,0 +1,127 @@
+"""The model's turns at limits. All waiters are in one list, and every line is advanced whenever any could be."""
+
+from __future__ import annotations
+
+from math import inf
+
+from cqueue.core.structures.waiting_lines import LimitId, Selector
+from cqueue.core.types import constants
+from cqueue.simulation.model import costs, rate_limits
+from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
+from cqueue.simulation.model.state import State
+
+
+def limits_of(job: Record) -> list[tuple[LimitId, int]]:
+    """The limit of a job's queue, and then its shared limit or limit key, each with the job's weight there."""
+    own = [((job["queue"], limit_key(job)), 1)] if limit_key(job) else []
+    shared = [(("", shared_limit(job)), job["group_keys"].weight)] if shared_limit(job) else []
+    return [((job["queue"], ""), 1), *(shared or own)]
+
+
+def settings_of(state: State, limit: LimitId) -> Record | None:
+    """The settings, bucket and balance of a limit, if it exists."""
+    name, key = limit
+    if not state.has_queue(name):
+        return None if name else rate_limits.find_limit(state, key)
+    queue = state.queue(name)
+    if not key:
+        return queue
+    own = {name.removeprefix("key_"): value for name, value in rate_limits.limits_of_key(state, queue, key).items()}
+    return own | {"bucket": queue["buckets"].get(key), "balance": queue["balances"].get(key, costs.Balance())}
+
+
+def running(state: State, limit: LimitId) -> list[int]:
+    """The weights of the leased jobs of a limit."""
+    return [weight for job in state.jobs_of(None, "IN_PROGRESS") for each, weight in limits_of(job) if each == limit]
+
+
+def fits_ms(state: State, limit: LimitId, weight: int, others: list[Record], *, had_turn: bool = False) -> float:
+    """When a limit has room for a job and for the `others` in line."""
+    own, reserved = settings_of(state, limit), sum(each["weight"] for each in others)
+    if own is None:
+        return 0
+    taken = sum(running(state, limit)) + reserved
+    is_full = taken and 0 < own["max_in_progress"] < taken + weight
+    is_too_much = own["rate_milli"] and reserved + weight > rate_limits.size(own["rate_milli"], own["rate_burst"])
+    if is_full or (others and (is_too_much or (own["cost_milli"] and not had_turn))):
+        return inf
+    refill_ms = rate_limits.shared_refill_ms(own, reserved + weight, state.now_ms)
+    return max(refill_ms, costs.opens_ms(own["balance"], rate_limits.rate_of(own)))
+
+
+def line_of(state: State, limit: LimitId) -> list[Record]:
+    """The waiters at a limit. Those whose turn it is have an `ends_ms`."""
+    return [each for each in state.waiters if each["limit"] == limit]
+
+
+def find(state: State, selector: Selector, limit: LimitId, weight: int) -> Record | None:
+    """The waiter, if it is in line."""
+    return next((each for each in line_of(state, limit) if (each["who"], each["weight"]) == (selector, weight)), None)
+
+
+def join(state: State, selector: Selector, limit: LimitId, weight: int) -> Record:
+    """The waiter, which is put in line if necessary."""
+    is_long = state.now_ms - state.missed.get(selector, 0) < constants.LONG_TURN_MS
+    new = {"limit": limit, "who": selector, "weight": weight, "is_long": is_long, "ends_ms": 0}
+    known = find(state, selector, limit, weight)
+    state.waiters += [] if known else [new]
+    return known or new
+
+
+def next_call(state: State, limit: LimitId) -> tuple[float, Record]:
+    """When the next waiter of a line can be called, and that waiter."""
+    called = [each for each in line_of(state, limit) if each["ends_ms"]]
+    waiting = [each for each in line_of(state, limit) if not each["ends_ms"]]
+    if not waiting:
+        return inf, {}
+    heavy, weights = waiting[0]["weight"], running(state, limit)
+    left = (settings_of(state, limit) or {}).get("max_in_progress", 0) - heavy - sum(each["weight"] for each in called)
+    lighter = [each for each in waiting[: constants.PASSING_MAX] if each["weight"] < heavy and sum(weights) > left]
+    passing = [each for each in lighter if each["weight"] + sum(one for one in weights if one < heavy) <= left]
+    first = (passing or waiting)[0]
+    return fits_ms(state, limit, first["weight"], called), first
+
+
+def advance(state: State, only: LimitId | None = None) -> None:
+    """End the turns that are over, and call the waiters that fit: in one line, or in all."""
+    for limit in [only] if only else sorted({each["limit"] for each in state.waiters}):
+        for late in [each for each in line_of(state, limit) if 0 < each["ends_ms"] <= state.now_ms]:
+            state.waiters.remove(late)
+            state.missed = {**state.missed, late["who"]: 0 if late["is_long"] else state.now_ms}
+            for queue in state.queues:
+                forget(queue, late["who"])
+        while (call := next_call(state, limit))[0] <= state.now_ms:
+            state.waiters.remove(waiter := call[1])
+            state.waiters.append(waiter)
+            waiter["ends_ms"] = state.now_ms + (constants.LONG_TURN_MS if waiter["is_long"] else constants.TURN_MS)
+
+
+def forget(queue: Record, selector: Selector) -> None:
+    """Record that a consumer no longer waits for the jobs of a queue."""
+    queue["turned_away"] = [each for each in queue["turned_away"] if each != selector]
+
+
+def due_times(state: State) -> list[int]:
+    """When turns end or begin."""
+    times = [time for each in state.waiters for time in (each["ends_ms"], next_call(state, each["limit"])[0])]
+    return [int(time) for time in times if 0 < time < inf]
+
+
+def may_take(state: State, selector: Selector, limit: LimitId, weight: int, *, had_turn: bool) -> bool:
+    """Whether a consumer may take a job of a limit; if not, it is in line afterwards."""
+    waiter = find(state, selector, limit, weight)
+    if waiter is None:
+        if fits_ms(state, limit, weight, line_of(state, limit), had_turn=had_turn) <= state.now_ms:
+            return True
+        waiter = join(state, selector, limit, weight)
+        advance(state, limit)
+    return bool(waiter["ends_ms"]) and fits_ms(state, limit, weight, []) <= state.now_ms
+
+
+def is_hidden(state: State, job: Record) -> bool:
+    """Whether dequeues skip a job: its key has no room, or all its consumers in a shared limit's line still wait."""
+    if not shared_limit(job):
+        return bool(limit_key(job) and rate_limits.key_reasons(state, state.queue(job["queue"]), limit_key(job)))
+    limit, weight = limits_of(job)[-1]
+    own = [each for each in line_of(state, limit) if each["weight"] == weight and job["queue"] in each["who"].queues]
+    return bool(own) and not any(each["ends_ms"] for each in own)
