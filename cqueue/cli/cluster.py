@@ -44,7 +44,7 @@ This makes {members} the whole cluster, whatever other nodes there were.
  - Nodes that are added keep a backup of what they had, in their data directory.
 {log}
 Of all nodes that still have data, use the one whose log goes furthest: the highest term, then the highest index.
-An earlier forced bootstrap has raised the term by millions; if that one was a mistake, compare only the indexes."""
+If a term is in the millions because its node was forced by mistake, compare only the indexes."""
 _LOG: Final = "The log of {} goes up to index {}, of term {}."
 
 
@@ -285,7 +285,7 @@ def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
         with administer(alone) as client:
             view = client.cluster()
         if view.leader is not None and len(nodes.urls) > 1:
-            raise Refused(f"{view.leader} leads {view.node}: add and remove members instead")
+            raise Refused(f"the cluster of {view.node} has a leader, {view.leader}: add and remove members instead")
         found[view.node] = view, alone
     origins = {view.origin for view, _ in found.values() if "cluster-" in view.origin}
     if len(origins) > 1:

@@ -190,6 +190,11 @@ class Origins(Outages):
         for name in strangers.values():
             sharing = {node_id for node_id, theirs in strangers.items() if theirs == name}
             if self._configuration.is_majority(sharing):
+                if name.startswith("backup-"):
+                    advice = (
+                        "If the majority was restored by mistake, only this node has the newer jobs: follow "
+                        f"docs/how-to/recover-a-cluster.md#a-member-has-other-data. Otherwise {self.repair}"
+                    )
                 return (
                     f"this node serves nothing, because its data has the origin {self.origin_name}, and that of the "
                     f"majority ({', '.join(sorted(sharing))}) has the origin {name}. {advice}"

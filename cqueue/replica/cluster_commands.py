@@ -163,7 +163,7 @@ def _why_without_data(consensus: Consensus) -> str:
     behind = ", ".join(consensus.without_data)
     if consensus.leader_id is not None:
         return f"too few members have all data; still being brought up to date: {behind}"
-    why = f"too few members have their data; started without it: {behind}. Start the others"
+    why = f"too few members have their data; started without it, or with older data: {behind}. Start the others"
     if consensus.recovering or consensus.last_index == 1:
         return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
     return (
