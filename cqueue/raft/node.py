@@ -25,7 +25,7 @@ from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest
 from cqueue.raft.elections import Recovery
-from cqueue.raft.origins import Origins
+from cqueue.raft.origins import WITH_LOG_END, Origins
 from cqueue.raft.outages import SILENCE_S
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
 from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal, LogCompaction
@@ -323,7 +323,7 @@ class Consensus(Origins):
             self._append_stamped(data)
 
     def _receive(self, node: Peer, message: Message) -> None:
-        if not self._admits(node, message):
+        if (node not in self._connected or message["type"] in WITH_LOG_END) and not self._admits(node, message):
             return
         check = self._checks.get(message["type"])
         if check is None or check(node, message):

@@ -465,13 +465,15 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         No write may be running. The term, vote, configuration, incarnation and `is_voter` are synced to disk in every
         `--fsync` mode: a node that forgets one of them could elect a second leader (Raft 3.8). They are rare.
         """
+        if not self.has_files:
+            self._writes_begun = self.writes_done = self._writes_begun + self._changed
+            self._changed = False
+            return
         commit = self._take_changes() if self._changed else None
         write = partial(self._write_and_maintain, commit) if maintains else commit
         if write is not None:
             self.writer.begin(write)
             self.is_writing = True
-            if not self.has_files:
-                self.end_write()
 
     def _take_changes(self) -> Write:
         commit = self._store.take_commit(sync=self._must_sync)

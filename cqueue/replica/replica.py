@@ -52,7 +52,7 @@ SHORT_BYTES: Final = 250
 _TRIES_S: Final = 1.0
 """How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
 _THAW_S: Final = 3.0
-"""For how long a member that was frozen refuses operations: those that have waited in its sockets arrive by then."""
+"""For how long a member that was frozen refuses requests: those that have waited in its sockets arrive by then."""
 _ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
 """The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
 _OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
@@ -110,6 +110,7 @@ class Replica:
         self._events_max = events_max
         self._draining = False
         self._active_s, self._thawed_s = inf, -inf
+        self._why_unfit: str | None = None
         self.machine.keep_feed(self._events_max)
         self._index_waiters = IndexWaiters()
         self._subscriptions = Subscriptions(clock, lambda: self.machine.state.feed, lambda: self._consensus.is_current)
@@ -149,7 +150,8 @@ class Replica:
             decoded = without_ignorable(decoded, self._consensus.level)
             body = ipc.encode(decoded)
         now_s = self._clock.monotonic_s()
-        self._note_active(now_s)
+        if now_s - self._active_s > OUTDATED_S:
+            self._check_fitness(now_s)
         self._request_number += 1
         encoded = body if kind == ipc.OPERATE else b""
         request = Request(kind, decoded, reply, self._request_number, now_s + self._request_timeout_s, encoded)
@@ -175,9 +177,9 @@ class Replica:
 
     def _queue(self, request: Request) -> None:
         """Queue a request for the next log entry, unless it can be refused or answered at once."""
-        if not self._consensus.is_member or self._is_held_up_by_disk:
+        if not self._consensus.is_member or self._why_unfit:
             # Other nodes can handle it at once, while this one would have to wait.
-            why = cluster_commands.why_no_leader(self._consensus)
+            why = self._why_unfit or cluster_commands.why_no_leader(self._consensus)
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", why, 1))
         elif request.kind == ipc.OPERATE and (failure := self._why_not_now(request.body)):
             self._fail(request, ipc.UNAVAILABLE, failure)
@@ -193,16 +195,16 @@ class Replica:
             if self._consensus.leader_id is not None:
                 self._proposals.queue.extend(self._waiting.join(request, self.machine))
 
-    @property
-    def _is_held_up_by_disk(self) -> bool:
-        """Whether this node has written so little that the leader sends it no more entries."""
+    def _check_fitness(self, now_s: float) -> None:
+        """Decide whether this node refuses the requests that need the log, and why (`_why_unfit`)."""
         consensus = self._consensus
-        return consensus.is_behind_disk and consensus.leader_id is not None and not consensus.is_current
-
-    def _note_active(self, now_s: float) -> None:
-        if now_s - self._active_s > OUTDATED_S and not self._consensus.is_alone:
+        if now_s - self._active_s > OUTDATED_S and not consensus.is_alone:
             self._thawed_s = now_s
-        self._active_s = now_s
+        self._active_s, self._why_unfit = now_s, None
+        if now_s < self._thawed_s + _THAW_S:
+            self._why_unfit = "this node was frozen for minutes, and refuses requests that may be as old"
+        elif consensus.is_behind_disk and consensus.leader_id is not None and not consensus.is_current:
+            self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries
 
     def _report(self, kind: int) -> bytes:
         if kind == ipc.STATUS:
@@ -216,8 +218,6 @@ class Replica:
 
     def _why_not_now(self, operation: Operation) -> Failure | None:
         """Why an operation must not be logged at present; None if it may be."""
-        if self._active_s < self._thawed_s + _THAW_S:
-            return Failure("not_ready", "this node was frozen for minutes, and refuses requests that may be as old", 1)
         if too_new := self._consensus.why_not_yet(operation):
             return Failure("not_upgraded", too_new, 5)
         if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
@@ -270,7 +270,6 @@ class Replica:
         Called before the iteration's `Consensus.tick`.
         """
         now_s = self._clock.monotonic_s()
-        self._note_active(now_s)
         consensus = self._consensus
         self._host_checks.advance(self.machine, now_s)
         is_full_tick = consensus.is_full_tick
@@ -278,6 +277,7 @@ class Replica:
             if is_full_tick or handler.open:
                 handler.advance(self.index, now_s)
         if is_full_tick:
+            self._check_fitness(now_s)
             for request in self._timeouts.overdue(now_s):
                 if request.parked:
                     self.stop_waiting(request)
