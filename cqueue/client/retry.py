@@ -53,6 +53,7 @@ INVALID_TOKEN: Final = "invalid_token"  # noqa: S105 - no secret
 NODE_CODES: Final = frozenset(
     (
         *("unauthenticated", INVALID_TOKEN, "insufficient_scope", "not_found", "schedule_not_found"),
+        "too_many_failures",  # a refusal only to the commands for operators, which do not wait for its end
         *("body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb"),
     )
 )

@@ -157,9 +157,13 @@ class Replica:
         request = Request(kind, decoded, reply, self._request_number, now_s + self._request_timeout_s, encoded)
         if wait_ms and not self._draining:
             request.wait_until_s = now_s + wait_ms / 1000
+        return self._dispatch(request, wait_ms)
+
+    def _dispatch(self, request: Request, wait_ms: int) -> Request:
+        kind, decoded = request.kind, request.body
         if self._consensus.why_excluded and kind in _ABOUT_JOBS:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", self._consensus.why_excluded, 1))
-        elif len(body) > SHORT_BYTES and kind == ipc.OPERATE and is_divided(decoded, self._consensus):
+        elif len(request.encoded) > SHORT_BYTES and is_divided(decoded, self._consensus):
             LongOperation(self, request, decoded).submit_next()
         elif kind == ipc.OPERATE:
             self._queue(request)
