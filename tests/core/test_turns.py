@@ -20,6 +20,7 @@ from tests.core.driver import given_a_dead_job, word
 from tests.simulation.compared import Compared
 
 API: Final = GroupKeys(shared="api")
+HEAVY: Final = GroupKeys(shared="api", weight=2)
 ONE_AT_A_TIME: Final = {
     "queue": (ops.SetQueue("default", max_in_progress=1), None),
     "key": (ops.SetQueue("default", key_max_in_progress=1), GroupKeys(limit="host")),
@@ -94,9 +95,47 @@ def test_light_jobs_pass_a_heavy_job_only_as_far_as_they_do_not_delay_it(queue: 
     queue.enqueue(*["light"] * 5, group_keys=API)
     assert queue.dequeue_ids(9) == [1, 3]
     queue.conclude(3)
+    assert ("default", None) in queue.machine.state.ready_now
     assert queue.dequeue_ids(9) == [4]
     queue.conclude(1)
     assert (queue.dequeue_ids(9, types=("light",)), queue.dequeue_ids(9)) == ([], [2])
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("weights", [(1, 2), (2, 1)])
+@pytest.mark.parametrize(
+    ("other", "wanted", "expected"),
+    [
+        ({"priority": 900}, {}, 0),
+        ({"fairness": "bob"}, {}, 2),
+        ({"queue": "other"}, {}, 0),
+        ({"queue": "other"}, {"weights": (9, 1)}, 2),
+    ],
+)
+def test_a_turn_goes_to_the_job_that_the_dequeue_chooses_whatever_its_weight(
+    other: dict[str, Any], wanted: dict[str, Any], expected: int, weights: tuple[int, int], count: int
+) -> None:
+    queue, options = Compared(), dict(other)
+    queue.perform(ops.SetLimit("api", LimitSettings(2)), ops.SetQueue("default", fairness_weights={"ada": 9}))
+    keys = GroupKeys(options.pop("fairness", "ada"), shared="api", weight=weights[1])
+    queue.enqueue(*["other"] * 5, group_keys=keys, **options)
+    queue.enqueue(*["preferred"] * 24, group_keys=GroupKeys("ada", shared="api", weight=weights[0]))
+    served: list[Job] = []
+    for oldest in range(21):
+        while jobs := queue.dequeue(count, queues=("default", "other"), **wanted):
+            served += jobs
+        queue.conclude(served[oldest].id)
+    assert [job.type for job in served[:21]].count("other") == expected
+
+
+def test_an_urgent_heavy_job_gets_the_next_place_of_its_consumer(queue: Compared) -> None:
+    queue.perform(ops.SetLimit("api", LimitSettings(2)))
+    queue.enqueue(*["light"] * 5, group_keys=API)
+    assert queue.dequeue_ids(9) == [1, 2]
+    urgent = queue.enqueue("heavy", group_keys=HEAVY, priority=0)
+    for ended, expected in ((1, [3]), (2, []), (3, urgent)):
+        queue.conclude(ended)
+        assert queue.dequeue_ids(9) == expected
 
 
 def test_an_upgrade_wakes_the_consumers_of_a_used_up_limit(queue: Compared) -> None:

@@ -1,6 +1,7 @@
 """Lets the consumers that wait for one limit take turns, so that the fastest consumer does not get all of its units.
 
 - A dequeue gets a job at once if the limit has room for that job and for all who wait. Otherwise it joins the line.
+- A dequeue joins for the job that it chooses first. A second place for a job of another weight would cancel priorities.
 - The first waiter is called when its units are free. They are then reserved until it takes a job, finds none, or lets
   `constants.TURN_MS` pass.
 - Dequeues do not visit the jobs that a limit hides, as there may be millions of limit keys. Instead, a queue records
@@ -86,6 +87,9 @@ def _advance(state: State, limit: LimitId) -> None:
         waiter = _next_waiter(state, limit, usage, reserved)
         if (opens_ms := usage.opens_ms(waiter[1], reserved)) > state.now_ms:
             due_ms = opens_ms
+            first, _ = next(iter(line.waiting))
+            if _fits_remainder(state, limit, (first, 1)):
+                state.ready_now.update([(name, None) for name in first.queues])
             break
         turn_ms = lines.remove(limit, waiter)
         lines.add(limit, waiter, turn_ms, state.now_ms + turn_ms)
@@ -105,9 +109,26 @@ def _next_waiter(state: State, limit: LimitId, usage: _Usage, reserved: int) -> 
     beside = usage.max_in_progress - heavy - reserved
     if heavy == 1 or not 0 < beside < usage.in_use:
         return first
-    by_weight = state.shared_limits[limit[1]].by_weight
-    beside -= usage.in_use - sum([units for weight, units in by_weight.items() if weight >= heavy])
+    beside -= _lighter_units(state, limit, heavy)
     return next((each for each in islice(waiting, constants.PASSING_MAX) if each[1] <= min(beside, heavy - 1)), first)
+
+
+def _fits_remainder(state: State, limit: LimitId, light: Waiter) -> bool:
+    """Whether the first in line may take a light job with units that its heavy jobs cannot use, such as 1 of 4 at 3."""
+    line = state.lines.by_limit[limit]
+    if line.called:
+        return False
+    (selector, weight), (first, heavy), usage = light, next(iter(line.waiting)), _usage(state, limit)
+    if selector != first or not weight < heavy < usage.max_in_progress < usage.in_use + heavy:
+        return False
+    is_spare = _lighter_units(state, limit, heavy) + weight <= usage.max_in_progress % heavy
+    return is_spare and usage.opens_ms(weight, 0) <= state.now_ms
+
+
+def _lighter_units(state: State, limit: LimitId, heavy: int) -> int:
+    """The units of a shared limit that running jobs with a weight below `heavy` use."""
+    shared = state.shared_limits[limit[1]]
+    return shared.in_use - sum([units for weight, units in shared.by_weight.items() if weight >= heavy])
 
 
 def _join(state: State, limit: LimitId, waiter: Waiter) -> None:
@@ -174,16 +195,19 @@ class Visit:
 
     _skipped: {key of a limiter that is closed for this dequeue only: (one of its jobs, its room before)}.
     _had_turn: the limits at which the dequeue has used a turn.
+    _passed_over: the limits at which it has left a job, because its place in line was for another weight. It takes no
+        new place there, so that the next dequeue can choose among all jobs.
     """
 
     def __init__(self, state: State, operation: Dequeue) -> None:
         self._state, self._operation, self._selector = state, operation, Selector.of(operation)
         self._had_turn: set[LimitId] = set()
+        self._passed_over: set[LimitId] = set()
         self._first_turns = set(state.lines.calls.get(self._selector, ()))
         self._skipped: dict[str, tuple[Job, int]] = {}
 
     def may_take(self, limit: LimitId, weight: int = 1) -> bool:
-        """Whether the dequeue may take a job of this limit now. If not, the dequeue is in line afterwards."""
+        """Whether the dequeue may take a job of this limit now. If not, it joins the line, unless it had a place."""
         state, waiter, line = self._state, (self._selector, weight), self._state.lines.by_limit.get(limit)
         if line is None and limit[0]:
             return True  # queues and limit keys without room hide their jobs
@@ -191,6 +215,11 @@ class Visit:
         if line is None or waiter not in line:
             if usage.opens_ms(weight, line.units if line else 0, had_turn=limit in self._had_turn) <= state.now_ms:
                 return True
+            if line is not None and line.has_place(self._selector):
+                self._passed_over.add(limit)
+                return _fits_remainder(state, limit, waiter)
+            if limit in self._passed_over:
+                return False
             _join(state, limit, waiter)
             _advance(state, limit)
         return waiter in state.lines.by_limit[limit].called and usage.opens_ms(weight, 0) <= state.now_ms
@@ -229,6 +258,7 @@ class Visit:
     def leave_queue(self, queue: Queue, taken: list[Job], *, wants_more: bool) -> None:
         """Put the other consumers in line at the limits of the `taken` jobs, and record if this one was turned away."""
         self._end_skipping(queue)
+        wants_more = wants_more and self._passed_over.isdisjoint(self._had_turn)
         for other in [each for each in queue.turned_away if taken and each != self._selector]:
             self._line_up(queue, other, taken)
         if taken and wants_more and any(not name for name, _ in self._had_turn):
@@ -270,5 +300,7 @@ class Visit:
         return rank is None
 
     def _waits(self, limit: LimitId, weight: int) -> bool:
-        line = self._state.lines.by_limit.get(limit)
-        return line is not None and (self._selector, weight) in line.waiting
+        line, waiter = self._state.lines.by_limit.get(limit), (self._selector, weight)
+        if line is None or waiter in line.called or not line.by_selector.of((self._selector, False)):
+            return False
+        return waiter in line.waiting or not _fits_remainder(self._state, limit, waiter)

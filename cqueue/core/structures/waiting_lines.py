@@ -44,24 +44,31 @@ class Line:
         called: {waiter whose turn it is: (the length of the turn, its end)}. The limit reserves their units.
         units: the sum of the weights of all waiters.
         by_queue: {(queue, weight, whether they are called): number of waiters}.
+        by_selector: {(selector, whether they are called): number of waiters}.
         planned_ms: when the line has to advance next; 0: only after a change.
     """
 
-    __slots__ = ("by_queue", "called", "planned_ms", "units", "waiting")
+    __slots__ = ("by_queue", "by_selector", "called", "planned_ms", "units", "waiting")
 
     def __init__(self) -> None:
         self.waiting: OrderedDict[Waiter, int] = OrderedDict()
         self.called: dict[Waiter, tuple[int, int]] = {}
         self.by_queue: Counts[tuple[str, int, bool]] = Counts()
+        self.by_selector: Counts[tuple[Selector, bool]] = Counts()
         self.units = self.planned_ms = 0
 
     def __contains__(self, waiter: Waiter) -> bool:
         return waiter in self.waiting or waiter in self.called
 
+    def has_place(self, selector: Selector) -> bool:
+        """Whether these consumers are in line, for a job of any weight."""
+        return bool(self.by_selector.of((selector, False)) or self.by_selector.of((selector, True)))
+
     def count(self, waiter: Waiter, sign: int) -> None:
         """Add a waiter of this line to the totals (`sign` 1), or subtract it (`sign` -1)."""
         (selector, weight), is_called = waiter, waiter in self.called
         self.units += sign * weight
+        self.by_selector.change((selector, is_called), sign)
         for queue in selector.queues:
             self.by_queue.change((queue, weight, is_called), sign)
 

@@ -56,6 +56,7 @@ class Answer:
         self.jobs: list[Record] = []
         self.sizes: list[int] = []
         self.had_turns: list[LimitId] = []
+        self.passed_over: set[LimitId] = set()
 
     def has_room(self) -> bool:
         """Whether the dequeue could take another job."""
@@ -72,16 +73,16 @@ class Answer:
     def can_deliver(self, name: str) -> bool:
         """Whether a queue has a job for which the dequeue does not wait in line. If not, the dequeue is turned away."""
         for job in self.visible(name):
-            waiters = [turns.find(self.state, self.selector, *each) for each in turns.limits_of(job)]
-            if all(waiter is None or waiter["ends_ms"] for waiter in waiters):
+            if not any(turns.waits(self.state, self.selector, *each) for each in turns.limits_of(job)):
                 return True
         self.leave_queue(name, [], wants_more=True)
         return False
 
     def may_take(self, limit: LimitId, weight: int) -> bool:
         """Whether it is the turn of this dequeue at a limit."""
-        had_turn = limit in self.had_turns
-        return self.state.rules < V0_8 or turns.may_take(self.state, self.selector, limit, weight, had_turn=had_turn)
+        return self.state.rules < V0_8 or turns.may_take(
+            self.state, self.selector, limit, weight, had_turn=limit in self.had_turns, passed_over=self.passed_over
+        )
 
     def take(self, name: str, count: int) -> bool:
         """Lease the best jobs of a queue one by one: by fairness, priority, then id. Returns whether it had `count`."""
@@ -124,6 +125,7 @@ class Answer:
         state, queue = self.state, self.state.queue(name)
         is_limited = queue["max_in_progress"] or queue["rate_milli"] or queue["cost_milli"]
         others = [each for each in queue["turned_away"] if each != self.selector]
+        wants_more = wants_more and not any(limit in self.passed_over for limit in self.had_turns)
         goes_on = wants_more and any(not queue_name for queue_name, _ in self.had_turns)
         for other in others + [self.selector] * goes_on if taken else ():
             wanted = wanted_jobs(state, other.as_dequeue(), name)

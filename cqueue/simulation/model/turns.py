@@ -107,12 +107,39 @@ def due_times(state: State) -> list[int]:
     return [int(time) for time in times if 0 < time < inf]
 
 
-def may_take(state: State, selector: Selector, limit: LimitId, weight: int, *, had_turn: bool) -> bool:
-    """Whether a consumer may take a job of a limit; if not, it is in line afterwards."""
+def fits_remainder(state: State, selector: Selector, limit: LimitId, weight: int) -> bool:
+    """Whether a consumer is first in line for a heavy job, and a light job fits the units that such jobs leave over."""
+    line, weights = line_of(state, limit), running(state, limit)
+    heavy, most = line[0]["weight"], (settings_of(state, limit) or {}).get("max_in_progress", 0)
+    is_first = line[0]["who"] == selector and not any(each["ends_ms"] for each in line)
+    is_spare = heavy < most and weight + sum(one for one in weights if one < heavy) <= most % heavy
+    return is_first and is_spare and sum(weights) + heavy > most and fits_ms(state, limit, weight, []) <= state.now_ms
+
+
+def waits(state: State, selector: Selector, limit: LimitId, weight: int) -> bool:
+    """Whether a consumer has to wait for its turn before it can take a job of this weight."""
+    if waiter := find(state, selector, limit, weight):
+        return not waiter["ends_ms"]
+    is_waiting = any(each["who"] == selector and not each["ends_ms"] for each in line_of(state, limit))
+    return is_waiting and not fits_remainder(state, selector, limit, weight)
+
+
+def may_take(
+    state: State, selector: Selector, limit: LimitId, weight: int, *, had_turn: bool, passed_over: set[LimitId]
+) -> bool:
+    """Whether a dequeue may take a job of a limit; if not, it joins the line.
+
+    passed_over: collects the lines that the dequeue does not join, because it had a place for another weight.
+    """
     waiter = find(state, selector, limit, weight)
     if waiter is None:
         if fits_ms(state, limit, weight, line_of(state, limit), had_turn=had_turn) <= state.now_ms:
             return True
+        if any(each["who"] == selector for each in line_of(state, limit)):
+            passed_over.add(limit)
+            return fits_remainder(state, selector, limit, weight)
+        if limit in passed_over:
+            return False
         waiter = join(state, selector, limit, weight)
         advance(state, limit)
     return bool(waiter["ends_ms"]) and fits_ms(state, limit, weight, []) <= state.now_ms
