@@ -15,10 +15,11 @@ from typing import Final
 
 from cqueue import logs
 from cqueue.core.snapshots import Piece
+from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import decode_members
 from cqueue.raft.forced_bootstrap import Histories
 from cqueue.raft.pysyncobj_base import Message, Peer
-from cqueue.raft.raft_log import Entry, LogCompaction
+from cqueue.raft.raft_log import Entry
 from cqueue.raft.snapshots import Image, UnreadableImage
 
 log = logs.of(__name__)

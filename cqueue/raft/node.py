@@ -23,12 +23,13 @@ from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.errors import Unusable
 from cqueue.raft.clock import Clock, LeaderClock
+from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompaction
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest
 from cqueue.raft.elections import Recovery
 from cqueue.raft.origins import WITH_LOG_END, Origins
 from cqueue.raft.outages import SILENCE_S
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
-from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Entry, Journal, LogCompaction
+from cqueue.raft.raft_log import Entry, Journal
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
 FULL_TICK_S: Final = 0.02

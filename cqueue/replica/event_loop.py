@@ -30,11 +30,12 @@ from cqueue.node.tls import TlsFiles
 from cqueue.processes import freeze_long_lived_objects, spare_the_collector
 from cqueue.raft import rejoin
 from cqueue.raft.clock import Clock, SystemClock
+from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES
 from cqueue.raft.data_directory import EXIT_DATA, Damaged, rejoin_advice, why_not_written
 from cqueue.raft.file_log_store import SINGLE, FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import READ, LoopPoller, Timing
-from cqueue.raft.raft_log import COMPACT_BYTES, TRAILING_ENTRIES, Journal, NotWritten, Store
+from cqueue.raft.raft_log import Journal, NotWritten, Store
 from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 from cqueue.raft.transport import LinkSettings, NoTransport, Resolver, TcpTransport, host_of
 from cqueue.raft.writer import ThreadWriter

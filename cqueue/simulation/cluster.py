@@ -26,11 +26,12 @@ from cqueue.errors import Unusable
 from cqueue.node.ipc import ADD, encode
 from cqueue.raft import rejoin
 from cqueue.raft.clock import SLEW
+from cqueue.raft.compaction import TRAILING_ENTRIES
 from cqueue.raft.configuration import MEMBERS, decode_members, history_of
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import NO_OP, REGULAR, Timing
-from cqueue.raft.raft_log import TRAILING_ENTRIES, Entry, NotWritten, Store
+from cqueue.raft.raft_log import Entry, NotWritten, Store
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.replica import backups, event_loop
 from cqueue.replica.replica import Replica

@@ -26,6 +26,7 @@ from cqueue.core.types.jobs import DEAD, Job
 from cqueue.core.types.rules import Rules
 from cqueue.raft import log_replication, membership, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
+from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import Configuration, decode_members, majority
 from cqueue.raft.elections import Elections, Place, Recovery
 from cqueue.raft.file_log_store import FileStore
@@ -35,7 +36,7 @@ from cqueue.raft.membership import Membership
 from cqueue.raft.node import Consensus
 from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import REGULAR, Raft, Timing
-from cqueue.raft.raft_log import Journal, LogCompaction, NotWritten
+from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.segment import Segment
 from cqueue.replica import event_loop
 from cqueue.simulation import forks

@@ -12,9 +12,10 @@ from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import Purge
 from cqueue.raft import file_log_store, raft_log
 from cqueue.raft.clock import SystemClock
+from cqueue.raft.compaction import REPLAY_S, LogCompaction
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
 from cqueue.raft.file_log_store import FileStore
-from cqueue.raft.raft_log import REPLAY_S, Journal, LogCompaction, Store
+from cqueue.raft.raft_log import Journal, Store
 from cqueue.raft.snapshots import Snapshots
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import simulated

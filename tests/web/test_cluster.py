@@ -42,6 +42,8 @@ def test_cluster_shows_the_node_and_its_members(web: Web) -> None:
         "clock_offset_seconds": None,
         "last_index": 8,
         "last_term": 3,
+        "origin": "",
+        "differing": [],
     }
 
 

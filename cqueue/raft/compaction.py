@@ -1,0 +1,115 @@
+"""Keeps the log short: takes snapshots of the state, and drops the entries that they cover."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from cqueue.raft.configuration import encode_members
+from cqueue.raft.raft_log import Journal
+from cqueue.raft.snapshots import EncodeState, Image, Snapshots
+
+COMPACT_BYTES: Final = 64 * 1024 * 1024
+"""Take a snapshot once it frees this much disk space, and at least as much as the last snapshot takes."""
+COMPACT_STRETCH: Final = 4
+"""However large the last snapshot is, the next one is taken once it frees this many times `COMPACT_BYTES`."""
+REPLAY_S: Final = 5.0
+"""Take a snapshot once the entries since the last snapshot took this long to apply, as a restart would take as long."""
+TRAILING_ENTRIES: Final = 1_000
+"""Entries kept in the log before the snapshot's index, so that slightly late followers need no snapshot."""
+TRAILING_BYTES: Final = 16 * 1024 * 1024
+"""Maximum size of the entries kept before a snapshot's index, since one entry may be larger than a megabyte."""
+_SLOW_WRITE_S: Final = 0.1
+"""While a write takes longer than this, the loop creates and renames no snapshot file, which could block it, too."""
+_DROPPED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum log bytes dropped in one loop iteration, so that dropping a long log does not stall the loop."""
+
+
+class LogCompaction:
+    """Decides when to take a snapshot, and how much of the log to keep.
+
+    is_wanted: whether to take a snapshot even if it frees little: a follower needs it, or the disk is nearly full.
+    applying_s: how long it took to apply the entries since the last snapshot was begun.
+    _latest: the newest snapshot. Its index is 0 if there is no snapshot.
+    _bytes_then, _bytes_begun: the state's size in memory when the newest snapshot, and the running one, began.
+    _drop_before: entries before this index may be dropped.
+    _needs_write: the write of the journal that the running snapshot must not overtake, as that write has its term.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        snapshots: Snapshots,
+        state: EncodeState,
+        state_bytes: Callable[[], int],
+        *,
+        compact_bytes: int,
+        trailing_entries: int,
+    ) -> None:
+        self.is_wanted = False
+        self.applying_s = 0.0
+        self._journal = journal
+        self._snapshots = snapshots
+        self._state = state
+        self._state_bytes = state_bytes
+        self._compact_bytes = compact_bytes
+        self._trailing_entries = trailing_entries
+        self._latest = snapshots.latest or Image(0, 0, 0)
+        self._bytes_then = self._bytes_begun = state_bytes()
+        self._drop_before = self._needs_write = 0
+
+    def advance(self, applied: int) -> None:
+        """Take a snapshot when the log has grown enough, and drop log entries it covers, a few per iteration.
+
+        PySyncObj truncates a log that was replaced while the snapshot was made, discards history if no file was
+        configured, and rewrites its journal in place (Raft 5.1).
+        """
+        if self._journal.writer.busy_s > _SLOW_WRITE_S:
+            return
+        self._snapshots.maintain()
+        image = self._snapshots.finished() if self._journal.writes_done >= self._needs_write else None
+        if image is not None:
+            self.is_wanted = False
+            self._latest, self._bytes_then = image, self._bytes_begun
+            few, small = image.index - self._trailing_entries, self._journal.reach_back(image.index, TRAILING_BYTES)
+            self._drop_before = max(few, small)
+            return  # dropping entries starts in the next iteration, to keep this one short
+        self._note_installed()
+        if (self._is_worth_it(applied) or self.is_wanted) and applied > self._latest.index:
+            held = self._journal.entry_at(applied)
+            if held is not None:
+                members = encode_members(self._journal.configuration_at(applied))
+                if self._snapshots.begin(applied, held.term, self._state, members):
+                    self._bytes_begun, self.applying_s = self._state_bytes(), 0.0
+                    self._needs_write = self._journal.newest_write
+        base = self._journal[0].index
+        if base < self._drop_before:
+            self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))
+
+    def take_early(self, applied: int, snapshot_bytes: int, freed_bytes_min: int) -> None:
+        """Request a snapshot now, if one of size `snapshot_bytes` would free at least `freed_bytes_min` of disk space.
+
+        A new snapshot frees the last snapshot, and the log from there to the index `applied`.
+        """
+        freed_bytes = self._journal.bytes_between(self._latest.index, applied) + self._latest.bytes - snapshot_bytes
+        self.is_wanted = self.is_wanted or freed_bytes >= freed_bytes_min
+
+    def _note_installed(self) -> None:
+        """If a snapshot from the leader was installed, stop dropping the entries that this node's own snapshot covered.
+
+        After a forced bootstrap the leader's snapshot may be older. The new log then continues from there.
+        """
+        latest = self._snapshots.latest
+        if latest is not None and latest is not self._latest:  # None if this node stores no snapshots
+            self._latest, self._bytes_then, self._drop_before = latest, self._state_bytes(), 0
+
+    def _is_worth_it(self, applied: int) -> bool:
+        """Whether a snapshot frees enough of the log and the last snapshot, or saves enough time at the next start.
+
+        The larger the snapshot, the more it costs, and so the more it has to save (Raft 5.1.2).
+        """
+        bytes_now, kept_bytes = self._state_bytes(), self._latest.bytes
+        needed_bytes = kept_bytes * bytes_now // self._bytes_then if bytes_now < self._bytes_then else kept_bytes
+        enough_bytes = min(max(self._compact_bytes, needed_bytes), COMPACT_STRETCH * self._compact_bytes)
+        freed_bytes = self._journal.bytes_between(self._latest.index, applied) + kept_bytes - needed_bytes
+        return freed_bytes >= enough_bytes or self.applying_s * self._compact_bytes >= REPLAY_S * enough_bytes
