@@ -120,7 +120,7 @@ def start_cluster(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartClus
         cluster.wait_ready()
         # The cluster's id follows moments after the election. Older versions have none.
         eventually(
-            lambda: all("cluster-" in node.status().get("origin", "cluster-") for node in cluster.nodes),
+            lambda: count == 1 or all("cluster-" in node.status().get("origin", "cluster-") for node in cluster.nodes),
             within_s=START_S,
         )
         return cluster
