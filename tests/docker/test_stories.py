@@ -75,7 +75,7 @@ def test_a_node_with_a_full_volume_stops_and_recovers_once_there_is_space(lent: 
             # A first payload of 0 tells the checkers that none of their clients sent the request.
             jobs = [{"queue": "large", "payload": payload} for payload in (0, "x" * 50_000)]
             cluster.nodes["node1"].ask("PUT", "/jobs/enqueue", jobs)
-            return b"the disk is full. Make room" in full.container.logs(tail=20)
+            return b"the disk is full. Enlarge it" in full.container.logs(tail=20)
 
         with cluster.working():
             cluster.go_on(cluster.names)
