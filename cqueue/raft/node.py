@@ -209,6 +209,11 @@ class Consensus(Origins):
         known = self._leader_commit_index
         return known is not None and self.applied_index >= known
 
+    @property
+    def lacks_committed(self) -> bool:
+        """Whether the leader has committed entries that this node has not received."""
+        return (self._leader_commit_index or 0) > self.last_index
+
     def now_ms(self) -> int:
         """The time with which the leader stamps new log entries, in ms since the Unix epoch."""
         return self._leader_clock.now_ms()

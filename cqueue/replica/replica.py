@@ -207,7 +207,7 @@ class Replica:
         self._active_s, self._why_unfit = now_s, None
         if now_s < self._thawed_s + _THAW_S:
             self._why_unfit = "this node was frozen for minutes, and refuses requests that may be as old"
-        elif consensus.is_behind_disk and consensus.leader_id is not None and not consensus.is_current:
+        elif consensus.is_behind_disk and consensus.lacks_committed:
             self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries
 
     def _report(self, kind: int) -> bytes:

@@ -110,7 +110,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     install(back, older)
     back.start()
     assert back.wait() == DATA
-    assert f"the members have agreed on level {LEVEL}, and this version reads up to {before}" in back.log
+    assert "the stored data cannot be read" in back.log
     install(back, {})
     back.start_ready()
 
