@@ -1,6 +1,14 @@
-"""Escapes untrusted text for terminals, so that it cannot move the cursor or change colours."""
+"""Formats sizes for people, and escapes untrusted text, so that it cannot move the cursor or change colours."""
 
 from __future__ import annotations
+
+BYTE_UNITS = {"B": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
+
+
+def size_text(count: int) -> str:
+    """A number of bytes with a unit, as in `1.5 GiB`."""
+    unit = [unit for unit, factor in BYTE_UNITS.items() if factor <= max(count, 1)][-1]
+    return f"{count / BYTE_UNITS[unit]:.{int(unit != 'B')}f} {unit}"
 
 
 def escaped(text: str, kept: str = "") -> str:

@@ -89,7 +89,7 @@ def status(nodes: NodeOptions, *, as_json: bool) -> None:
         for member in view.members:
             role = "leader" if member.id == view.leader else "member"
             state = "has other data" if member.id in view.differing else _STATES.get(member.state, member.state)
-            output.echo(f"{member.id}  {role}  {state}")
+            output.echo(f"{member.id}  {role}  {state}  {member.version or ''}".rstrip())
         output.words(
             f"term {view.term}, committed up to {view.commit_index}, applied up to {view.applied_index}, {view.mode}, "
             f"level {view.level} of {view.level_max}"
@@ -105,6 +105,10 @@ def _warnings(view: Cluster) -> Iterator[str]:
         yield f"{view.node}, which was asked, is not a member"
     if view.leader is None:
         yield f"no leader is known; the log of {view.node} goes up to index {view.last_index}, of term {view.last_term}"
+    if len({member.level_max for member in view.members} - {None}) > 1:
+        yield "the upgrade is unfinished: the members run different versions"
+    elif any(member.state == "self" and not member.version for member in view.members):
+        yield f"{view.node}, which was asked, runs a version before 0.8, and does not report the members' versions"
     if view.differing:
         yield f"the data of {', '.join(view.differing)} differs from that of {view.node}; read /readyz of each node"
     if not view.accepts_jobs:

@@ -35,6 +35,12 @@ class QueueName(_TextType):
 
     name = "queue"
 
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:  # noqa: ARG002 - required by click
+        """Warn of a comma, which is valid in a name, but is usually meant to separate several names."""
+        if "," in value:
+            click.echo(f"warning: {value!r} is taken as one name; to name several, give each separately", err=True)
+        return value
+
     def shell_complete(
         self,
         ctx: click.Context,
@@ -178,6 +184,10 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     ),
     "waiting_for": click.option("--waiting-for", metavar="NAME", help="Only jobs that sleep or wait under this name."),
     "unique_key": click.option("--unique-key", metavar="KEY", help="Only jobs with this unique key."),
+    "fairness_key": click.option("--fairness-key", metavar="KEY", help="Only jobs with this fairness key."),
+    "limit_key": click.option("--limit-key", metavar="KEY", help="Only jobs with this limit key."),
+    "order_key": click.option("--order-key", metavar="KEY", help="Only jobs with this order key."),
+    "shared_limit": click.option("--shared-limit", metavar="NAME", help="Only jobs with this shared limit."),
     "asleep": click.option("--asleep", is_flag=True, help="Only jobs that sleep, or wait for an answer."),
     "parent_failed": click.option(
         "--parent-failed", is_flag=True, help="Only blocked jobs that wait for a job which has failed."
@@ -210,6 +220,9 @@ def filter_options(command: Function, names: Sequence[str] = tuple(_FILTERS)) ->
     @wraps(command)
     def with_filter(**values: Any) -> Any:
         which = {name: values.pop(name) for name in names}
+        if empty := [name for name, value in which.items() if value == ""]:
+            # An unset shell variable must not widen a cancel from one customer's jobs to all jobs.
+            raise click.UsageError(f"--{empty[0].replace('_', '-')} is empty")
         given = {name: list(value) if isinstance(value, tuple) else value for name, value in which.items() if value}
         return command(which=given, **values)
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import click
 import msgspec
 
-from cqueue.text_output import escaped
+from cqueue.text_output import escaped, size_text
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -79,13 +79,9 @@ def shown(value: object, kept: str = "") -> str:
     return escaped(text, kept)
 
 
-BYTE_UNITS: Final = {"B": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
-
-
 def size(count: int) -> int | str:
     """A number of bytes for a table: with a unit on a terminal, as in `1.5 GiB`, and otherwise as it is."""
-    unit = max([unit for unit, factor in BYTE_UNITS.items() if factor <= max(count, 1)], key=BYTE_UNITS.__getitem__)
-    return f"{count / BYTE_UNITS[unit]:.{int(unit != 'B')}f} {unit}" if for_person() else count
+    return size_text(count) if for_person() else count
 
 
 def echo(text: object = "", *, err: bool = False) -> None:

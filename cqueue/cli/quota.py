@@ -11,17 +11,21 @@ import click
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, ask, change_options, clusters_option, connect, read_options
 from cqueue.cli.command import Command
+from cqueue.cli.job_selection import QUEUE
 from cqueue.client import queues as calls
+from cqueue.text_output import BYTE_UNITS
 
 if TYPE_CHECKING:
     from cqueue.client.models import Quota
 
 COLUMNS: Final = ("quota", "at most", "used", "deletable", "reserved")
-_UNITS: Final = {**output.BYTE_UNITS, "": 1, "kB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12}
+_UNITS: Final = {"": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12} | {
+    unit.upper(): factor for unit, factor in BYTE_UNITS.items()
+}
 
 
 def _bytes_of(_context: click.Context, _parameter: click.Parameter, text: str) -> int:
-    parts = re.fullmatch(r"([0-9]{1,16}(?:\.[0-9]+)?) ?([A-Za-z]*)", text)
+    parts = re.fullmatch(r"([0-9]{1,16}(?:\.[0-9]+)?) ?([A-Z]*)", text.upper())
     if parts is None or parts[2] not in _UNITS:
         raise click.BadParameter(f"{text!r} is no size such as 500MB, 2GiB or 1000000")
     return int(Decimal(parts[1]) * _UNITS[parts[2]])
@@ -37,7 +41,7 @@ def quota() -> None:
     cls=Command,
     examples=[("cqueue quota set 'shop-*' --max-bytes 2GiB", "limit the memory of all queues of the team shop")],
 )
-@click.argument("pattern", metavar="PATTERN")
+@click.argument("pattern", type=QUEUE, metavar="PATTERN")
 @click.option("--max-bytes", required=True, callback=_bytes_of, metavar="SIZE", help="Size, such as 500MB or 2GiB.")
 @change_options
 def set_quota(nodes: NodeOptions, pattern: str, max_bytes: int, *, as_json: bool) -> None:

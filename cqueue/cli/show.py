@@ -209,7 +209,7 @@ def list_(
             more = page.next is not None
             rows = ((j.id, j.status, j.queue, j.type, j.attempt, j.created_at, value_of(j, last)) for j in page.jobs)
             output.table(columns, rows, wide=columns[-1], json=raw if as_json else None)
-    if more and output.for_person():
+    if more:
         output.words("there are more: --limit N or --all")
 
 
@@ -224,8 +224,8 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
-        # Fetch the ready jobs, so that the explanation can name the type and queue that a consumer has to ask for.
-        ready = [] if as_json else [each.id for _, each in found if not _READY.isdisjoint(each.reasons)]
+        # Fetch the jobs whose explanation names their type, queue, key or limit.
+        ready = [] if as_json else [each.id for _, each in found if {*_READY, "order"} & set(each.reasons)]
         jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in ready}
     rows = ((each.id, each.status, _why(each, jobs.get(each.id)), each.until) for _, each in found)
     output.table(
@@ -234,14 +234,19 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
 
 
 def _why(found: Explanation, job: Job | None) -> str:
-    """Explain in words why a job is not running. `job` is None unless the job is ready and only needs a consumer."""
+    """Explain in words why a job is not running. `job` is None unless the job is ready, or waits for its order key."""
     values = found.ahead, output.first(found.waits_for, 5), found.waits_for[-1] if found.waits_for else ""
     kind = job and f"{job.type}{' (that of jobs without one)' if job.type == TYPE_DEFAULT else ''}"
-    names = [name for name in found.reasons if name != "no_consumer"]
-    if len(names) < len(found.reasons):
-        # Name the missing consumer first: without a consumer, it does not matter that the job is next in line.
-        names = ["no_consumer", *(["before"] if found.ahead else [])]
-    reasons = [_REASONS.get(name, name).format(*values, job=job, type=kind) for name in names]
+    # That a job is next in line, or delayed, does not matter if there is a more specific reason.
+    names = [name for name in found.reasons if name not in _READY] or list(found.reasons)
+    names = names[1:] if {"throttled_again", "spawn_refused"} & set(names) else names
+    limit = job and (job.shared_limit or job.limit_key or job.queue)
+    named = {"job": job, "type": kind, "limit": limit, "refusal": found.refusal}
+    reasons = [_REASONS.get(name, name).format(*values, **named) for name in names]
+    if found.held_by:
+        reasons.append(f"the limit is held by job{'s' * (len(found.held_by) > 1)} {', '.join(map(str, found.held_by))}")
+    if found.ahead and "behind" not in names:
+        reasons.append(f"{found.ahead} before it")
     if found.children is not None:
         reasons.append(f"children: {found.children}")
     reasons += [f"the queue {name} of its children is paused" for name in found.paused_queues]
@@ -251,22 +256,22 @@ def _why(found: Explanation, job: Job | None) -> str:
 
 
 _READY: Final = frozenset(("next", "behind"))
-LIMITS: Final = {
-    "in_progress_limit": "its queue has reached its limit of jobs in progress",
-    "rate_limit": "its queue has reached its rate limit",
-    "key_in_progress_limit": "its limit key has reached its limit of jobs in progress",
-    "key_rate_limit": "its limit key has reached its rate limit",
-    "shared_in_progress_limit": "its shared limit has too few free units",
-    "shared_rate_limit": "its shared limit has reached its rate",
-    "cost_limit": "its queue has reached its limit on cost",
-    "key_cost_limit": "its limit key has reached its limit on cost",
-    "shared_cost_limit": "its shared limit has reached its limit on cost",
-    "throttled": "a job was throttled, and has paused the queue",
-    "key_throttled": "a job was throttled, and has paused its limit key",
-    "shared_throttled": "a job was throttled, and has paused its shared limit",
-}
-"""Why a limit holds back a job, in words."""
 _REASONS: Final = {
+    "in_progress_limit": "its queue {job.queue} has reached its limit of jobs in progress",
+    "rate_limit": "its queue {job.queue} has reached its rate limit",
+    "key_in_progress_limit": "its limit key {job.limit_key} has reached its limit of jobs in progress",
+    "key_rate_limit": "its limit key {job.limit_key} has reached its rate limit",
+    "shared_in_progress_limit": "its shared limit {job.shared_limit} has too few free units",
+    "shared_rate_limit": "its shared limit {job.shared_limit} has reached its rate",
+    "cost_limit": "its queue {job.queue} has reached its cost limit",
+    "key_cost_limit": "its limit key {job.limit_key} has reached its cost limit",
+    "shared_cost_limit": "its shared limit {job.shared_limit} has reached its cost limit",
+    "throttled": "a job was throttled, and has paused the queue {job.queue}",
+    "key_throttled": "a job was throttled, and has paused its limit key {job.limit_key}",
+    "shared_throttled": "a job was throttled, and has paused its shared limit {job.shared_limit}",
+    "throttled_again": "it was throttled several times in a row, and backs off; `cqueue resume` ends the wait",
+    "spawn_refused": "the jobs that it adds were refused: {refusal}",
+    "other_turn": "it is the turn of a consumer of other jobs at the limit of {limit}",
     "cleanup_waits": "it is a clean-up, and starts when the children of the failed job have ended",
     "step_errors": "it has errors of steps, so only workers of version 0.6 or later get it",
     "next": "nothing is before it: it waits for a consumer that takes type {type} from queue {job.queue}",
@@ -274,13 +279,11 @@ _REASONS: Final = {
     "no_consumer": (
         "no consumer has taken a job from queue {job.queue} for a minute: it waits for one that takes type {type}"
     ),
-    "before": "{} before it",
     "blocked": "it waits for {1}",
-    "order": "jobs with its order key run one at a time: {2} is before it",
+    "order": "jobs with its order key {job.order_key} run one at a time: {2} is before it",
     "parent_failed": "one of those has failed: redrive that one, or this one to run without it",
     "queue_paused": "its queue is paused",
     "expires_first": "it expires before that",
-    **LIMITS,
     "delayed": "it is delayed",
     "asleep": "it waits for an answer, or sleeps",
     "children": "it waits for its children",

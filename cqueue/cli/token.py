@@ -44,7 +44,7 @@ def token() -> None:
     required=True,
     multiple=True,
     metavar="PATTERN",
-    help="Queues the caller may use; * matches any characters; repeatable.",
+    help="Queues the caller may use; * matches any characters; repeatable, or separated by commas.",
 )
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Days until the token expires; by default, never.")
 @click.option("--file", metavar="FILE", help="Tokens file to add the token to; created if missing.")
@@ -57,8 +57,9 @@ def new(
     The tokens file has only its hash, so the token cannot be shown again. Running nodes reload the file on SIGHUP.
     """
     expires = None if days is None else datetime.now(UTC).replace(microsecond=0) + timedelta(days=days)
+    patterns = [pattern.strip() for given in queues for pattern in given.split(",")]
     try:
-        secret, body = api_tokens.new(name, cast("list[Role]", list(roles)), list(queues), expires)
+        secret, body = api_tokens.new(name, cast("list[Role]", list(roles)), patterns, expires)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     stanza = api_tokens.stanza(body)

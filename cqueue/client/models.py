@@ -166,6 +166,8 @@ class Explanation(Struct, frozen=True):
     children: the numbers of the job's children by outcome, if it has children.
     gathers: the same for each step with children, by the name of the step.
     paused_queues: the paused queues that hold up the children for which the job waits.
+    held_by: the ids of the oldest running jobs that use up the concurrency limit at which the job waits.
+    refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
     """
 
     id: int
@@ -178,6 +180,8 @@ class Explanation(Struct, frozen=True):
     children: Tally | None = None
     gathers: dict[str, Tally] = {}
     paused_queues: tuple[str, ...] = ()
+    held_by: tuple[int, ...] = ()
+    refusal: str | None = None
 
 
 class Node(Struct, frozen=True):
@@ -546,9 +550,36 @@ class CoveredCluster(Struct, frozen=True):
     problem: str | None = None
 
 
-class StatusReport(Struct, frozen=True):
-    """The queues that are failing, the worst first, and other queues that need attention.
+class StatusProblem(Struct, frozen=True):
+    """Something that an operator should look at.
 
+    code: the stable name of this kind of problem.
+    scope, subject: what has the problem, such as `queue` and `mail`.
+    since: when the problem began or, if that is not recorded, when the node first noticed it.
+    message, advice, command: what is wrong, what to do next, and a command for that.
+    jobs, job_id: the query parameters of `GET /jobs` that list the jobs concerned, or the one job concerned.
+    error: the main line of the error of these jobs.
+    """
+
+    code: str
+    severity: Literal["critical", "warning"]
+    scope: str
+    subject: str
+    since: datetime
+    message: str
+    advice: str
+    command: str | None = None
+    jobs: dict[str, list[str]] = {}
+    job_id: int | None = None
+    error: str | None = None
+    cluster: str | None = None
+
+
+class StatusReport(Struct, frozen=True):
+    """The problems of the cluster and its queues, and the statistics behind them.
+
+    summary, problems: one line about all problems, and each problem, the most urgent first. Both are empty before 0.8.
+    failing, attention: the queues that are failing, the worst first, and other queues that need attention.
     total: the number of all queues.
     limits: the capacity limits that are reached or nearly reached, the fullest first.
     refused: the error code, if a limit has refused a request in the last ten seconds.
@@ -565,6 +596,8 @@ class StatusReport(Struct, frozen=True):
     clusters: tuple[CoveredCluster, ...] = ()
     dead_letters: int = 0
     is_partial: bool = False
+    summary: str = ""
+    problems: tuple[StatusProblem, ...] = ()
 
 
 class Failure(Struct, frozen=True):
@@ -623,6 +656,8 @@ class Member(Struct, frozen=True):
 
     id: str
     state: Literal["self", "connected", "disconnected"]
+    version: str | None = None
+    level_max: int | None = None
 
 
 class ClusterChange(Struct, frozen=True):

@@ -83,6 +83,16 @@ class Criteria(TypedDict, total=False):
     """Only unfinished jobs that sleep or wait under this name."""
     unique_key: str
     """Only jobs with this unique key."""
+    fairness_key: str
+    """Only jobs with this fairness key."""
+    limit_key: str
+    """Only jobs with this limit key."""
+    order_key: str
+    """Only jobs with this order key."""
+    shared_limit: str
+    """Only jobs with this shared limit."""
+    transient: bool
+    """False: without the jobs of queues whose names end in `.transient`."""
     died_from: datetime | str
     """Only DEAD or dead-lettered waiting jobs that died at or after this time. `queue` then means where they died."""
     asleep: bool

@@ -295,6 +295,8 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
             _load_job(state, job, ready)
     for (name, kind, priority), ids in ready.items():
         state.queues[name].ready.append(kind, priority, ids)
+    for job in sorted([job for job in state.jobs if job.status == IN_PROGRESS], key=lambda job: job.lease_token):
+        state.queues[job.queue].leased[job.id] = None
     for of_queue in finished:
         load_finished(state, of_queue)
 
@@ -334,6 +336,7 @@ def _load_details(state: State, job: Job, details: Details) -> None:
     state.dependencies.load(job)
     state.children.note(job)
     state.dead_debounced.add(job)
+    state.mark_if_failed(job)
 
 
 def _load_group_keys(state: State, queue: Queue, job: Job, group_keys: GroupKeys) -> None:

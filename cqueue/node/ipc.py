@@ -53,6 +53,8 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
+from cqueue.core.types.results import Finding, Refusal
+
 OPERATE: Final = 1
 QUERY: Final = 2
 PEEK: Final = 3
@@ -123,11 +125,13 @@ class Failure(Struct, array_like=True, frozen=True):
     retry_after_s: int = 0
 
 
-class Member(Struct, frozen=True):
-    """A member of the cluster as this node sees it."""
+class Member(Struct, frozen=True, omit_defaults=True):
+    """A member of the cluster as this node sees it. Its version and highest level are known while it is connected."""
 
     id: NodeId
     state: Annotated[str, _one_of("self", "connected", "disconnected")]
+    version: Annotated[str, Meta(examples=["0.8.0"])] | None = None
+    level_max: Level | None = None
 
 
 class Change(Struct, frozen=True):
@@ -174,10 +178,11 @@ class NodeStatus(Struct, frozen=True):
     last_index, last_term: identify the last entry in this node's log, whether committed or not.
     capacity: the pair (used, allowed) for each limit at which requests are refused.
     refused: the error code, if such a limit has recently refused a request.
-    refused_by_queue: those codes by the queues to which the refused requests would have added jobs, the newest last.
+    refused_by_queue: those refusals by the queues to which the requests would have added jobs, the newest last.
     origin: where this node's data comes from.
     is_excluded: whether a majority has other data, so that it serves nothing.
     differing: the reachable members whose data has another origin or state than this node's.
+    findings: the problems of the members.
     """
 
     node: NodeId
@@ -201,10 +206,11 @@ class NodeStatus(Struct, frozen=True):
     last_term: int = 0
     capacity: dict[str, tuple[int, int]] = {}
     refused: str | None = None
-    refused_by_queue: dict[str, str] = {}
+    refused_by_queue: dict[str, Refusal] = {}
     origin: str = ""
     is_excluded: bool = False
     differing: list[NodeId] = []
+    findings: list[Finding] = []
 
 
 class MemberDigest(Struct, frozen=True):

@@ -163,6 +163,9 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_token_expiry_timestamp_seconds": Metric(
         "gauge", "When the next API token expires, as Unix time. Missing if no valid token has an end.", known=()
     ),
+    "cqueue_problems": Metric(
+        "gauge", "How many problems with this code `cqueue status` lists at this node.", ("code", "severity"), known=()
+    ),
     "cqueue_reload_failed": Metric("gauge", "Whether the last reload of certificates, tokens and keys failed: 1 or 0."),
     "cqueue_snapshot_seconds": Metric(
         "histogram", "Duration of making a snapshot, in the background.", bounds=SNAPSHOT_S

@@ -85,7 +85,9 @@ def serve(
     with listener, _listen_for_workers() as (inbox, inbox_path):
         with inbox:
             ready, started = os.pipe()
-            replica = fork(lambda: _run_replica(settings, listener, inbox, started, clock), ignore_interrupt=True)
+            replica = fork(
+                lambda: _run_replica(settings, listener, inbox, started, clock, access=access), ignore_interrupt=True
+            )
             os.close(started)
         web = fork(lambda: _run_web(settings, access, listener, inbox_path), ignore_interrupt=True)
         children = {replica: "replica", web: "web"}
@@ -257,7 +259,13 @@ def _reap() -> list[tuple[int, int]]:
 
 
 def _run_replica(
-    settings: Settings, listener: socket.socket, inbox: socket.socket, started: int, clock: Clock | None
+    settings: Settings,
+    listener: socket.socket,
+    inbox: socket.socket,
+    started: int,
+    clock: Clock | None,
+    *,
+    access: Access,
 ) -> int:
     if not os.isatty(2):  # a reload may be sent to all processes; in a terminal, the signal means that it was closed
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -265,7 +273,7 @@ def _run_replica(
 
     listener.close()
     with _files_may_change():
-        event_loop.run(settings, inbox, lambda: os.write(started, b"."), clock)
+        event_loop.run(settings, inbox, lambda: os.write(started, b"."), clock, lambda: access.reload_failed)
     return 0
 
 

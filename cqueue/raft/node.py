@@ -110,6 +110,7 @@ class Consensus(Origins):
         self._full_tick_index = -1
         self._full_tick_leader: Peer | None = None
         # Handlers by message type. A handler returns whether PySyncObj should process the message as well.
+        self.heard: set[str] = set()  # the senders of the messages for `on_message`, until the reader clears them
         self._checks: dict[str, Callable[[Peer, Message], bool]] = {
             "append_entries": self._on_append_entries,
             "apply_command": self._on_apply_command,
@@ -218,10 +219,15 @@ class Consensus(Origins):
         """The time with which the leader stamps new log entries, in ms since the Unix epoch."""
         return self._leader_clock.now_ms()
 
+    def level_max_of(self, node_id: str) -> int | None:
+        """The highest feature level that a connected node supports; None if it is not known."""
+        return self._levels.get(Peer(node_id))
+
     def on_message(self, kind: str, handler: Callable[[str, Message], None]) -> None:
         """Register `handler` for a message type that Raft does not use; it is called with (node id, message)."""
 
         def check(node: Peer, message: Message) -> bool:
+            self.heard.add(str(node.id))
             handler(str(node.id), message)
             return False
 

@@ -18,7 +18,6 @@ from cqueue.node.ipc import (
     REMOVE,
     TRANSFER,
     Failure,
-    Member,
     MemberDigest,
     NodeStatus,
     Order,
@@ -31,6 +30,7 @@ from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.raft.snapshots import EncodeState
 from cqueue.replica.host_checks import HostChecks, accepts_jobs
+from cqueue.replica.member_watch import MemberWatch
 from cqueue.replica.requests import Request
 
 log = logs.of(__name__)
@@ -61,6 +61,7 @@ def node_status(
     consensus: Consensus,
     machine: StateMachine,
     checks: HostChecks,
+    watch: MemberWatch,
     *,
     mode: str,
     draining: bool,
@@ -76,7 +77,7 @@ def node_status(
     waiting: the number of waiting requests, and the limit for that number.
     differing: the connected members whose state differs from this node's.
     """
-    peers, clock_offset = dict(consensus.peer_states), checks.clock_offset
+    clock_offset = checks.clock_offset
     not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
     return NodeStatus(
         node=consensus.node_id,
@@ -85,10 +86,7 @@ def node_status(
         term=consensus.term,
         commit_index=consensus.commit_index,
         applied_index=consensus.applied_index,
-        members=[
-            Member(member, "self" if member == consensus.node_id else "connected" if peers[member] else "disconnected")
-            for member in consensus.members
-        ],
+        members=watch.members(),
         mode=mode,
         level=consensus.level,
         level_max=consensus.level_max,
@@ -107,6 +105,7 @@ def node_status(
         origin=consensus.origin_name,
         is_excluded=consensus.why_excluded is not None,
         differing=sorted(differing | consensus.other_origins.keys()),
+        findings=watch.findings(differing),
     )
 
 

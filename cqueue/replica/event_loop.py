@@ -64,13 +64,18 @@ ITERATION_S_LONG: Final = 0.1
 
 
 def run(
-    settings: Settings, listener: socket.socket, on_started: Callable[[], object], clock: Clock | None = None
+    settings: Settings,
+    listener: socket.socket,
+    on_started: Callable[[], object],
+    clock: Clock | None = None,
+    has_reload_failed: Callable[[], bool] = lambda: False,
 ) -> None:
     """Run the node's replica until SIGUSR1.
 
     listener: the listening unix socket that the web workers connect to.
     on_started: called once, when the replica is about to answer workers.
     clock: the source of time. With None, the machine's clock is used.
+    has_reload_failed: returns whether the node's last reload of tokens and certificates has failed.
 
     Raises:
         Unusable: the node cannot start or continue; the message says why.
@@ -79,6 +84,7 @@ def run(
     clock = clock or SystemClock()
     with _reading(settings):
         consensus, replica, inbox = prepare(settings, listener, clock)
+    replica.member_watch.has_reload_failed = has_reload_failed
     stop.wake(consensus._poller)
     spare_the_collector()
     freeze_long_lived_objects()

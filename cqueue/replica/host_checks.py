@@ -117,7 +117,7 @@ class HostChecks:
         self._next_s = 0.0
         self._leads = False
         self._refused: tuple[str | None, int] = None, 0
-        self._refused_by_queue: dict[str, tuple[str, int]] = {}
+        self._refused_by_queue: dict[str, tuple[Refusal, int]] = {}
         self._consensus: Consensus
 
     def attach(self, consensus: Consensus) -> None:
@@ -167,22 +167,23 @@ class HostChecks:
         operations: list[Operation] = []
         for position, result in enumerate(results):
             if isinstance(result, Refusal) and result.code in _AT_A_LIMIT:
-                self._refused = refused = result.code, now_ms
+                self._refused = result.code, now_ms
                 operations = operations or log_entry.decode(entry)[-1]
                 operation = log_entry.inner_of(operations[position])
-                for queue in (
-                    {new.queue for new in operation.new_jobs} if isinstance(operation, Enqueue | Spawn) else ()
-                ):
+                queues = {new.queue for new in operation.new_jobs} if isinstance(operation, Enqueue | Spawn) else set()
+                # The reason for a request with several queues may name the queue or the quota of another team.
+                refused = result if len(queues) == 1 else Refusal(result.code, result.code), now_ms
+                for queue in queues:
                     self._refused_by_queue.pop(queue, None)
                     self._refused_by_queue[queue] = refused
         for queue in list(self._refused_by_queue)[:-REFUSED_QUEUES_MAX]:
             del self._refused_by_queue[queue]
 
     @property
-    def refused_lately_by_queue(self) -> dict[str, str]:
+    def refused_lately_by_queue(self) -> dict[str, Refusal]:
         """Like `refused_lately`, for each queue that would have got jobs. The newest refusal comes last."""
         since_ms = self._consensus.now_ms() - LATELY_MS
-        return {queue: code for queue, (code, at_ms) in self._refused_by_queue.items() if at_ms > since_ms}
+        return {queue: refusal for queue, (refusal, at_ms) in self._refused_by_queue.items() if at_ms > since_ms}
 
     @property
     def refused_lately(self) -> str | None:

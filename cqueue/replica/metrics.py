@@ -49,7 +49,7 @@ class ReplicaMetrics:
         self._counted = Tally()
         self._levels: dict[Hashable, dict[Series, int]] = {}
         self._leader: Epoch | None = None
-        self._commits, self._batches, journal_syncs, snapshots = (
+        self._commits, self._batches, self.journal_syncs, snapshots = (
             self._counted.histogram((name,))
             for name in (
                 "cqueue_raft_commit_seconds",
@@ -58,7 +58,7 @@ class ReplicaMetrics:
                 "cqueue_snapshot_seconds",
             )
         )
-        self.journal_synced = journal_syncs.observe
+        self.journal_synced = self.journal_syncs.observe
         self.snapshot_made = snapshots.observe
 
     def report(self, worker: Hashable, tally: bytes) -> None:

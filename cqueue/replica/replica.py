@@ -39,6 +39,7 @@ from cqueue.replica.cluster_commands import AdminCommands, ConsistencyCheck, Con
 from cqueue.replica.divergence import DivergenceWatch
 from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
 from cqueue.replica.leader_duties import LeaderDuties
+from cqueue.replica.member_watch import MemberWatch
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.proposals import OUTDATED_S, Batch, Proposals
@@ -129,6 +130,7 @@ class Replica:
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
         self._divergence = DivergenceWatch(consensus)
+        self.member_watch = MemberWatch(consensus, self._host_checks, self.metrics.journal_syncs)
         self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self._compared, self._start)
         self._long_requests |= {
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
@@ -288,6 +290,7 @@ class Replica:
                 else:
                     self._end(request)
             self._divergence.advance(self.machine.state, now_s)
+            self.member_watch.advance(now_s, self._divergence.differing)
             if consensus.why_excluded:
                 self._end_waits()
             self._proposals.propose_again(now_s)
@@ -459,6 +462,7 @@ class Replica:
             self._consensus,
             self.machine,
             self._host_checks,
+            self.member_watch,
             mode=self._mode,
             draining=self._draining,
             consumers=self._waiting.consumers,

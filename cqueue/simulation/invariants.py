@@ -566,6 +566,7 @@ def entries(state: State) -> Iterator[str]:
             for at_ms, jobs in span.items()
         )
         yield from _demand_entries(queue.name, queue.demand)
+        yield from (f"job {job_id} is leased in queue {queue.name}" for job_id in queue.leased)
     yield from (f"queue {name} expires a job at {due_ms}" for due_ms, name in state.queue_expiries)
     yield from (f"queue {name} checked at {due_ms}" for due_ms, name in state.retention)
     yield from (f"queue {name} refilled at {due_ms}" for due_ms, name in state.refills)
@@ -625,6 +626,7 @@ def expected_entries(state: State) -> Iterator[str]:
     yield from (f"{jobs} jobs of queue {name} are ready since {at_ms}" for (name, at_ms), jobs in since.items())
     for name, demand in _expected_demands(state).items():
         yield from _demand_entries(name, demand)
+    yield from (f"job {job.id} is leased in queue {job.queue}" for job in state.jobs if job.status == IN_PROGRESS)
     for queue, limiter in limiters(state):
         if limiter.due_ms:
             yield f"limit key {limiter.key} of queue {queue.name} refilled at {limiter.due_ms}"

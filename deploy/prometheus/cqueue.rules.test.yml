@@ -2,6 +2,30 @@
 rule_files: [cqueue.rules.yml]
 evaluation_interval: 30s
 tests:
+  - name: a member is dead, a queue is paused, and another program is down
+    interval: 30s
+    input_series:
+      - {series: 'cqueue_build_info{job="queue", instance="a"}', values: "1x20"}
+      - {series: 'cqueue_problems{job="queue", instance="a", code="member_down", severity="critical"}', values: "1x20"}
+      - {series: 'cqueue_problems{job="queue", instance="a", code="queue_paused", severity="warning"}', values: "1x20"}
+      - {series: 'up{job="queue", instance="b"}', values: "0x20"}
+      - {series: 'up{job="shop", instance="c"}', values: "0x20"}
+    alert_rule_test:
+      - alertname: CqueueProblem
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: queue, code: member_down}
+            exp_annotations:
+              summary: queue has the problem member_down; run `cqueue status`.
+              runbook: docs/reference/operations.md#cqueueproblem
+      - alertname: CqueueNodeDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: queue, instance: b}
+            exp_annotations:
+              summary: b of queue cannot be scraped.
+              runbook: docs/reference/operations.md#cqueuenodedown
+
   - name: a majority is lost, and then all of it
     interval: 30s
     input_series:

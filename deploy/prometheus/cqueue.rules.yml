@@ -3,6 +3,26 @@
 groups:
   - name: cqueue
     rules:
+      - alert: CqueueProblem
+        # A pause is deliberate, and the other excluded codes have alerts of their own below.
+        expr: >-
+          max by (job, code, severity) (cqueue_problems{
+            code!~"queue_paused|no_leader|member_diverged|jobs_dead|queue_late|disk_low|clock_off|reload_failed|.*_near.*"
+          }) > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.job }} has the problem {{ $labels.code }}; run `cqueue status`."
+          runbook: docs/reference/operations.md#cqueueproblem
+
+      - alert: CqueueNodeDown
+        # Only the jobs that scrape cqueue, whatever their names are.
+        expr: up == 0 and on (job) last_over_time(cqueue_build_info[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} cannot be scraped."
+          runbook: docs/reference/operations.md#cqueuenodedown
+
       - alert: CqueueNoLeader
         expr: max by (job) (cqueue_raft_has_leader) == 0 or absent(cqueue_raft_has_leader)
         for: 30s

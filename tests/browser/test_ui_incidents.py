@@ -89,13 +89,13 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     given_dead_jobs(node, 4, "card 4711 declined", queue="payments", tags={"release": "2.41.0"})
     page = user.page
     open_ui(page, node)
-    expect(page.get_by_role("heading", level=1)).to_have_text("Failing now: payments")
-    troubles = page.get_by_role("list", name="Queues in trouble").get_by_role("listitem")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Failing now: payments, and 1 more problem")
+    troubles = page.get_by_role("list", name="Problems").get_by_role("listitem")
     expect(troubles.first).to_contain_text(
-        re.compile(r"payments since \d\d:\d\d, .* a second, all with the tag release:2.41.0")
+        re.compile(r"payments · critical since \d\d:\d\d.* a second\), all with the tag release:2.41.0")
     )
-    expect(troubles.nth(1)).to_contain_text("mail paused, 3 jobs waiting")
-    expect(page).to_have_title(re.compile("^Failing: payments . Overview . cqueue$"))
+    expect(troubles.nth(1)).to_contain_text("3 jobs are waiting, and the queue is paused")
+    expect(page).to_have_title(re.compile("^Failing now: payments.* . Overview . cqueue$"))
     expect(page.locator("#icon")).to_have_attribute("href", "ui/icon-alarm.svg")
     user.click(troubles.nth(1).get_by_role("button", name="Resume"))
     expect(troubles).to_have_count(1)
@@ -115,13 +115,11 @@ def test_a_queue_begins_with_what_is_wrong_with_it(user: User) -> None:
         queue.enqueue_many([{"queue": "payments", "max_attempts": 1}] * 2)
         queue.advance(360)
         page.goto(f"http://{queue.address}/ui#/queues/payments")
-        troubles = page.get_by_role("list", name="Troubles").get_by_role("listitem")
-        expect(troubles).to_have_text(
-            [re.compile("^Backlog: the oldest job waits for 6 min.*; 2 jobs ready, and no consumer has taken one")]
-        )
+        troubles = page.get_by_role("list", name="Problems").get_by_role("listitem")
+        expect(troubles).to_have_text([re.compile("2 jobs are ready, but no consumer has taken a job")])
         for job in queue.dequeue_many(2, queue="payments"):
             queue.fail(job, error="card 4711 declined")
-        expect(troubles).to_have_text([re.compile(r"^Failing since \d\d:\d\d, .* · 2 deadcard 4711 declined$")])
+        expect(troubles).to_have_text([re.compile(r"2 jobs are dead, .*card 4711 declined")])
         user.click_link("card 4711 declined")
         expect(page.locator("tbody tr")).to_have_count(2)
 

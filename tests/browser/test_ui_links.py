@@ -99,7 +99,7 @@ def test_the_link_of_a_backlog_without_a_consumer_lists_the_ready_jobs(open_page
         queue.enqueue_many([{}, {}, {"delay_seconds": 3600}])
         queue.advance(90)
         page = open_page(f"http://{queue.address}/ui")
-        page.get_by_role("link", name="2 jobs ready").click()
+        page.get_by_role("link", name="2 jobs are ready").click()
         expect(page.locator(".news")).to_have_text("2 jobs")
 
 

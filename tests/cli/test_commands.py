@@ -123,8 +123,8 @@ def test_dequeue_takes_jobs_from_queues_by_weight(q: LocalQueue) -> None:
     for queue in ("urgent", "a=3,b:2"):
         q.enqueue_many([{"queue": queue}] * 9)
     taken = at(q, "dequeue", "--queue", "urgent/5", "--queue", "a=3,b:2", "--count", 6)
-    assert Counter(row[3] for row in good(taken).rows) == {"urgent": 5, "a=3,b:2": 1}
-    assert good(at(q, "dequeue", "--queue", "a=3,b:2/1000")).rows[0][3] == "a=3,b:2"
+    assert Counter(row[3] for row in taken.rows) == {"urgent": 5, "a=3,b:2": 1}
+    assert at(q, "dequeue", "--queue", "a=3,b:2/1000").rows[0][3] == "a=3,b:2"
 
 
 @pytest.mark.parametrize("queue", ["mail/0", "mail/1001", "mail/", "mail/x", "mail/1/2", "/1", ""])
@@ -388,11 +388,11 @@ def test_list_prints_matching_jobs_up_to_its_limit(q: LocalQueue) -> None:
     """With `--all`, it prints all of them, from several pages."""
     q.enqueue_many([{"payload": n, "type": "A"} for n in range(1_200)])
     q.enqueue()
-    assert len(good(at(q, "list")).rows) == 50
-    assert len(good(at(q, "list", "--limit", 1_100)).rows) == 1_100
+    assert len(at(q, "list").rows) == 50
+    assert len(at(q, "list", "--limit", 1_100).rows) == 1_100
     assert len(good(at(q, "list", "--all", "--type", "A", "--status", "queued")).rows) == 1_200
     assert good(at(q, "list", "--status", "DEAD")).rows == []
-    first = good(at(q, "list", "--limit", 1, "--stale")).rows[0]
+    first = at(q, "list", "--limit", 1, "--stale").rows[0]
     assert (first[:5], first[6]) == (["1", "QUEUED", "default", "A", "0"], "0")
 
 
@@ -457,7 +457,7 @@ def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
         "no consumer has taken a job from queue default for a minute: it waits for one that takes type T",
         "no consumer has taken a job from queue default for a minute: it waits for one that takes type T; 1 before it",
         "it is delayed",
-        "jobs with its order key run one at a time: 2 is before it",
+        "jobs with its order key k run one at a time: 2 is before it",
     ]
     q.dequeue()
     q.enqueue(type="T")

@@ -7,7 +7,7 @@ import urllib3
 
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
-from tests.cli.running import run
+from tests.cli.running import at, good, run
 from tests.harness.fixtures import StartCluster, StartNode
 
 
@@ -17,9 +17,9 @@ def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) ->
     address = f"{node.host}:{node.port}"
     node.call("PUT", "/jobs/enqueue", [{}] * 8)
     node.call("POST", "/jobs/dequeue", {"lease_seconds": 3600})
-    assert run("status", node=address).stdout == "Nearly full: jobs\n  limit jobs: 8 of 10 used\n"
+    assert run("status", node=address).stdout.startswith("Nearly full: jobs\n  warning: limit jobs, since ")
     node.call("PUT", "/jobs/enqueue", [{}] * 2)
-    assert run("status", node=address).stdout == "Full: jobs\n  limit jobs: 10 of 10 used\n"
+    assert "refused at this limit: 10 of 10 are used" in run("status", node=address).stdout
     lines = node.call("GET", "/metrics").data.decode().splitlines()
     assert {'cqueue_capacity_used{limit="jobs"} 10', 'cqueue_capacity_allowed{limit="jobs"} 10'} <= set(lines)
 
@@ -29,9 +29,9 @@ def test_the_status_names_a_queue_that_refuses_a_batch_or_is_nearly_full(q: Loca
     q.configure_queue("default", max_depth=10)
     q.enqueue_many([{}] * 9)
     q.dequeue(lease_seconds=3600)
-    assert run("status", node=q.address).stdout == "No queue fails now\n  default nearly full: 8 jobs waiting\n"
+    assert run("status", node=q.address).stdout.startswith("Queue nearly full: default\n")
     assert urllib3.request("PUT", f"http://{q.address}/jobs/enqueue", json=[{}] * 3, retries=False).status == 503
-    assert run("status", node=q.address).stdout.startswith("Requests were just refused: queue_full\n")
+    assert run("status", node=q.address).stdout.startswith("Requests refused: default, and 1 more problem\n")
 
 
 def test_the_status_says_that_failed_jobs_have_succeeded_since(q):
@@ -53,11 +53,11 @@ def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
     q.enqueue(queue="mail")
     q.pause_queue("mail")
-    title, payments, error, command, mail = run("status", node=q.address).stdout.splitlines()
-    assert title == "Failing now: payments"
-    assert payments.startswith("  payments since ")
-    assert payments.endswith(" a second, all with the tag release:2.41.0, 3 dead")
-    assert (error, mail) == ("    card 3 declined", "  mail paused, 1 job waiting")
+    title, payments, message, error, _, command, *mail = run("status", node=q.address).stdout.splitlines()
+    assert title == "Failing now: payments, and 1 more problem"
+    assert payments.startswith("  critical: queue payments, since ")
+    assert message.endswith(" a second), all with the tag release:2.41.0.")
+    assert (error, mail[-1]) == ("    card 3 declined", "    cqueue resume mail")
     found = run(*command.split()[1:], node=q.address)
     assert [row[0] for row in found.rows] == ["1", "2", "3"]
     [status] = run("status", "--json", node=q.address).values
@@ -71,7 +71,7 @@ def test_a_backlog_is_not_well_again_when_its_consumer_has_gone(q: LocalQueue) -
     assert run("status", node=q.address).stdout == "The queue is well\n"
     q.advance(150)
     lines = run("status", node=q.address).stdout.splitlines()
-    assert lines == ["No queue fails now", "  default 2 jobs ready, and no consumer has taken one for a minute"]
+    assert lines[::2] == ["No consumer: default", "    2 jobs are ready, but no consumer has taken a job for a minute."]
     q.configure_queue("default", rate_per_second=0.001)
     assert run("status", node=q.address).stdout == "The queue is well\n"
 
@@ -82,8 +82,8 @@ def test_a_job_whose_parent_was_purged_needs_attention_until_it_is_redriven(q: L
         parent = q.enqueue(delay_seconds=3600)
         q.enqueue(depends_on=[parent.id], on_parent_failure="block", delay_seconds=3600)
     q.purge(1)
-    _, line, command = run("status", node=q.address).stdout.splitlines()
-    assert line == "  default 1 job blocked by a parent that has failed"
+    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
+    assert line == "    1 job is blocked by a dependency that has failed."
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2"]
     q.redrive(2)
     assert run("status", node=q.address).stdout == "The queue is well\n"
@@ -93,8 +93,8 @@ def test_expired_jobs_need_attention_until_they_are_purged(q: LocalQueue) -> Non
     """The suggested command lists them."""
     q.enqueue_many([{"expires_in_seconds": 5}, {"expires_in_seconds": 5}, {"delay_seconds": 3600}])
     q.advance(10)
-    _, line, command = run("status", node=q.address).stdout.splitlines()
-    assert line.startswith("  default 2 jobs expired, the last at ")
+    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
+    assert line.startswith("    2 jobs expired ")
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["1", "2"]
     q.purge_many([1, 2])
     assert run("status", node=q.address).stdout == "The queue is well\n"
@@ -108,8 +108,8 @@ def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQu
         q.enqueue()
         q.fail(q.dequeue(), error="broken")
         q.advance(seconds)
-    _, line, command = run("status", node=q.address).stdout.splitlines()
-    assert line.startswith("  default 2 jobs died since ")
+    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
+    assert line.startswith("    2 jobs are dead ")
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2", "3"]
 
 
@@ -156,3 +156,37 @@ def test_without_a_majority_a_read_names_the_option_that_works(start_cluster: St
     assert waiting.startswith("no answer yet: ")
     assert "--stale reads the last known state of one node" in failed
     assert run("stats", "--stale", node=kept.url).rows[0][0] == "mail"
+
+
+def test_an_old_backlog_behind_a_saturated_limit_is_well_and_its_jobs_name_the_holder(q):
+    q.configure_queue("default", key_max_in_progress=1)
+    q.enqueue_many([{"limit_key": "ada"}] * 3)
+    q.dequeue(lease_seconds=3600)
+    q.advance(900)
+    assert good(at(q, "status", "--check")).stdout == "The queue is well\n"
+    why = "its limit key ada has reached its limit of jobs in progress; the limit is held by job 1; 1 before it"
+    assert at(q, "explain", 3).rows[0][2] == why
+
+
+@pytest.mark.parametrize("key", ["fairness_key", "limit_key", "order_key", "shared_limit"])
+def test_the_jobs_of_one_key_can_be_listed_and_cancelled(q, key):
+    q.enqueue_many([{}, {key: "ada"}, {key: "bob"}])
+    option = f"--{key.replace('_', '-')}"
+    assert [row[0] for row in at(q, "list", option, "ada").rows] == ["2"]
+    assert at(q, "cancel", "--queue", "default", option, "", "--yes").exit_code == Exit.USAGE
+    good(at(q, "cancel", option, "ada", "--yes"))
+    assert [job.status for job in q.iter_jobs()] == ["QUEUED", "CANCELLED", "QUEUED"]
+
+
+@pytest.mark.parametrize("command", ["list", "failures"])
+def test_a_list_in_a_pipe_says_that_it_is_cut(q, command):
+    q.enqueue_many([{"type": "mail"}, {"type": "sms"}])
+    for job in q.dequeue_many(2):
+        q.fail(job)
+    assert ("there are more" in at(q, command, "--limit", 1).stderr, at(q, command).stderr) == (True, "")
+
+
+def test_a_comma_separates_the_queues_of_a_token_and_gets_a_warning_elsewhere(q):
+    assert '["mail", "sms"]' in run("token", "new", "--name", "a", "--role", "consumer", "--queues", "mail,sms").stderr
+    said = at(q, "quota", "set", "mail,sms", "--max-bytes", "300KB")
+    assert (said.rows[0][1], "taken as one name" in said.stderr) == ("300000", True)

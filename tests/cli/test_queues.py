@@ -57,7 +57,7 @@ def test_a_limit_is_set_listed_shown_and_deleted(q: LocalQueue) -> None:
     assert at(q, "enqueue", "--shared-limit", "api", "--limit-weight", 2).exit_code == 0
     assert at(q, "enqueue", "--shared-limit", "api", "--queue", "sms").exit_code == 0
     q.dequeue()
-    assert "its shared limit has reached its rate" in at(q, "explain", 2).stdout
+    assert "its shared limit api has reached its rate" in at(q, "explain", 2).stdout
     assert at(q, "limit", "list", "--stale").rows[0][:5] == ["api", "2", "3", "0.001", "2"]
     assert at(q, "limit", "set", "api", "--json").values[0]["max_in_progress"] == 0
     assert [each["in_use"] for each in at(q, "limit", "list", "--json").values] == [2]
@@ -77,13 +77,10 @@ def test_a_mistyped_limit_is_listed_and_explained(q: LocalQueue) -> None:
 
 
 def test_quotas_are_set_listed_and_deleted(q: LocalQueue) -> None:
-    """Sizes may have a unit. The status names a quota that is nearly used up, and the queues that fill it."""
+    """Sizes may have a unit. The status names a quota that is used up, and the queues that fill it."""
     q.enqueue("x" * 593, queue="shop-mail")
     assert good(at(q, "quota", "set", "shop-*", "--max-bytes", "4kB")).rows == [["shop-*", "4000", "3460", "0", "2560"]]
-    assert good(at(q, "status")).rows[1:3] == [
-        ["  quota shop-*: 3,460 of 4,000 used"],
-        ["    most bytes in shop-mail (900)"],
-    ]
+    assert "3.4 KiB of 3.9 KiB are used or reserved, most by shop-mail (900 B)" in good(at(q, "status")).stdout
     assert at(q, "quota", "set", "shop-*", "--max-bytes", "2 apples").exit_code == 2
     assert good(at(q, "quota", "list", "--json")).values[0]["quotas"][0]["max_bytes"] == 4_000
     good(at(q, "quota", "delete", "shop-*"))

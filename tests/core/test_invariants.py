@@ -162,7 +162,9 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
             "id 33 stands before id 4",
             "job 33 is not found under its id",
             f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
+            "unexpected entry: job 3 is leased",
             f"missing entry: job 33 due at {HELD_UNTIL_MS}",
+            "missing entry: job 33 is leased",
         ],
     ),
     (
@@ -173,6 +175,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
             "there are ",
             "beyond their size, the jobs take ",
             f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
+            "unexpected entry: job 3 is leased",
         ],
     ),
     (lambda m: default(m).counts.update({"QUEUED": 3}), ["queue default has 2 jobs QUEUED, its count says 3"]),

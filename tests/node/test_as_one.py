@@ -74,7 +74,7 @@ class World:
             return [self._plain(each, name) for each in value if each != "no_consumer"]
         if isinstance(value, str):
             return re.sub(r"(?<=job[ /])\d+", lambda found: self._plain(int(found[0]), "id"), value)
-        return f"#{self.ids.index(value)}" if name in {"id", "ids"} and value in self.ids else value
+        return f"#{self.ids.index(value)}" if name in {"id", "ids", "held_by"} and value in self.ids else value
 
 
 @pytest.fixture(scope="module")

@@ -298,7 +298,7 @@ COST_RATES = st.sampled_from([0, 3_000, 30_000])
 PATTERNS = st.sampled_from(["a", "d*", "*"])
 about_costs_and_quotas = st.one_of(
     st.builds(SetQueue, NAMES, cost_milli=COST_RATES, cost_burst=COSTS, output_retention_ms=st.just(1_000)),
-    st.builds(SetQueue, NAMES, key_cost_milli=COST_RATES, key_cost_burst=COSTS),
+    st.builds(SetQueue, NAMES, key_cost_milli=COST_RATES, key_cost_burst=COSTS, must_exist=st.booleans()),
     st.builds(SetLimit, LIMITS, st.builds(LimitSettings, cost_milli=COST_RATES, consumers_adjust=st.booleans())),
     st.builds(SetQuota, PATTERNS, st.sampled_from([6_000, 20_000])),
     st.builds(DropQuota, PATTERNS),

@@ -76,7 +76,7 @@ def test_the_commands_pause_a_limit_and_say_until_when(q: LocalQueue) -> None:
 
     words = "a job was throttled, and has paused its limit key"
     assert (job.cost, words in good(at(q, "explain", str(job.id))).rows[0][2]) == (7, True)
-    assert f"the oldest job is held back: {words}, until 20" in good(at(q, "status")).rows[1][0]
+    assert "the limit key ada is paused" in good(at(q, "status")).stdout
 
 
 def test_an_operator_ends_the_pause_of_a_shared_limit(q: LocalQueue) -> None:

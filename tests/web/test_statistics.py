@@ -272,3 +272,8 @@ def test_failures_of_more_than_an_hour_have_a_start_as_well() -> None:
     ended = {half_hour - ago: (0, 9) if ago == 5 else (9, 9) for ago in range(9)}
     since_ms = statistics.since_yesterday(found, ended).since_ms
     assert since_ms == now_ms - 4 * 30 * MINUTE_MS
+
+
+def test_an_sqs_action_by_get_is_refused(web):
+    reply = web.send("GET", "/?Action=SendMessage&MessageBody=hello")
+    assert (reply.status, "POST" in reply.json["detail"]) == (422, True)

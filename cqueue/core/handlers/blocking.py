@@ -122,6 +122,7 @@ def register_parents(state: State, parents: dict[int, Parents]) -> None:
     # Register all parents first: a parent that one job no longer needs could otherwise be deleted too early.
     for job_id, of_job in parents.items():
         state.dependencies.add(job_id, of_job)
+        state.mark_if_failed(state.jobs[job_id])
         keep_parents(state, of_job)
     for job_id, of_job in parents.items():
         _evaluate(state, state.jobs[job_id], of_job, _ended(state, of_job))
@@ -182,6 +183,7 @@ def notify_dependents(state: State) -> None:
             parents = child and child.parents
             if not child or not parents or ended.job_id not in parents.waits_for:
                 continue
+            state.mark_if_failed(child)
             if not (child.was_cancelled_by_parent if ended.status == QUEUED else child.status == BLOCKED):
                 continue
             if state.notified_now == state.due_max:
@@ -219,6 +221,7 @@ def restart(state: State, job: Job) -> None:
         redrive(state, job, "redrive")
     if parents and ended:
         _wait_no_longer(job, parents, ended)
+        state.mark_if_failed(job)
     if job.status == BLOCKED:
         unblock(state, job)
 

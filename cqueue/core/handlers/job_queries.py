@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from cqueue.core.lifecycle.expiry import as_answer, expires_ms
 from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.steps import awaited_names
+from cqueue.core.lifecycle.turns import limit_of
 from cqueue.core.memory.job_memory import carried, change_of, errors_of, is_backing_off
 from cqueue.core.state.children import groups_of, ids_in, timeout_name
 from cqueue.core.state.queues import Queue
@@ -34,6 +35,7 @@ from cqueue.core.types.jobs import (
     QUEUED,
     SCHEDULED,
     STATUSES,
+    TRANSIENT,
     WAITING,
     Change,
     Details,
@@ -50,6 +52,11 @@ _NO_PAYLOAD: Final = b"null"
 _NO_DETAILS: Final = Details()
 _RUN_IDS: Final = 500
 """Ids that are looked up at a time."""
+PREVIEW_BYTES: Final = 200
+HOLDERS_MAX: Final = 10
+"""How many of the jobs that use up a limit an explanation names."""
+LEASES_MAX: Final = 10_000
+"""How many leases are examined to find these jobs."""
 
 
 def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page:
@@ -114,6 +121,10 @@ def _child_ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
 def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> list[Job]:
     """The jobs that pass the query's filters, except its content search. The first filters are ten times cheaper."""
     found = [job for job in jobs if job is not None]
+    if query.has_failed or query.has_failed_parent:
+        found = [job for job in found if job.details is not None and (job.details.changes or job.details.parents)]
+    for name, key in query.keys.items():
+        found = [job for job in found if getattr(job, name) == key]
     if query.died_from_ms is not None:
         found = [job for job in found if (job.status == DEAD or _source_of(job)) and _has_died(job, query)]
     elif query.queue is not None:
@@ -129,7 +140,7 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
         found = [
             job for job in found if job.details and job.details.unique and job.details.unique.key == query.unique_key
         ]
-    if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.has_failed:
+    if query.tags or query.tag_value is not None or query.dead_letter_source is not None:
         found = [job for job in found if job.details is not None]
     return [job for job in found if _fits(job, query) and reaches(reach, job.queue)]
 
@@ -146,6 +157,7 @@ def _fits(job: Job, query: ListJobs) -> bool:
         and (query.tag_value is None or query.tag_value in job.tags.values())
         and (query.dead_letter_source is None or details.dead_letter_source == query.dead_letter_source)
         and (not query.has_failed or bool(errors_of(details)))
+        and not (query.without_transient and job.queue.endswith(TRANSIENT))
         and (not query.has_died or job.status == DEAD or _source_of(job) is not None)
     )
 
@@ -171,10 +183,14 @@ def _shown(job: Job, query: ListJobs) -> Job:
     if query.show == "all":
         return job
     details = None
-    if query.show == "summary" and job.details is not None:
+    if query.show != "ids" and job.details is not None:
         errors = errors_of(job.details)
         details = replace(job.details, changes=tuple(errors[-1:]), attributes=None, log=None, steps=None)
-    return replace(job, payload=_NO_PAYLOAD, result=None, details=details)
+    payload = _NO_PAYLOAD
+    if query.show == "preview":
+        start = job.payload[:PREVIEW_BYTES].decode(errors="ignore")
+        payload = dumps(start + "…" * (len(job.payload) > PREVIEW_BYTES)).encode()
+    return replace(job, payload=payload, result=None, details=details)
 
 
 def history_of(job: Job) -> History:
@@ -197,8 +213,8 @@ def history_of(job: Job) -> History:
     return History(changes, details.changes_forgotten if details else 0)
 
 
-def explain(state: State, job: Job) -> Explanation:
-    """Why a job is not running."""
+def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
+    """Why a job is not running. reach: the queues whose jobs may be named; None: all."""
     queue = state.queues[job.queue]
     reasons = []
     until_ms = ahead = attended_ms = 0
@@ -214,6 +230,8 @@ def explain(state: State, job: Job) -> Explanation:
         reasons.append(_why_later(job))
         has_no_end = reasons == ["children"] and timeout_name(job.with_details().waits_for) not in awaited_names(job)
         until_ms = 0 if has_no_end else job.due_ms
+        reasons += ["throttled_again"] if job.id in queue.demand.throttled else []
+        reasons += ["spawn_refused"] if state.why_spawn_waits(job) else []
     elif job.status == BLOCKED:
         reasons, until_ms, waits_for = _why_blocked(state, job)
     else:
@@ -221,17 +239,39 @@ def explain(state: State, job: Job) -> Explanation:
         reasons.append("behind" if ahead else "next")
         attended_ms = _attended_ms(state, queue)
         reasons += ["step_errors"] if job.ready_type != job.type else []
-        for reason, passes_ms in limits_reached(state, queue, job):
+        for reason, passes_ms in list(limits_reached(state, queue, job)) or _turns_of_others(state, job):
             reasons.append(reason)
             until_ms = max(until_ms, passes_ms)
     if job.status not in FINISHED and job.status != IN_PROGRESS and 0 < expires_ms(state, job) <= until_ms:
         reasons.append("expires_first")
     if queue.settings.paused and job.status not in FINISHED and job.status != IN_PROGRESS:
         reasons.append("queue_paused")
-    shared = job.group_keys.shared if job.group_keys is not None and job.status not in FINISHED else ""
+    shared = job.shared_limit if job.status not in FINISHED else ""
     unset = "" if shared in state.shared_limits.defined else shared
     explanation = Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
+    explanation = replace(explanation, held_by=_holders(state, job, reasons, reach), refusal=state.why_spawn_waits(job))
     return _with_children(state, job, explanation) if job.has_steps else explanation
+
+
+def _turns_of_others(state: State, job: Job) -> list[tuple[str, int]]:
+    """The reason `other_turn`, if a limit of a ready job keeps its free units for consumers of other jobs."""
+    for line in filter(None, map(state.lines.by_limit.get, ((job.queue, ""), limit_of(job)[0]))):
+        if not any(selector.selects(job) for selector, _ in line.called or islice(line.waiting, 1)):
+            return [("other_turn", 0)]
+    return []
+
+
+def _holders(state: State, job: Job, reasons: list[str], reach: Reach | None) -> tuple[int, ...]:
+    """The ids of the oldest running jobs that use up the narrowest concurrency limit among a job's `reasons`."""
+    names, limit = [job.queue], limit_of(job)[0]
+    if "shared_in_progress_limit" in reasons:
+        names = sorted({name for _, name, _ in state.shared_limits[job.shared_limit].places if reaches(reach, name)})
+    elif "key_in_progress_limit" not in reasons:
+        return tuple(islice(state.queues[job.queue].leased, HOLDERS_MAX)) if "in_progress_limit" in reasons else ()
+    ids = islice(chain(*[state.queues[name].leased for name in names]), LEASES_MAX)
+    running = [state.jobs[job_id] for job_id in ids]
+    holders = sorted([(each.lease_token, each.id) for each in running if limit_of(each)[0] == limit])
+    return tuple([job_id for _, job_id in holders[:HOLDERS_MAX]])
 
 
 def _with_children(state: State, job: Job, explanation: Explanation) -> Explanation:
@@ -252,8 +292,7 @@ def _attended_ms(state: State, queue: Queue) -> int:
     """
     if queue.counts[IN_PROGRESS] or queue.settings.push_url:
         return NEVER_MS
-    recent = queue.recent()
-    if any(recent.get(event) for event in BY_CONSUMERS):
+    if queue.count_recent(BY_CONSUMERS):
         return state.now_ms
     return (state.now_ms // MINUTE_MS - 1) * MINUTE_MS
 

@@ -215,6 +215,11 @@ def _figures(state: State, query: asked.GetFigures) -> FiguresFound:
     if state.statistics is None:
         return FiguresFound(query.over, [], [], is_whole)
     state.statistics.count()
+    if query.attempts_of is not None:
+        history = state.statistics.history
+        wanted = {name for name in query.attempts_of if reaches(query.reach, name)}
+        names = [(each.number, each.queue, each.type) for each in history if each.queue in wanted]
+        return FiguresFound(query.over, history.attempts(query.over), names, is_whole)
     periods = state.statistics.history.periods(query.over, state.queues)
     if is_whole and not query.by_series:
         return FiguresFound(query.over, [replace(period, rows=b"") for period in periods], [], is_whole)
@@ -295,7 +300,7 @@ def _is_wanted(query: asked.GetFigures | asked.ListFailures, queue: str, kind: s
 _JOB_HANDLERS: Final[dict[type, Callable[[State, Job, Any, Reach | None], Result]]] = {
     asked.GetJob: lambda state, job, _query, _reach: results.Found(as_answer(state, job)),
     asked.GetHistory: lambda _state, job, _query, _reach: history_of(job),
-    asked.Explain: lambda state, job, _query, _reach: explain(state, job),
+    asked.Explain: lambda state, job, _query, reach: explain(state, job, reach),
     asked.GetParents: lambda state, job, query, _reach: parents_of(state, job, query.after),
     asked.GetChildren: lambda state, job, query, _reach: children_of(state, job, query),
     asked.GetGraph: lambda state, job, _query, reach: graph_of(state, job, reach),

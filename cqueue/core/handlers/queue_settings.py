@@ -34,6 +34,8 @@ from cqueue.core.types.settings import PushNote
 def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     """Change the given settings of a queue, which is created if necessary."""
     name = operation.queue
+    if operation.must_exist and name not in state.queues:
+        return Refusal("queue_not_found", f"there is no queue {name}")
     refusal = None if name in state.queues else check_queues(state, [name], operation.reach)
     refusal = refusal or _check_circle(state, name, operation.dead_letter_queue or "")
     if refusal is None and operation.labels is not None:

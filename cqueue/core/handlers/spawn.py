@@ -19,6 +19,9 @@ from cqueue.core.types.jobs import GroupKeys, Job, Options, Origin, Step
 from cqueue.core.types.operations import Enqueue, NewJob, Reach, Spawning
 from cqueue.core.types.results import Refusal
 
+REFUSED_SPAWNS_MAX = 1_000
+"""For how many jobs `State.refused_spawns` has the reason. Beyond this number, the oldest reason is forgotten."""
+
 
 def with_fairness_key(new: NewJob, key: str) -> NewJob:
     """The new job with this fairness key, unless it names one."""
@@ -32,8 +35,17 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
 
     The stored job may be a copy of `job` afterwards.
     """
-    if item.step:
-        return _add_children(state, job, item, reach)
+    ids = (_add_children if item.step else _add_next_jobs)(state, job, item, reach)
+    refused = state.refused_spawns
+    refused.pop(job.id, None)
+    if isinstance(ids, Refusal) and ids.code == "queue_full":
+        refused[job.id] = job.lease_token, ids.detail
+        if len(refused) > REFUSED_SPAWNS_MAX:
+            del refused[next(iter(refused))]
+    return ids
+
+
+def _add_next_jobs(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
     unique = job.details and job.details.unique
     passes_key_on = item.conclusion is not None and not (unique and unique.scope == "window")
     replaced, is_child = job if passes_key_on else None, job.origin is not None

@@ -225,6 +225,7 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
             state.gone_now[job.id] = job
         if job.details is not None:
             _forget_links(state, job, job.details)
+            state.mark_if_failed(job)
 
 
 def _forget_links(state: State, job: Job, details: Details) -> None:

@@ -257,6 +257,8 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     ids = [job.id for job in jobs]
     for due_ms, held in ((ends_ms, ids),) if lease_ms else grouped([job.due_ms for job in jobs], ids):
         state.due.add(due_ms, held)
+    for job_id in ids:
+        queue.leased[job_id] = None
     queue.counts[QUEUED] -= len(jobs)
     queue.counts[status] += len(jobs)
     queue.totals["hand_out"] += len(jobs)
@@ -268,6 +270,8 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
 
 
 def _begin_lease(state: State, job: Job, details: Details) -> None:
+    if details.dead_letter_source:
+        state.mark_if_failed(job)
     if details.expires_ms or details.unique is not None:
         _stop_waiting(state, job, details)
         if details.unique is not None:
@@ -375,6 +379,7 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
         # The job's own fields record its last lease and its conclusion.
         queue = _set_status(state, job, event)
         state.emit(event, [job])
+        state.mark_if_failed(job)
     else:
         queue = _change_status(state, job, event, error)
         job.attempts_allowed = job.attempts_allowed or queue.settings.max_attempts
@@ -472,6 +477,7 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
     for name, of_queue in ((jobs[0].queue, jobs),) if are_alike else grouped([job.queue for job in jobs], jobs):
         queue, concluded = state.queues[name], ids if are_alike else [job.id for job in of_queue]
         _book_concluded(queue, of_queue)
+        queue.end_leases(of_queue)
         queue.counts[IN_PROGRESS] -= len(concluded)
         queue.counts[CONCLUDED] += len(concluded)
         queue.totals["conclude"] += len(concluded)
@@ -585,6 +591,7 @@ def _set_status(state: State, job: Job, event: Event) -> Queue:
 def _release_limits(state: State, queue: Queue, job: Job) -> None:
     """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
     state.grace.allowed_ms.pop(job.id, None)
+    queue.end_leases((job,))
     if job.details is not None and job.details.unique is not None:
         state.uniques.end_lease(job, job.details.unique)
     if job.group_keys is not None:

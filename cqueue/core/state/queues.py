@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, Literal, get_args
 
@@ -68,6 +68,7 @@ class Queue:
     Attributes:
         account: the memory that the queue takes.
         ready: the jobs that can be handed out; a `FairQueue` once one of them has a key.
+        leased: the ids of the jobs in progress, the oldest lease first.
         counts: {status: number of jobs}.
         totals: {event: how often it happened} since the queue was created.
         _totals_before, _totals_before_that: `totals` before the current minute of log time, and
@@ -101,6 +102,7 @@ class Queue:
         self.counts: dict[Status, int] = dict.fromkeys(STATUSES, 0)
         self.totals: dict[str, int] = dict.fromkeys(COUNTED, 0)
         self.ready: ReadyJobs | FairQueue = ReadyJobs(jobs, account)
+        self.leased: dict[int, None] = {}
         self.ready_times = TimeCounts()
         self.demand = Demand()
         self.with_step_errors = 0
@@ -129,6 +131,13 @@ class Queue:
     def depth_of(self, kind: str) -> int:
         """Number of jobs of the type `kind` that wait to be handed out, now or later."""
         return self.ready.size_of(kind) + self.ready.size_of(kind + WITH_ERRORS) + self._later.of(kind)
+
+    def end_leases(self, jobs: Iterable[Job]) -> None:
+        """Remove jobs from `leased`."""
+        for job in jobs:
+            del self.leased[job.id]
+        if not self.leased:
+            self.leased.clear()  # an empty dict keeps its table otherwise
 
     def count_step_errors(self, job: Job, sign: int) -> None:
         """Update `with_step_errors` for a job that becomes ready (`sign` 1) or stops being ready (`sign` -1)."""
@@ -223,6 +232,13 @@ class Queue:
         """Number of events in the current minute of log time and the previous one, by name."""
         before = self._totals_before_that
         return {event: jobs - before[event] for event, jobs in self.totals.items()}
+
+    def count_recent(self, events: Iterable[str]) -> int:
+        """The sum of `recent` over these events."""
+        count = 0
+        for event in events:  # twice as fast as `sum`
+            count += self.totals[event] - self._totals_before_that[event]
+        return count
 
     def change(self, operation: SetQueue, now_ms: int, *, is_explicit: bool) -> None:
         """Apply the settings given in `operation`. is_explicit: see `QueueSettings`."""

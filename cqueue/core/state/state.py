@@ -13,7 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core.memory.accounts import CHANGE_BYTES, Account, Accounts, Usage
-from cqueue.core.memory.job_memory import add_change, book, change_of
+from cqueue.core.memory.job_memory import add_change, book, change_of, is_error
 from cqueue.core.state.change_feed import Feed, FeedEvent
 from cqueue.core.state.children import Children, Family
 from cqueue.core.state.deduplication import Deliveries
@@ -30,7 +30,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.id_ranges import token_at
-from cqueue.core.types.jobs import ChangeEvent, Job
+from cqueue.core.types.jobs import WAITING, ChangeEvent, Job
 from cqueue.core.types.results import Refusal
 from cqueue.core.types.rules import Rules, rules_at
 from cqueue.core.types.settings import QueueSettings
@@ -73,6 +73,8 @@ class State:
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
         statistics: what happened lately; None until the first entry of feature level 3.
         feed: records changes if enabled; not part of a snapshot.
+        refused_spawns: {job id: (lease token, reason)} of the last jobs whose new jobs did not fit. Only queries read
+            it. It is not part of a snapshot, because workers try again within seconds.
 
     These attributes describe only the entry being applied:
         entry_token: the first lease token that it can give.
@@ -124,6 +126,7 @@ class State:
     default_times: dict[str, tuple[int, int]] = field(default_factory=dict)
     statistics: Statistics | None = None
     feed: Feed | None = None
+    refused_spawns: dict[int, tuple[int, str]] = field(default_factory=dict)
     entry_token: int = 1
     shown: set[int] = field(default_factory=set)
     ready_now: set[Ready] = field(default_factory=set)
@@ -263,6 +266,19 @@ class State:
         change = change_of(job, event, job.status, self.now_ms, self.index, error=error)
         add_change(job, change, self.account_of(job), self.rules)
         self.emit(event, [job], error)
+        self.mark_if_failed(job)
+
+    def mark_if_failed(self, job: Job) -> None:
+        """Let the status read a changed job again, if the job has failed, or a failed dependency may block it."""
+        if (details := job.details) is not None:
+            may_block = details.parents is not None and details.parents.on_failure == "block"
+            if may_block or (details.changes and any(map(is_error, details.changes))):
+                self.jobs.mark(job.id, self.index)
+
+    def why_spawn_waits(self, job: Job) -> str:
+        """Why the new jobs of a waiting job were refused during its last lease; "" if they were not."""
+        lease_token, reason = self.refused_spawns.get(job.id, (0, ""))
+        return reason if job.status in WAITING and job.lease_token == lease_token else ""
 
     def mark_ready(self, job: Job) -> None:
         """Record in `ready_now` that a job became ready. Beyond 1,000 records, record only the job's queue."""

@@ -165,6 +165,13 @@ class History:
             rows.append((series.number, row))
         return [*self._half_hours, Period.of(self.minute // MINUTES["day"], rows)]
 
+    def attempts(self, over: Range) -> list[Period]:
+        """Like `periods`, but much faster: the current period has no totals, and only its attempts are up to date."""
+        rows = [(each.number, each.now) for each in self]
+        rows += [(each.number, each.half_hour) for each in self if over == "day"]
+        current = Period(self.minute // MINUTES[over], Figures(), _encode(rows))
+        return [*(self._minutes if over == "hour" else self._half_hours), current]
+
     def dump(self) -> HistoryRecord:
         """The history for a snapshot."""
         periods = list(self._minutes), list(self._half_hours)

@@ -34,14 +34,15 @@ class Jobs:
     """Jobs by id, in blocks of 4,096 consecutive ids, which need no hashing and are close together in memory.
 
     _blocks: {id >> 12: [job or None, by id]}, ascending, each with at least one job; the last one
-    may be shorter. _left: {id >> 12: number of jobs}.
+    may be shorter. _left: {id >> 12: number of jobs}. _marks: {id >> 12: the log index of its last `mark`}.
     """
 
-    __slots__ = ("_blocks", "_left", "_size")
+    __slots__ = ("_blocks", "_left", "_marks", "_size")
 
     def __init__(self) -> None:
         self._blocks: dict[int, list[Job | None]] = {}
         self._left: dict[int, int] = {}
+        self._marks: dict[int, int] = {}
         self._size = 0
 
     def __len__(self) -> int:
@@ -121,6 +122,16 @@ class Jobs:
         self._left[number] -= jobs
         if not self._left[number]:
             del self._blocks[number], self._left[number]
+            self._marks.pop(number, None)
+
+    def mark(self, job_id: int, index: int) -> None:
+        """Record that the log entry `index` has changed or deleted a job, so that readers read its block again."""
+        if job_id >> _BLOCK_BITS in self._blocks:
+            self._marks[job_id >> _BLOCK_BITS] = index
+
+    def marked(self) -> list[tuple[int, int, int]]:
+        """The first id, the last id and the newest mark of each block that has a mark."""
+        return [(at << _BLOCK_BITS, at << _BLOCK_BITS | _IN_BLOCK, index) for at, index in self._marks.items()]
 
     def ids(self, start: int, end: int) -> Iterator[int]:
         """Ids from `start` up to, but not including, `end` that may be present; deleted blocks are skipped."""

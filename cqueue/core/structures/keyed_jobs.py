@@ -165,9 +165,10 @@ class QueueKeys:
         self.limits = self.settings
         return sorted(self._busy)
 
-    def paused_keys(self) -> list[str]:
-        """The limit keys that a throttled job has paused, sorted."""
-        return sorted([key for key in self._busy if (budget := self.limiters[key].budget) and budget.paused_ms])
+    def paused_keys(self, visits_max: int | None = None) -> list[str]:
+        """The limit keys that a throttled job has paused, sorted. visits_max: how many keys to examine; None: all."""
+        keys = islice(self._busy, visits_max)
+        return sorted([key for key in keys if (budget := self.limiters[key].budget) and budget.paused_ms])
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""

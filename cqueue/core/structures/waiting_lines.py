@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import NamedTuple
 
 from cqueue.core.structures.containers import Counts, TimerWheel
+from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import Dequeue
 
 
@@ -22,6 +23,11 @@ class Selector(NamedTuple):
         """The selector of a dequeue, whatever the order of its queues, types and tags."""
         queues, types = tuple(sorted(set(operation.queues))), operation.types and tuple(sorted(set(operation.types)))
         return cls(queues, types, tuple(sorted((operation.tags or {}).items())), operation.knows_step_errors)
+
+    def selects(self, job: Job) -> bool:
+        """Whether these consumers ask for the queue, the type and the tags of a job."""
+        has_type = self.types is None or job.type in self.types
+        return job.queue in self.queues and has_type and set(self.tags) <= job.tags.items()
 
     def as_dequeue(self) -> Dequeue:
         """A dequeue that asks for these jobs."""

@@ -71,6 +71,12 @@ COST_MAX = 1_000_000_000
 """The highest cost of a job, and the highest rate and burst of cost."""
 DEBT_MS_MAX = 3_600_000
 """The balance of a limit on cost falls below zero by at most the rate of this time."""
+UNATTENDED_MS = 60_000
+"""A queue counts as having no consumer if no consumer has held one of its jobs for this long."""
+LATELY_MS = 3_600_000
+"""Jobs that died or expired within this time need attention."""
+NEAR_PERCENT = 80
+"""The status reports a limit once this share of it is used."""
 PAUSE_MS_MAX = 3_600_000
 """A throttled job pauses its limit for at most this long."""
 PARENTS_MAX = 1_000

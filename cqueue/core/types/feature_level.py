@@ -94,6 +94,7 @@ ADDITIONS: Final = (
     Added(V0_7, ops.Purge, "by_filter", "dropped"),
     Added(V0_7, ops.SetQueue, "cost_milli cost_burst key_cost_milli key_cost_burst output_retention_ms"),
     Added(V0_7, LimitSettings, "cost_milli cost_burst consumers_adjust"),
+    Added(V0_8, ops.SetQueue, "must_exist", "dropped"),
     Added(V0_8, ops.ResumeLimit),
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),
 )

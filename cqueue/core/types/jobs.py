@@ -94,6 +94,8 @@ BY_CONSUMERS: Final[frozenset[Event]] = frozenset(
 """Events that show that a queue has a consumer."""
 
 DEFAULT_QUEUE: Final = "default"
+TRANSIENT: Final = ".transient"
+"""Ends the names of queues whose jobs may expire without a consumer, such as the broadcasts and replies of Celery."""
 
 
 Amount = Annotated[int, Meta(ge=0, le=2**53)]
@@ -533,6 +535,11 @@ class Job(Struct, array_like=True, gc=False):
     def limit_key(self) -> str:
         """The key by which the queue's per-key rate and concurrency limits group the job, or "" if it has none."""
         return "" if self.group_keys is None else self.group_keys.limit
+
+    @property
+    def shared_limit(self) -> str:
+        """The name of the job's shared limit, or "" if it has none."""
+        return "" if self.group_keys is None else self.group_keys.shared
 
     @property
     def limiter_key(self) -> str:

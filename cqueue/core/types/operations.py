@@ -69,6 +69,7 @@ if TYPE_CHECKING:
         reach: Reach | None
         push_url: str | None
         dead_letter_queue: str | None
+        must_exist: bool
 
         def __init__(self, queue: str, **changes: object) -> None: ...
 
@@ -83,6 +84,7 @@ else:
             ("labels", dict[str, str | None] | None, None),
             ("reach", Reach | None, None),
             *_SETTINGS[_LABELS_AT + 1 :],
+            ("must_exist", bool, False),
         ],
         module=__name__,
         namespace={
@@ -90,6 +92,7 @@ else:
 
             The fields are those of `QueueSettings`. labels: added to those of the queue; None as a value removes one.
             reach: queues that the caller may access, of which it has a share; None: all.
+            must_exist: refuse with queue_not_found instead of creating the queue.
 
             Answer: `QueueState`, or `Refusal` too_many_queues, invalid_field (too many or too large labels).
             """

@@ -16,6 +16,7 @@ from cqueue.core.types.jobs import Amount, Status
 from cqueue.core.types.operations import Dequeue, Reach
 
 Count = Annotated[int, Meta(ge=1, le=constants.PAGE_JOBS_MAX)]
+JobKey = Literal["fairness_key", "limit_key", "order_key", "shared_limit"]
 
 
 class GetJob(Struct, array_like=True, frozen=True, tag=65):
@@ -57,11 +58,14 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     is_asleep: jobs that sleep, or wait for an answer.
     has_failed_parent: BLOCKED jobs that wait for a job which has ended without success, or was purged.
     without_cleanups: leave out the clean-ups of failed jobs.
+    without_transient: leave out the jobs of transient queues.
+    keys: jobs with all of these keys.
     parent_id: the children of this job; with `gather`, only the children under the step of that name.
     is_for_answer: if a job of `queue` holds `unique_key`, list only that job, without a search. Otherwise `queue` also
     matches the queue that a waiting dead letter came from.
     show: `all` returns whole jobs. `summary` omits payload, result, attributes and all errors but the newest. `ids`
-    omits everything that can be long. `count` returns only `Page.matched`.
+    omits everything that can be long. `count` returns only `Page.matched`. `preview` is a summary with the start of the
+    payload as a string.
     """
 
     after: int = 0
@@ -78,7 +82,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     consumer: str | None = None
     tag_value: str | None = None
     failure: str = ""
-    show: Literal["all", "summary", "ids", "count"] = "all"
+    show: Literal["all", "summary", "preview", "ids", "count"] = "all"
     dead_letter_source: str | None = None
     has_failed: bool = False
     has_died: bool = False
@@ -91,6 +95,8 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     parent_id: int = 0
     gather: str = ""
     without_cleanups: bool = False
+    without_transient: bool = False
+    keys: dict[JobKey, str] = {}
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):
@@ -238,6 +244,7 @@ class GetFigures(Struct, array_like=True, frozen=True, tag=84):
 
     queue, kind: count only jobs of this queue and type; None matches any.
     by_series: also return the figures of each pair of queue and type.
+    attempts_of: unless None, get only the failed and concluded attempts of these queues, which takes less time.
     reach: the queues that the caller may access; None allows all.
     """
 
@@ -246,6 +253,7 @@ class GetFigures(Struct, array_like=True, frozen=True, tag=84):
     kind: str | None = None
     by_series: bool = False
     reach: Reach | None = None
+    attempts_of: frozenset[str] | None = None
 
 
 class ListFailures(Struct, array_like=True, frozen=True, tag=85):
@@ -280,6 +288,12 @@ class ListConsumers(Struct, array_like=True, frozen=True, tag=86):
     reach: Reach | None = None
 
 
+class Diagnose(Struct, array_like=True, frozen=True, tag=92):
+    """Find what is wrong with the queues that the caller may access (`reach`; None: all). Answer: `Diagnosis`."""
+
+    reach: Reach | None = None
+
+
 Query = (
     JobQuery
     | GetStats
@@ -297,4 +311,5 @@ Query = (
     | ListFailures
     | ListConsumers
     | CountLeft
+    | Diagnose
 )

@@ -144,6 +144,8 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     children: the job's children by outcome; None if it has no children.
     gathers: the same for each step with children, by the name of the step.
     paused_queues: the paused queues in which the children wait that the job waits for.
+    held_by: ids of the oldest running jobs that use up the concurrency limit at which the job waits.
+    refusal: why the jobs that this job adds were refused.
     """
 
     status: Status
@@ -156,6 +158,53 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     children: Tally | None = None
     gathers: dict[str, Tally] = {}
     paused_queues: tuple[str, ...] = ()
+    held_by: tuple[int, ...] = ()
+    refusal: str = ""
+
+
+class Finding(Struct, array_like=True, frozen=True, gc=False):
+    """A problem before it is worded; `cqueue.client.status_problems` has the codes. `since_ms` is 0 if unknown."""
+
+    code: str
+    subject: str
+    since_ms: int = 0
+    job_id: int = 0
+    detail: str = ""
+
+
+class QueueHealth(Struct, array_like=True, frozen=True, gc=False):
+    """What the status needs of a `QueueState`.
+
+    reasons: why the queue needs attention. paused_ms: when its last pause began.
+    failed, concluded: its attempts in `Diagnosis.minute` and in the minute before.
+    """
+
+    queue: str
+    reasons: list[str]
+    depth: int
+    ready: int
+    blocked: int
+    expired: int
+    failed: int
+    concluded: int
+    bytes: int
+    ready_ms: int
+    expired_ms: int
+    paused_ms: int
+    limited_by: dict[str, int]
+
+
+class Diagnosis(Struct, array_like=True, frozen=True, tag=31):
+    """The health of the queues at `now_ms`.
+
+    minute: that of the last log entry. failed_ranges: where failed jobs may be; see `Jobs.marked`.
+    """
+
+    now_ms: int
+    minute: int
+    queues: list[QueueHealth]
+    findings: list[Finding]
+    failed_ranges: list[tuple[int, int, int]]
 
 
 class QueueState(Struct, array_like=True, frozen=True, tag=10):
@@ -380,6 +429,7 @@ QueryResult = (
     | SchedulesFound
     | Limits
     | Quotas
+    | Diagnosis
     | OutputFound
     | StatisticsResult
 )

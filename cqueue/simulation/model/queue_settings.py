@@ -17,8 +17,9 @@ from cqueue.simulation.model.state import SETTINGS, State
 
 def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record:
     """Change settings; those not given stay unchanged."""
-    if are_too_many(state, {operation.queue}, operation.reach):
-        return {"code": "too_many_queues"}
+    is_missing = operation.must_exist and not state.has_queue(operation.queue)
+    if is_missing or are_too_many(state, {operation.queue}, operation.reach):
+        return {"code": "queue_not_found" if is_missing else "too_many_queues"}
     if state.rules >= V0_5 and closes_circle(state, operation):
         return {"code": "invalid_field"}
     labels = {**state.settings(operation.queue)["labels"], **(operation.labels or {})}

@@ -27,7 +27,7 @@ from cqueue.core.types.queries import (
 )
 from cqueue.core.types.results import Done, LimitState, QueueState, Result, Settled
 from cqueue.error_lines import failure_id
-from cqueue.simulation.model import children, output, own_values, rate_limits, runnable, steps
+from cqueue.simulation.model import children, output, own_values, rate_limits, runnable, steps, turns
 from cqueue.simulation.model.dequeue import wanted_jobs
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -136,7 +136,7 @@ def _graph(state: State, job: Record, reach: Reach | None) -> Record:
     return {"jobs": nodes, "is_whole": True}
 
 
-def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
+def _explain(state: State, job: Record, reach: Reach | None) -> Record:
     reasons, until_ms, ahead = [], 0, 0
     waits_for: tuple[int, ...] = ()
     status = job["status"]
@@ -151,6 +151,7 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
         until_ms = (
             0 if reasons == ["children"] and f"{job['waits_for']}#timeout" not in steps.awaited(job) else job["due_ms"]
         )
+        reasons += ["throttled_again"] * (job["throttles"] > 1)
     elif status == "BLOCKED":
         reasons, waits_for = _why_blocked(state, job)
         until_ms = job["run_at_ms"] if job["run_at_ms"] > state.now_ms else 0
@@ -162,7 +163,23 @@ def _explain(state: State, job: Record, _reach: Reach | None) -> Record:
         reasons.append("queue_paused")
     unset = min(rate_limits.unset_limits(state, [job] if status not in FINISHED else []), default="")
     where = {"ahead": ahead, "waits_for": waits_for, "unset_limit": unset, "children": children.tally(state, job)}
+    where["held_by"] = _holders(state, job, reasons, reach)
     return {"status": status, "reasons": reasons, "until_ms": until_ms, **where, **_gathers(state, job)}
+
+
+def _holders(state: State, job: Record, reasons: list[str], reach: Reach | None) -> tuple[int, ...]:
+    """The ten oldest leases of the narrowest concurrency limit among the reasons."""
+    full = [reason for reason in reasons if reason.endswith("in_progress_limit")]
+    limit, _ = turns.limits_of(job)[0 if full == ["in_progress_limit"] else -1]
+    running = sorted(state.jobs_of(None, "IN_PROGRESS") if full else [], key=lambda each: each["lease_token"])
+    holders = [each for each in running if limit in dict(turns.limits_of(each)) and is_within(each["queue"], reach)]
+    return tuple(each["id"] for each in holders[:10])
+
+
+def _explanation(why: results.Explanation) -> Record:
+    """An explanation without its hints that are not part of the replicated state, or are only estimates."""
+    shown = {name: value for name, value in asdict(why).items() if name not in {"attended_ms", "refusal"}}
+    return shown | {"reasons": [reason for reason in why.reasons if reason != "spawn_refused"]}
 
 
 def _gathers(state: State, job: Record) -> Record:
@@ -211,6 +228,11 @@ def _why_ready(state: State, job: Record) -> tuple[list[str], int, int]:
     ahead = len([other for other in others if (other["type"], other["group_keys"], has_step_errors(other)) == alike])
     reasons = ["behind" if ahead else "next", *["step_errors"] * has_step_errors(job)]
     limited_by = dict(rate_limits.reasons(state, job))
+    for line in filter(None, [turns.line_of(state, limit) for limit, _ in turns.limits_of(job)]):
+        first = [each["who"] for each in line if each["ends_ms"]] or [line[0]["who"]]
+        alike_types = [who for who in first if who.types is None or job["type"] in who.types]
+        if not any(job["queue"] in who.queues and has_tags(job, dict(who.tags)) for who in alike_types):
+            limited_by = limited_by or {"other_turn": 0}
     return [*reasons, *limited_by], max([0, *limited_by.values()]), ahead
 
 
@@ -451,7 +473,7 @@ _SHOWN: Final[dict[type, Callable[[Any], Any]]] = {
         "changes": [asdict(change) for change in history.changes],
         "forgotten": history.forgotten,
     },
-    results.Explanation: lambda why: {name: value for name, value in asdict(why).items() if name != "attended_ms"},
+    results.Explanation: _explanation,
     results.QueueState: _queue,
     results.Queues: lambda queues: {"queues": [_queue(queue) for queue in queues.queues], "next": queues.next},
     results.LimitState: _limit,

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
 from typing import IO, Annotated, Any, Final, Literal
+from urllib.parse import parse_qs
 
 import msgspec
 from flask import Response
@@ -18,6 +19,7 @@ from msgspec import Meta, Struct
 import cqueue
 from cqueue.addresses import is_address
 from cqueue.core.types.queries import GetStats
+from cqueue.errors import Refused
 from cqueue.node import ipc
 from cqueue.system import files
 from cqueue.web.auth.principal import ADMINS, BACKUP_MAKERS, EVERYONE, VIEWERS
@@ -93,7 +95,9 @@ class GreetingAnswer(Struct):
 READYZ: Final = node_spec(ResponseSpec("it can", (HealthAnswer,)), "not_ready", "shutting_down", roles=None)
 LIVEZ: Final = node_spec(ResponseSpec("it lives", (HealthAnswer,), headers=()), roles=None)
 CLUSTER: Final = node_spec(ResponseSpec("what this node knows", (ClusterAnswer,)), "not_ready", roles=VIEWERS)
-ROOT: Final = node_spec(ResponseSpec("the server's name and version", (GreetingAnswer,), headers=()), roles=EVERYONE)
+ROOT: Final = node_spec(
+    ResponseSpec("the server's name and version", (GreetingAnswer,), headers=()), "invalid_field", roles=EVERYONE
+)
 
 _encode = msgspec.json.Encoder().encode
 _ALIVE: Final = _encode(HealthAnswer("alive"))
@@ -132,8 +136,11 @@ def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | Non
         return Answer(200, _READY, index)
 
     @route(app, "GET /", ROOT)
-    def get_root(_environ: Environ) -> Answer:
+    def get_root(environ: Environ) -> Answer:
         """Identifies the server as cqueue."""
+        if "Action" in parse_qs(environ["QUERY_STRING"]):
+            # Any web page can make a browser send a GET, so a GET must not change anything.
+            raise Refused("an SQS action needs the method POST, with its parameters in the body; nothing was done")
         # Built per request: routes are still being registered when this function is defined.
         greeting = GreetingAnswer("cqueue", cqueue.__version__, DOCS, sorted(app.routes))
         return Answer(200, msgspec.json.format(_encode(greeting), indent=2))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, get_args
 
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from cqueue.core.types.queries import (
     GetJob,
     GetParents,
     GetStats,
+    JobKey,
     ListJobs,
 )
 from cqueue.core.types.results import Room
@@ -66,7 +67,7 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
         given = parameters.read(environ, parameters.JobsParameters)
         jobs, next_id, index = _find(replica, environ, _query_of(given), given)
         cursor = parameters.cursor_of(next_id)
-        return Answer(200, job.page_json(jobs, cursor, has_payloads=given.payload), index)
+        return Answer(200, job.page_json(jobs, cursor, has_payloads=given.payload and not given.preview), index)
 
     @route(
         app,
@@ -196,7 +197,7 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         consumer=parameters.printable(given.consumer, "consumer"),
         tag_value=parameters.printable(given.tag_value, "tag_value"),
         failure="" if given.failure is UNSET else given.failure,
-        show="all" if given.payload else "summary",
+        show="preview" if given.preview else "all" if given.payload else "summary",
         dead_letter_source=parameters.queue(given.dead_letter_source, "dead_letter_source"),
         has_died=given.died,
         waiting_for=parameters.printable(given.waiting_for, "waiting_for") or "",
@@ -206,6 +207,8 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         has_failed_parent=given.parent_failed,
         parent_id=given.parent_id or 0,
         gather=parameters.printable(given.gather, "gather") or "",
+        without_transient=not given.transient,
+        keys={name: key for name in get_args(JobKey) if (key := parameters.printable(getattr(given, name), name))},
     )
 
 

@@ -9,6 +9,7 @@ blocks this worker, for more than a few milliseconds.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import accumulate, chain
@@ -20,6 +21,7 @@ from flask import Response
 from msgspec import structs
 
 import cqueue
+from cqueue.client.status_problems import KINDS
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.queries import ListQuotas
 from cqueue.core.types.results import QueueState, QuotaState
@@ -32,6 +34,7 @@ from cqueue.web.auth.principal import VIEWERS, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import STALE, ReplicaClient
+from cqueue.web.replica.status import StatusReader, member_findings
 from cqueue.web.routes.route_spec import REPLICA, Application, ResponseSpec, node_spec, route
 from cqueue.web.schemas import queues
 from cqueue.web.schemas.quotas import decode_quotas
@@ -68,7 +71,15 @@ TOTALS: Final[dict[str, tuple[str, ...]]] = {
 """The counters of a queue, and the events that each one counts."""
 
 
-def add_routes(app: Application, replica: ReplicaClient, settings: Settings, access: Access, tls: Tls | None) -> None:
+def add_routes(
+    app: Application,
+    replica: ReplicaClient,
+    settings: Settings,
+    access: Access,
+    tls: Tls | None,
+    *,
+    reader: StatusReader,
+) -> None:
     """Add the route to `app`. `access` and `tls` have the credentials whose ends the metrics show."""
     response = ResponseSpec("the metrics", (), (), (PROMETHEUS, OPEN_METRICS))
 
@@ -83,6 +94,7 @@ def add_routes(app: Application, replica: ReplicaClient, settings: Settings, acc
             _of_queues(states),
             _of_quotas(quotas),
             _of_node(status),
+            _of_problems(reader, environ, status),
             _of_disk(settings.data_dir),
             _of_credentials(settings, access, tls),
             _counted(tally, status),
@@ -180,6 +192,13 @@ def _of_node(status: NodeStatus) -> Iterator[Simple]:
     offset_ms = status.clock_offset_ms
     yield "cqueue_clock_offset_seconds", [] if offset_ms is None else [((), offset_ms / 1000)]
     yield "cqueue_build_info", [((cqueue.__version__,), 1)]
+
+
+def _of_problems(reader: StatusReader, environ: Environ, status: NodeStatus) -> Iterator[Simple]:
+    """Count the problems by code. Without a leader, a node knows only the problems of the members."""
+    found = reader.read(environ, STALE)[0].problems if status.leader else member_findings(status, principal_of(environ))
+    counts = Counter([each.code for each in found])
+    yield "cqueue_problems", [((code, kind.severity), counts[code]) for code, kind in KINDS.items()]
 
 
 def _of_disk(data_dir: str) -> Iterator[Simple]:

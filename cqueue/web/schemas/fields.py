@@ -119,6 +119,7 @@ TagValue = Annotated[
 FailureId = Annotated[str, about("the group of its newest error", "9f2c4b7d1e0a8356", pattern="^[0-9a-f]{16}$")]
 StepName = Annotated[str, printable(constants.STEP_CHARS_MAX, "the name of a step", "approval")]
 UniqueKey = Annotated[str, printable(constants.UNIQUE_KEY_CHARS_MAX, "printable", "receipt-1017")]
+GroupKey = Annotated[str, printable(constants.FAIRNESS_KEY_CHARS_MAX, "printable", "customer-17")]
 StepValue = Annotated[Raw, about("any JSON value", True)]
 ErrorText = Annotated[str, about("what went wrong", "connection refused")]
 Note = Annotated[str, about("in words", "resizing", max_length=constants.NOTE_CHARS_MAX)]

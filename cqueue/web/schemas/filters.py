@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -26,7 +26,7 @@ from cqueue.core.types.jobs import (
     Status,
 )
 from cqueue.core.types.operations import AnswerStep, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
-from cqueue.core.types.queries import ListJobs
+from cqueue.core.types.queries import JobKey, ListJobs
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import fields
@@ -69,6 +69,11 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     dead_letter_source: fields.QueueName | UnsetType = UNSET
     waiting_for: fields.StepName | UnsetType = UNSET
     unique_key: fields.UniqueKey | UnsetType = UNSET
+    fairness_key: fields.GroupKey | UnsetType = UNSET
+    limit_key: fields.GroupKey | UnsetType = UNSET
+    order_key: fields.GroupKey | UnsetType = UNSET
+    shared_limit: fields.LimitName | UnsetType = UNSET
+    transient: fields.Flag = True
     died_from: fields.Time | UnsetType = UNSET
     asleep: fields.Flag = False
     parent_failed: fields.Flag = False
@@ -104,7 +109,7 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
 
     force: whether a purge also deletes leased jobs.
     """
-    if body == _NO_FILTER:
+    if msgspec.structs.replace(body, transient=True) == _NO_FILTER:
         raise request_body.invalid_field(pointer, "it is empty; for all jobs, name a queue or statuses")
     if body.gather and not body.parent_id:
         raise request_body.invalid_field(f"{pointer}/gather", "it requires `parent_id`")
@@ -139,6 +144,12 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         without_cleanups=verb is Cancel and body.type is UNSET and body.types is UNSET,
         parent_id=body.parent_id or 0,
         gather=body.gather or "",
+        without_transient=not body.transient,
+        keys={
+            name: fields.check_printable(key, f"{pointer}/{name}")
+            for name in get_args(JobKey)
+            if (key := getattr(body, name)) is not UNSET
+        },
     )
 
 

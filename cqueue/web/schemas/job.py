@@ -11,6 +11,7 @@ from msgspec.structs import astuple
 
 from cqueue.client import job_fields, models
 from cqueue.core.memory.job_memory import errors_of
+from cqueue.core.types.constants import UNATTENDED_MS
 from cqueue.core.types.jobs import (
     BLOCKED,
     CONCLUDED,
@@ -79,8 +80,6 @@ decode_left = msgspec.msgpack.Decoder(Refusal | Left).decode
 decode_stats = msgspec.msgpack.Decoder(Refusal | Stats).decode
 _encode: Final = msgspec.json.Encoder().encode
 
-UNATTENDED_MS: Final = 60_000
-"""A queue counts as having no consumer if no consumer has held one of its jobs for this long."""
 _READY: Final = (("next",), ("behind",))
 """The `reasons` in the explanation of a job that is ready and only waits for a consumer to take it."""
 
@@ -278,10 +277,8 @@ def explanation_json(job_id: int, found: Explanation) -> bytes:
         reasons = (*reasons, "no_consumer")
     waits_for, unset_limit = tuple(found.waits_for), found.unset_limit or None
     gathers = {name: _tally(tally) for name, tally in found.gathers.items()}
-    of_children = _tally(found.children), gathers, tuple(found.paused_queues)
-    return _encode(
-        ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, *of_children)
-    )
+    more = _tally(found.children), gathers, tuple(found.paused_queues), found.held_by, found.refusal or None
+    return _encode(ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, *more))
 
 
 def _tally(tally: Tally | None) -> Any:

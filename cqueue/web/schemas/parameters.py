@@ -115,6 +115,11 @@ class JobsParameters(PageParameters):
     dead_letter_source: fields.QueueName | UnsetType = UNSET
     waiting_for: fields.StepName | UnsetType = UNSET
     unique_key: fields.UniqueKey | UnsetType = UNSET
+    fairness_key: fields.GroupKey | UnsetType = UNSET
+    limit_key: fields.GroupKey | UnsetType = UNSET
+    order_key: fields.GroupKey | UnsetType = UNSET
+    shared_limit: fields.LimitName | UnsetType = UNSET
+    transient: Annotated[bool, about("false: without the jobs of transient queues", False)] = True
     died: Annotated[bool, about("only `DEAD` jobs and waiting dead letters", True)] = False
     died_from: fields.TimeText | UnsetType = UNSET
     asleep: Annotated[bool, about("only jobs that sleep, or wait for an answer", True)] = False
@@ -122,6 +127,7 @@ class JobsParameters(PageParameters):
     parent_id: fields.Id | UnsetType = UNSET
     gather: fields.StepName | UnsetType = UNSET
     payload: Annotated[bool, about("false: `null` instead of payloads, no results and attributes", False)] = True
+    preview: Annotated[bool, about("like `payload=false`, but with the start of each payload", True)] = False
 
 
 class HistoryParameters(QueryParameters):

@@ -19,7 +19,7 @@ from cqueue.client import models
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import WAITING
 from cqueue.core.types.operations import SetLimit, SetQueue
-from cqueue.core.types.results import Accepted, Limits, LimitState, Queues, QueueState, Refusal
+from cqueue.core.types.results import Accepted, Limits, LimitState, QueueHealth, Queues, QueueState, Refusal
 from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, LimitSettings, QueueSettings
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
@@ -322,7 +322,7 @@ def _queue_answer(state: QueueState) -> models.Queue:
     )
 
 
-def limited_by(state: QueueState) -> dict[str, Any]:
+def limited_by(state: QueueState | QueueHealth) -> dict[str, Any]:
     """The limits that hold back the oldest ready job of a queue, each with its end if that is known."""
     return {reason: shown_time(end_ms) if end_ms else None for reason, end_ms in state.limited_by.items()}
 

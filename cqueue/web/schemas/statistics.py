@@ -1,32 +1,29 @@
-"""Builds the responses about job statistics, failures and consumers, and decides which queues are in trouble.
-
-The page at /ui and `cqueue status` show what this module decides, so that both say the same.
-"""
+"""Builds the responses about job statistics, failures and consumers, and decides which queues are failing."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cqueue.client import models
-from cqueue.core.structures.budgets import PARTS
+from cqueue.client.status_problems import problems_in, with_problems
+from cqueue.core.types.constants import LATELY_MS
 from cqueue.core.types.histograms import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
-from cqueue.core.types.jobs import BY_CONSUMERS, EXPIRED, IN_PROGRESS, QUEUED, WAITING
 from cqueue.core.types.results import (
     ConsumersFound,
     ConsumerState,
+    Diagnosis,
     FailureGroup,
     FailuresFound,
-    QueueState,
     Refusal,
 )
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
-from cqueue.web.schemas.job import UNATTENDED_MS
 
 # -- jobs whose last attempt failed, and what they share --------------------------------------------
 
@@ -47,6 +44,7 @@ class FailedJob(NamedTuple):
     queue, at_ms: where and when the job failed last.
     is_dead, is_dead_letter: whether no attempt follows, and whether the job was moved to a dead-letter queue.
     error: the line of the error text that names the error.
+    cleanup_id: the job's own id if it is a clean-up; otherwise 0.
     """
 
     failure: str
@@ -56,6 +54,7 @@ class FailedJob(NamedTuple):
     error: str
     at_ms: int
     traits: tuple[Trait, ...]
+    cleanup_id: int = 0
 
 
 class FailedJobs(NamedTuple):
@@ -144,6 +143,7 @@ ConsumerAnswer = answer_of(models.Consumer)
 ConsumersAnswer = answer_of(models.ConsumerList, "ConsumersAnswer")
 
 
+decode_diagnosis: Final = msgspec.msgpack.Decoder(Refusal | Diagnosis).decode
 decode_figures: Final = msgspec.msgpack.Decoder(Refusal | FiguresFound).decode
 decode_failures: Final = msgspec.msgpack.Decoder(Refusal | FailuresFound).decode
 decode_consumers: Final = msgspec.msgpack.Decoder(Refusal | ConsumersFound).decode
@@ -255,19 +255,9 @@ QUIET_MINUTES: Final = 10
 """If no attempt ended recently, a queue is judged by its last active minute, up to this many minutes ago."""
 OVER_MS_MIN: Final = 10_000
 """A failure rate is computed over at least this time, because a shorter time would give an unreliable rate."""
-LATE_MS: Final = 300_000
-"""A queue is late if a job has been ready for this long."""
-LIMITED_MS: Final = 10_000
-"""A limit that holds jobs back for this much longer needs attention. Shorter waits are the daily work of a limit."""
-LATELY_MS: Final = 3_600_000
-"""Jobs that died or expired within this time need attention."""
-TRANSIENT: Final = ".transient"
-"""Ends the names of queues whose jobs may expire without a consumer, such as the broadcasts and replies of Celery."""
 
 Reason = Literal["dead", "expired", "parent_failed", "full", "nearly_full", "paused", "late", "limited", "no_consumer"]
 REASONS: Final[tuple[Reason, ...]] = get_args(Reason)
-NEAR: Final = 0.8
-"""`GET /status` reports a limit once this share of it is used."""
 
 Ended = Mapping[int, tuple[int, int]]
 """{number of a period: (failed attempts, all attempts that ended)}; periods without any are left out."""
@@ -342,46 +332,6 @@ def _start(periods: Ended, at: int, gap: int) -> int:
     return start
 
 
-def reasons(state: QueueState, died: int, stuck: int, *, takes_dead_letters: bool, now_ms: int) -> list[Reason]:
-    """Return the reasons why a queue needs attention.
-
-    `died` counts its jobs that died recently and are still dead, `stuck` its jobs that are blocked by a failed job.
-    """
-    waiting, settings = depth_of(state), state.settings
-    # Dead letters wait until a person looks at them.
-    is_transient = state.queue.endswith(TRANSIENT)
-    needs_consumer = state.counts[QUEUED] > 0 and not (settings.paused or takes_dead_letters or is_transient)
-    has_expired = state.counts[EXPIRED] > 0 or settings.retention_ms < LATELY_MS  # else they were redriven or purged
-    is_late = needs_consumer and 0 < state.ready_ms <= now_ms - LATE_MS
-    given: dict[Reason, bool] = {
-        "dead": died > 0,
-        "expired": has_expired and not is_transient and state.expired_ms > max(now_ms - LATELY_MS, 0),
-        "parent_failed": stuck > 0,
-        "full": 0 < settings.max_depth <= waiting,
-        "nearly_full": NEAR * settings.max_depth <= waiting < settings.max_depth,
-        "paused": settings.paused,
-        "late": is_late,
-        "limited": any(is_late or end_ms >= now_ms + LIMITED_MS for end_ms in state.limited_by.values()),
-        "no_consumer": needs_consumer and state.ready_ms <= now_ms - UNATTENDED_MS and not _may_be_attended(state),
-    }
-    return [reason for reason in REASONS if given[reason]]
-
-
-def _may_be_attended(state: QueueState) -> bool:
-    """Whether a consumer may have had a job of the queue within the last minute, or may wait for a limit."""
-    settings = state.settings
-    is_slow = any(0 < rate_milli * MINUTE_MS < PARTS for rate_milli in (settings.rate_milli, settings.key_rate_milli))
-    if state.counts[IN_PROGRESS] or settings.push_url or is_slow or state.limited_by:
-        return True
-    # The recent events are those of two minutes at most. The rest of `recent_ms` has passed without any.
-    return state.recent_ms < 2 * MINUTE_MS + UNATTENDED_MS and any(state.recent.get(event) for event in BY_CONSUMERS)
-
-
-def depth_of(state: QueueState) -> int:
-    """The number of waiting jobs."""
-    return sum([count for status, count in state.counts.items() if status in WAITING])
-
-
 def died_lately(jobs: Iterable[FailedJob], now_ms: int) -> dict[str, list[FailedJob]]:
     """The dead jobs and dead letters of the last hour, by the queue in which they died."""
     queues: dict[str, list[FailedJob]] = {}
@@ -391,15 +341,13 @@ def died_lately(jobs: Iterable[FailedJob], now_ms: int) -> dict[str, list[Failed
     return queues
 
 
-def candidates(states: Sequence[QueueState], jobs: Iterable[FailedJob], now_ms: int) -> set[str]:
-    """Return the queues with a recent failed attempt. Only these are checked against the last hour's statistics."""
-    lately_ms = now_ms - (QUIET_MINUTES + 1) * MINUTE_MS
-    return {state.queue for state in states if any(event in state.recent for event in _FAILED)} | {
-        job.queue for job in jobs if job.at_ms > lately_ms
-    }
-
-
-_FAILED: Final = ("retry", "retry_now", "give_up", "lose_lease", "lose_last_lease")
+def candidates(diagnosis: Diagnosis, jobs: Iterable[FailedJob]) -> set[str]:
+    """Return the queues that may be failing. Only these are checked against the last hour's statistics."""
+    lately_ms, queues = diagnosis.now_ms - (QUIET_MINUTES + 1) * MINUTE_MS, diagnosis.queues
+    names = {each.queue for each in queues if each.failed} | {job.queue for job in jobs if job.at_ms > lately_ms}
+    if diagnosis.minute == diagnosis.now_ms // MINUTE_MS:
+        names -= {each.queue for each in queues if each.failed < FAILING_RATIO * (each.failed + each.concluded)}
+    return names
 
 
 class FailingAnswer(models.Failing, frozen=True, omit_defaults=True):
@@ -427,10 +375,20 @@ class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
 
 NearLimitAnswer = answer_of(models.NearLimit, "NearLimitAnswer")
 CoveredClusterAnswer = answer_of(models.CoveredCluster, "CoveredClusterAnswer")
+StatusProblemAnswer = answer_of(models.StatusProblem)
 StatusAnswer = answer_of(models.StatusReport, "StatusAnswer")
 
 
-def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> bytes:
+def status_json(report: models.StatusReport) -> bytes:
+    """Encode the response of `GET /status`."""
+    problems = [
+        StatusProblemAnswer(**asdict(each) | {"since": shown_time(round(each.since.timestamp() * 1000))})
+        for each in report.problems
+    ]
+    return encode(replace(report, problems=tuple(problems)))
+
+
+def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.StatusReport:
     """Merge the status reports of several clusters into one response.
 
     This node's cluster comes first in `reports`. A string in place of a report says why that cluster sent none.
@@ -439,7 +397,7 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> bytes:
 
     def joined(part: str, kind: Any) -> list[Any]:
         found = [replace(each, cluster=name) for name, report in known.items() for each in getattr(report, part)]
-        return [kind(**msgspec.structs.asdict(each)) for each in found]
+        return [kind(**asdict(each)) for each in found]
 
     answer = StatusAnswer(
         tuple(sorted(joined("failing", FailingAnswer), key=lambda each: -each.per_second)),
@@ -451,7 +409,12 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> bytes:
         next(iter(known.values())).dead_letters,
         any(report.is_partial for report in known.values()),
     )
-    return encode(answer)
+    now = datetime.now(UTC)
+    problems = list(problems_in(models.StatusReport((), (), 0, clusters=answer.clusters), now))
+    for name, report in known.items():
+        listed = report.problems if report.summary else problems_in(report, now)  # versions before 0.8 make no list
+        problems += [replace(each, cluster=name) for each in listed]
+    return with_problems(answer, problems)
 
 
 def _place_of(reason: Any) -> int:

@@ -11,6 +11,7 @@ from cqueue.web.clusters.router import Router
 from cqueue.web.http.connection import Tls
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.replica.link import ReplicaLink
+from cqueue.web.replica.status import StatusReader
 from cqueue.web.routes import (
     callers,
     cluster,
@@ -51,12 +52,13 @@ def create_app(
     queues.add_limit_routes(app, replica)
     quotas.add_routes(app, replica)
     declarations.add_routes(app, replica, PushHosts(settings.push_hosts))
-    statistics.add_routes(app, replica)
+    status = StatusReader(replica)
+    statistics.add_routes(app, replica, status)
     cluster.add_routes(app, replica, spool_dir=settings.data_dir or None)
     events.add_routes(app, replica, access)
     output.add_routes(app, replica, access)
     session.add_routes(app, replica, access, message_bytes_max=body_bytes_max, silence_s=settings.stream_silence_s)
-    metrics.add_routes(app, replica, settings, access, tls)
+    metrics.add_routes(app, replica, settings, access, tls, reader=status)
     callers.add_routes(app, access.tickets, router)
     openapi.add_routes(app)
     ui.add_routes(app, settings.node_urls, "" if known is None else known.own)

@@ -121,9 +121,9 @@ class Call:
         state: QueueState = self.query(queues.decode_queue, GetQueue(name))
         return state
 
-    def change_queue(self, name: str, **changes: Any) -> None:
-        """Change settings of a queue, or create it."""
-        self.operate(queues.decode_queue, SetQueue(name, **changes))
+    def change_queue(self, name: str, *, must_exist: bool = True, **changes: Any) -> None:
+        """Change settings of a queue. With `must_exist`, a queue that was deleted meanwhile is not created again."""
+        self.operate(queues.decode_queue, SetQueue(name, must_exist=must_exist, **changes))
         self.service.queues.forget(name)
 
 

@@ -120,7 +120,7 @@ def create_queue(call: Call, given: _CreateQueue) -> _QueueUrl:
         _check_tags(given.tags)
         now = str(int(time.time()))
         labels = given.tags | {SQS_LABEL + CREATED: now, SQS_LABEL + MODIFIED: now} | changes.labels
-        call.change_queue(name, **queue_attributes.new_queue(name) | changes.settings, labels=labels)
+        call.change_queue(name, must_exist=False, **queue_attributes.new_queue(name) | changes.settings, labels=labels)
     return _QueueUrl(call.service.urls.of(call.environ, name))
 
 

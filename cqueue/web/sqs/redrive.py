@@ -257,7 +257,7 @@ class _Mover:
                 query = ListJobs(after, newest, self._task.rate or constants.PAGE_JOBS_MAX, self._source, _WAITING)
                 page: Jobs = self._call.query(job_queries.decode_page, query)
                 moved = self._task.moved + sum(self._move(name, ids) for name, ids in self._by_target(page.jobs))
-                if self._has_ended():  # to save would create a deleted queue again
+                if self._has_ended():
                     return
                 self.save(moved=moved, status="RUNNING" if page.next else "COMPLETED")
                 after, newest = page.next or 0, newest or page.newest

@@ -520,6 +520,8 @@ export interface EventAnswer {
  * children: the numbers of the job's children by outcome, if it has children.
  * gathers: the same for each step with children, by the name of the step.
  * paused_queues: the paused queues that hold up the children for which the job waits.
+ * held_by: the ids of the oldest running jobs that use up the concurrency limit at which the job waits.
+ * refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
  */
 export interface ExplanationAnswer {
   /** a job's id */
@@ -535,6 +537,8 @@ export interface ExplanationAnswer {
   children?: TallyAnswer;
   gathers?: Record<string, TallyAnswer>;
   paused_queues?: string[];
+  held_by?: number[];
+  refusal?: string;
 }
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
@@ -724,6 +728,15 @@ export interface FilterBody {
   waiting_for?: string;
   /** printable */
   unique_key?: string;
+  /** printable */
+  fairness_key?: string;
+  /** printable */
+  limit_key?: string;
+  /** printable */
+  order_key?: string;
+  /** of a limit that jobs of several queues share */
+  shared_limit?: string;
+  transient?: boolean;
   /** RFC 3339 with an offset */
   died_from?: string | Date;
   asleep?: boolean;
@@ -972,11 +985,13 @@ export interface LogAnswer {
   forgotten: number;
 }
 
-/** A member of the cluster as this node sees it. */
+/** A member of the cluster as this node sees it. Its version and highest level are known while it is connected. */
 export interface Member {
   /** a node's `host:port` for the other nodes */
   id: string;
   state: "self" | "connected" | "disconnected";
+  version?: string | null;
+  level_max?: number | null;
 }
 
 /**
@@ -1698,8 +1713,10 @@ export interface StatsAnswer {
 }
 
 /**
- * The queues that are failing, the worst first, and other queues that need attention.
+ * The problems of the cluster and its queues, and the statistics behind them.
  *
+ * summary, problems: one line about all problems, and each problem, the most urgent first. Both are empty before 0.8.
+ * failing, attention: the queues that are failing, the worst first, and other queues that need attention.
  * total: the number of all queues.
  * limits: the capacity limits that are reached or nearly reached, the fullest first.
  * refused: the error code, if a limit has refused a request in the last ten seconds.
@@ -1719,6 +1736,37 @@ export interface StatusAnswer {
   /** how many */
   dead_letters?: number;
   is_partial?: boolean;
+  summary?: string;
+  problems?: StatusProblemAnswer[];
+}
+
+/**
+ * Something that an operator should look at.
+ *
+ * code: the stable name of this kind of problem.
+ * scope, subject: what has the problem, such as `queue` and `mail`.
+ * since: when the problem began or, if that is not recorded, when the node first noticed it.
+ * message, advice, command: what is wrong, what to do next, and a command for that.
+ * jobs, job_id: the query parameters of `GET /jobs` that list the jobs concerned, or the one job concerned.
+ * error: the main line of the error of these jobs.
+ */
+export interface StatusProblemAnswer {
+  code: string;
+  severity: "critical" | "warning";
+  scope: string;
+  subject: string;
+  /** RFC 3339 */
+  since: string;
+  message: string;
+  advice: string;
+  command?: string;
+  jobs?: Record<string, string[]>;
+  /** how many */
+  job_id?: number;
+  /** what went wrong */
+  error?: string;
+  /** the name of a cluster, if there are several */
+  cluster?: string;
 }
 
 /** A named checkpoint stored with a job, from which the job's next consumer continues. */
@@ -2093,7 +2141,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -2249,7 +2297,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };
@@ -2481,7 +2529,7 @@ export interface Routes {
     body: NothingBody;
     answer: EnqueuedAnswer;
   };
-  /** Shows what fails now, and which other queues need attention. */
+  /** Lists the problems of the cluster and its queues. */
   "GET /status": {
     parameters: { consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;

@@ -178,7 +178,8 @@ def test_a_task_without_progress_has_failed(call: Callable[..., Any], monkeypatc
 def test_a_task_does_not_bring_its_deleted_queue_back(
     call: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Though it stores its progress there."""
+    """Though it stores its progress there, and the queue is deleted just after the task has checked it."""
+    monkeypatch.setattr(redrive._Mover, "_has_ended", lambda _: False)
     tasks: list[Callable[[], None]] = []
     monkeypatch.setattr("gevent.spawn", tasks.append)
     call("StartMessageMoveTask", SourceArn=f"{ARN}:dead")

@@ -8,7 +8,7 @@ import { health, healthNow, watch } from "./health.js";
 import { listen, showKeys } from "./keys.js";
 import { memory, place, to } from "./router.js";
 import { begin, caller, hasToken, may, signOut } from "./session.js";
-import { follow, named, status, statusNow } from "./status.js";
+import { follow, status, statusNow } from "./status.js";
 import { empty, head, toast } from "./widgets.js";
 
 const AGAIN_MS = 2_000;
@@ -151,8 +151,8 @@ let viewName = "";
 /** The title and icon of the browser's tab: first what is wrong, as tabs are narrow. */
 function drawTab() {
   const { kind, title } = healthNow();
-  const failing = statusNow()?.failing ?? [];
-  const trouble = kind === "bad" ? title : failing.length ? `Failing: ${named(failing)}` : "";
+  const isCritical = statusNow()?.problems?.[0]?.severity === "critical";
+  const trouble = kind === "bad" ? title : isCritical ? statusNow().summary : "";
   document.title = [trouble, viewName, "cqueue"].filter(Boolean).join(" – ");
   const icon = `ui/${trouble ? "icon-alarm" : "icon"}.svg`;
   const link = document.getElementById("icon");

@@ -84,14 +84,14 @@ function view(seen, refresh) {
 
 function row(id, seen, told, { committed, canTransfer, refresh }) {
   const role = id === seen.leader ? "LEADER" : told && told.role === "candidate" ? "CANDIDATE" : "FOLLOWER";
-  const state = seen.members.find((one) => one.id === id)?.state ?? "no member";
+  const { state = "no member", version } = seen.members.find((one) => one.id === id) ?? {};
   const isUp = told || state === "connected" || state === "self";
   return {
     key: id,
     cells: [
       [h("span", { class: "name" }, id), told?.url && !isElsewhere() && h("span", { class: "hint block" }, new URL(told.url).host)],
       badge(isUp ? role : "DISCONNECTED", isUp ? undefined : "Disconnected"),
-      state === "self" ? "this page" : state,
+      [state === "self" ? "this page" : state, version && h("span", { class: "hint block" }, `version ${version}`)],
       told ? count(told.applied_index) : "–",
       told ? count(Math.max(0, committed - told.applied_index)) : "–",
       told ? count(told.consumers_waiting) : "–",

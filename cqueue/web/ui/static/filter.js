@@ -3,7 +3,8 @@
 import { clock, words } from "./format.js";
 
 const SEVERAL = ["status", "type", "tag"];
-const SINGLE = ["text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parent_failed", "parent_id", "gather"];
+export const KEYS = ["fairness_key", "limit_key", "order_key", "shared_limit"];
+const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parent_failed", "parent_id", "gather"];
 
 /** As `died_from`: all dead jobs and dead letters. */
 export const EVER = "1970-01-01T00:00:00Z";
@@ -24,6 +25,7 @@ export function bodyOf(filter, statuses) {
   const body = { statuses };
   for (const name of SINGLE) if (filter[name]) body[name] = filter[name];
   for (const name of ["asleep", "parent_failed"]) if (filter[name]) body[name] = true;
+  if (filter.transient === "false") body.transient = false;
   if (filter.parent_id) body.parent_id = Number(filter.parent_id);
   if (filter.type?.length) body.types = filter.type;
   if (filter.tag?.length) body.tags = Object.fromEntries(filter.tag.map((tag) => [tag.slice(0, tag.indexOf(":")), tag.slice(tag.indexOf(":") + 1)]));
@@ -31,6 +33,7 @@ export function bodyOf(filter, statuses) {
 }
 
 const WORDED = {
+  ...Object.fromEntries(KEYS.map((name) => [name, (value) => `with the ${name.replace("_", " ")} ${value}`])),
   text: (value) => `with “${value}”`,
   queue: (value) => `in ${value}`,
   consumer: (value) => `of consumer ${value}`,

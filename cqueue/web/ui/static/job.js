@@ -25,7 +25,7 @@ const REASONS = {
   next: () => "It is the next one, for a consumer that takes its type and tags.",
   behind: ({ ahead }, { type }) => `It waits for a consumer that takes the ${typed(type)}, with ${many(ahead, "job")} before it.`,
   blocked: ({ waits_for: ids }) => ["It waits for ", links(ids), "."],
-  order: ({ waits_for: ids }) => ["Jobs with its order key run one at a time, and it is the turn of ", links(ids.slice(-1)), "."],
+  order: ({ waits_for: ids }, job) => ["Jobs with its order key ", keyLink(job, "order_key"), " run one at a time, and it is the turn of ", links(ids.slice(-1)), "."],
   parent_failed: () => "One of these failed or was purged: redrive that one, or this one to run without it.",
   queue_paused: () => "Its queue is paused.",
   expires_first: () => "It expires before that.",
@@ -41,6 +41,9 @@ const REASONS = {
   throttled: ({ until }) => `A job was throttled, and has paused the queue; the next job is handed out ${ago(until)}.`,
   key_throttled: ({ until }) => `A job was throttled, and has paused this limit key; the next job is handed out ${ago(until)}.`,
   shared_throttled: ({ until }) => `A job was throttled, and has paused the shared limit; the next job is handed out ${ago(until)}.`,
+  throttled_again: ({ until }) => `It was throttled several times in a row, and can run again ${ago(until)}, or when its queue is resumed.`,
+  spawn_refused: ({ refusal }) => `The jobs that it adds were refused: ${refusal}.`,
+  other_turn: () => "It is the turn of a consumer of other jobs at its limit.",
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
   children: ({ until }, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
@@ -114,8 +117,17 @@ function view({ json: job, text }, { history, why, log, groups, written }, depen
   ];
 }
 
+const keyLink = (job, name) => h("a", { href: to(["jobs"], { [name]: job[name] }) }, job[name]);
+
 function explained(why, job) {
-  const reasons = why.reasons.includes("no_consumer") ? unattended(why, job) : why.reasons.filter((name) => name in REASONS).map((name) => REASONS[name](why, job));
+  // That a job is next in line, or delayed, does not matter if there is a more specific reason.
+  const [first, second] = why.reasons;
+  const isVague = (second && ["next", "behind"].includes(first)) || ["throttled_again", "spawn_refused"].includes(second);
+  const names = why.reasons.slice(isVague ? 1 : 0).filter((name) => name in REASONS);
+  const reasons = second === "no_consumer" ? unattended(why, job) : names.map((name) => REASONS[name](why, job));
+  if (names.some((name) => name.startsWith("key_"))) reasons.push(["The limit key is ", keyLink(job, "limit_key"), "."]);
+  if (names.some((name) => name.startsWith("shared_"))) reasons.push(["The shared limit is ", keyLink(job, "shared_limit"), "."]);
+  if (why.held_by) reasons.push(["The limit is held by ", links(why.held_by), "."]);
   for (const name of why.paused_queues ?? []) reasons.push(["The queue ", queueLink(name), " of its children is paused."]);
   if (why.unset_limit) reasons.push(`It names the shared limit ${why.unset_limit}, which does not exist: nothing limits it.`);
   return reasons.length > 0 && h("p", { class: "callout" }, reasons.flatMap((text) => [" ", text]).flat(Infinity).slice(1));

@@ -8,7 +8,7 @@
 import { curl, look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { brief, count, happened, many, typed, words } from "./format.js";
-import { filterOf, STATUSES, worded } from "./filter.js";
+import { filterOf, KEYS, STATUSES, worded } from "./filter.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { may } from "./session.js";
@@ -34,7 +34,7 @@ const COLUMNS = [
   { title: "Queue", minor: true },
   { title: "Type" },
   { title: "Attempt", number: true, minor: true },
-  { title: "Last error, or consumer", line: true },
+  { title: "Arguments, and last error or consumer", line: true },
   { title: "Created", number: true },
 ];
 
@@ -45,7 +45,7 @@ export function show(main, { query, signal, kept }) {
   }
   const filter = filterOf(query);
   const order = query.get("order") ?? "newest";
-  const asked = { ...filter, order, payload: false };
+  const asked = { ...filter, order, payload: false, preview: true, transient: filter.queue ? null : "false" };
   const list = h("section", { class: "card", "aria-label": "Results", "data-own": true });
   /** rows; next: the cursor after them; unseen: how many jobs came since; selected: ids; kept so that Back shows the same rows. */
   const state = (kept.jobs ??= { rows: null, next: null, unseen: 0, isMore: false, selected: new Set() });
@@ -96,6 +96,11 @@ export function show(main, { query, signal, kept }) {
       else await renew(state, asked);
       draw();
     } catch (error) {
+      // Nodes before version 0.8 know neither parameter.
+      if (asked.preview && /parameter.*(preview|transient)/.test(error.message)) {
+        Object.assign(asked, { preview: null, transient: null });
+        return refresh();
+      }
       if (!signal.aborted && !state.rows?.length) fill(list, empty("The search failed", error.message));
     }
   }
@@ -145,7 +150,7 @@ function form(filter, order) {
   const text = (name, placeholder) => h("input", { name, placeholder, list: `${name}-names`, spellcheck: "false", autocomplete: "off" });
   const search = (event) => find(event.currentTarget.form, filter);
   const time = (name) => h("input", { type: "datetime-local", name, onchange: search });
-  const isSet = order !== "newest" || ["queue", "type", "tag", "tag_value", "consumer", "created_from", "created_before"].some((name) => filter[name]);
+  const isSet = order !== "newest" || [...KEYS, "queue", "type", "tag", "tag_value", "consumer", "created_from", "created_before"].some((name) => filter[name]);
   return h(
     "form",
     {
@@ -183,6 +188,7 @@ function form(filter, order) {
         field("Type", text("type", "any")),
         field("Tag", text("tag", "name:value, or a value")),
         field("Consumer", text("consumer", "any")),
+        KEYS.map((name) => field(words(name), h("input", { name, placeholder: "any", spellcheck: "false", autocomplete: "off" }))),
         field("Created from", time("created_from")),
         field("Created before", time("created_before")),
         field("Order", h("select", { name: "order", onchange: search }, ORDERS.map((one) => h("option", { value: one }, `${words(one)} first`)))),
@@ -198,6 +204,7 @@ const shownIn = (filter) => ({
   type: (filter.type ?? []).join(", "),
   tag: [...(filter.tag ?? []), filter.tag_value].filter(Boolean).join(", "),
   consumer: filter.consumer ?? "",
+  ...Object.fromEntries(KEYS.map((name) => [name, filter[name] ?? ""])),
   created_from: localTime(filter.created_from),
   created_before: localTime(filter.created_before),
 });
@@ -222,7 +229,7 @@ function find(form, before) {
   const shown = shownIn(before);
   const next = { status: data.getAll("status"), asleep: data.get("asleep"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
   for (const name of ["created_from", "created_before"]) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
-  for (const name of ["text", "queue", "consumer"]) next[name] = data.get(name).trim();
+  for (const name of ["text", "queue", "consumer", ...KEYS]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
   next.type = data.get("type") === shown.type ? before.type : split("type");
   if (data.get("tag") === shown.tag) Object.assign(next, { tag: before.tag, tag_value: before.tag_value });
@@ -248,8 +255,8 @@ const bar = (state, filter, asked, reload) =>
     h(
       "div",
       { class: "actions" },
-      state.selected.size ? selectedButtons(state, reload) : ["redrive", "cancel", "purge"].map((verb) => bulkButton(verb, filter, reload)),
-      copyButton("curl", () => curl("GET", "/jobs", { query: { ...asked, payload: null } }), { class: "button small quiet wide", "aria-label": "Copy as curl", title: "a command that lists the same jobs" }),
+      state.selected.size ? selectedButtons(state, reload) : ["redrive", "cancel", "purge"].map((verb) => bulkButton(verb, { ...filter, transient: asked.transient }, reload)),
+      copyButton("curl", () => curl("GET", "/jobs", { query: { ...asked, payload: null, preview: null } }), { class: "button small quiet wide", "aria-label": "Copy as curl", title: "a command that lists the same jobs" }),
     ),
   );
 
@@ -283,7 +290,7 @@ function row(job, filter, isSelected, select) {
       h("a", { class: "name plain-link", href: to(["queues", job.queue]) }, job.queue),
       h("a", { class: "name plain-link", href: to(["jobs"], { ...filter, type: job.type }), title: typed(job.type) }, job.type),
       `${count(job.attempt)} of ${count(job.max_attempts)}`,
-      h("span", { class: "clip" }, detail),
+      [h("span", { class: "clip code" }, job.payload === "null" ? null : job.payload), h("span", { class: "clip" }, detail)],
       since(job.created_at),
     ],
   };

@@ -2,13 +2,13 @@
 
 import { isElsewhere, look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { clock, count, happened, short, span, words, size } from "./format.js";
+import { clock, count, happened, short, span, words } from "./format.js";
 import { EVER } from "./filter.js";
 import { health, healthNow, knowsLeader, views } from "./health.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { failingQueue, isOfOther, keyOf, named, orMore, reasons, status, statusNow, within } from "./status.js";
+import { orMore, problemRow, status, statusNow } from "./status.js";
 import { badge, button, complain, empty, head, pauseInRow, table } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
 import { rangeOf, ranges, trends } from "./trends.js";
@@ -99,45 +99,21 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  return [head(titleOf(seen), { actions }), troubles(seen, refresh)];
+  if (!seen.summary) return [head("Overview", { actions }), h("p", { class: "callout" }, "The node that answers runs a version before 0.8. Open its own page to see its status.")];
+  return [head(seen.summary, { actions }), troubles(seen, refresh)];
 }
-
-function titleOf({ failing, attention, total, refused, clusters = [], limits: [fullest] = [] }) {
-  const silent = clusters.find((one) => one.problem);
-  if (failing.length) return `Failing now: ${named(failing)}`;
-  if (silent) return `No status of the cluster ${silent.name}`;
-  if (fullest) return `${fullest.used >= fullest.allowed ? "Full" : "Nearly full"}: ${fullest.limit.replace("_", " ")}`;
-  if (refused) return `Requests were just refused: ${refused}`;
-  if (!total) return "No queues yet";
-  if (attention.length) return "No queue fails now";
-  if (clusters.length) return `All queues of ${clusters.map((one) => one.name).join(" and ")} are well`;
-  return total === 1 ? "The queue is well" : `All ${count(total)} queues are well`;
-}
-
-const largest = (one) => (one.largest ? `, most in ${Object.entries(one.largest).map(([queue, bytes]) => `${queue} (${size(bytes)})`).join(", ")}` : "");
 
 function troubles(seen, refresh) {
-  if (!seen) return null;
-  const { failing, attention, limits = [], clusters = [] } = seen;
-  const where = (one) => (isOfOther(one) ? ` (${one.cluster})` : "");
-  const link = (one) => [h("a", { class: "name", href: within(one, ["queues", one.queue]) }, one.queue), where(one)];
-  const pause = (one, paused) => may("POST /queues/{name}/pause") && pauseInRow({ name: one.queue, paused }, `/queues/${encodeURIComponent(one.queue)}`, refresh);
-  const row = (key, text, action) => h("li", { class: "trouble", "data-key": key }, h("p", {}, text), action && h("div", { class: "actions" }, action));
-  const rows = [
-    ...clusters.filter((one) => one.problem).map((one) => row(`/${one.name}`, `cluster ${one.name}: ${one.problem}`)),
-    ...limits.map((one) => row(`$${one.limit}${one.pattern ?? ""}${where(one)}`, `${one.pattern ? `quota ${one.pattern}` : `limit ${one.limit}`}${where(one)}: ${count(one.used)} of ${count(one.allowed)} used${largest(one)}`)),
-    ...failing.map((one) => failingQueue(one, link(one), pause(one, isPaused(seen, one.queue)))),
-    ...attention
-      .filter((one) => !failing.some((other) => keyOf(other) === keyOf(one)))
-      .map((one) => row(keyOf(one), [link(one), " ", reasons(one)], one.reasons.includes("paused") && pause(one, true))),
-  ];
+  const hasButton = (one) => may("POST /queues/{name}/pause") && ["failing", "queue_paused"].includes(one.code);
+  const pause = ({ subject: name }) => pauseInRow({ name, paused: isPaused(seen, name) }, `/queues/${encodeURIComponent(name)}`, refresh);
+  const rows = (seen?.problems ?? []).map((one) => problemRow(one, hasButton(one) && pause(one)));
   const rest = rows.length - TROUBLES_SHOWN;
   const showAll = () => {
     showsAll = true;
     status.dispatchEvent(new Event("change"));
   };
   const more = rest > 0 && h("li", { class: "trouble", "data-key": "/" }, h("p", {}, button(`Show ${count(rest)} more`, showAll, { kind: "small" })));
-  return rows.length > 0 && h("ol", { class: "card troubles", "aria-label": "Queues in trouble" }, showsAll ? rows : [rows.slice(0, TROUBLES_SHOWN), more]);
+  return rows.length > 0 && h("ol", { class: "card troubles", "aria-label": "Problems" }, showsAll ? rows : [rows.slice(0, TROUBLES_SHOWN), more]);
 }
 
 const isPaused = (seen, queue) => seen.attention.some((one) => one.queue === queue && one.reasons.includes("paused"));

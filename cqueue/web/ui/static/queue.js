@@ -11,11 +11,11 @@ import { badge, button, complain, confirm, empty, facts, head, pauseButton, tabl
 import { ask, moveBackButton } from "./bulk.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
-import { failingQueue, keyOf, limitsOf, reasons, status, statusNow } from "./status.js";
+import { limitsOf, problemRow, problemsOf, status } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
-/** Reasons of the status that this view shows together with what to do about them. */
-const SHOWN_ELSEWHERE = ["paused", "dead"];
+/** Problems that this view shows together with what to do about them. */
+const SHOWN_ELSEWHERE = ["queue_paused", "jobs_dead"];
 
 export function show(main, { parts, query, signal }) {
   const name = parts[1];
@@ -65,10 +65,8 @@ async function deadLetters(queue) {
 
 /** What is wrong with a queue. */
 function troubles({ name }) {
-  const [found, other] = ["failing", "attention"].map((part) => statusNow()?.[part].find((one) => keyOf(one) === name));
-  const backlog = other ? reasons({ ...other, reasons: other.reasons.filter((reason) => !SHOWN_ELSEWHERE.includes(reason)) }) : [];
-  if (!found && !backlog.length) return null;
-  return h("ol", { class: "card troubles", "aria-label": "Troubles" }, found && failingQueue(found, h("b", {}, "Failing")), backlog.length > 0 && h("li", { class: "trouble" }, h("p", {}, h("b", {}, "Backlog:"), " ", backlog)));
+  const problems = problemsOf(name).filter((one) => !SHOWN_ELSEWHERE.includes(one.code));
+  return problems.length > 0 && h("ol", { class: "card troubles", "aria-label": "Problems" }, problems.map((one) => problemRow(one)));
 }
 
 function view(queue, path, { letters, range, wrong, charts, refresh }) {

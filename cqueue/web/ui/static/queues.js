@@ -9,6 +9,7 @@ import { may } from "./session.js";
 import { badge, complain, empty, head, pauseInRow, table } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
 import { quotas, sharedLimits } from "./limits.js";
+import { problemsOf, status } from "./status.js";
 
 const COLUMNS = [
   { title: "Queue", by: "name" },
@@ -57,9 +58,12 @@ export function show(main, { query, signal, kept }) {
   });
   fill(main, head("Queues", { actions: [enqueueButton()] }), list.element, may("GET /quotas") && quotas(signal), may("GET /limits") && sharedLimits(signal));
 
+  let queues = null;
+  status.addEventListener("change", () => queues && list.update(queues), { signal });
+
   async function refresh() {
     try {
-      const queues = await allOf("/queues", "queues");
+      queues = await allOf("/queues", "queues");
       if (!signal.aborted) list.update(queues);
     } catch (error) {
       if (!signal.aborted) complain(error);
@@ -69,8 +73,15 @@ export function show(main, { query, signal, kept }) {
   keepFresh(refresh, { filter: {}, signal });
 }
 
+const MARKS = { throttled: ["PAUSED", "Throttled"], quota_full: ["DEAD", "Quota full"], queue_full: ["DEAD", "Full"], jobs_refused: ["DEAD", "Refuses jobs"] };
+
+function marks({ name, limited_by: limits = {} }) {
+  const codes = [...problemsOf(name).map((one) => one.code), "shared_throttled" in limits && "throttled"];
+  return Object.keys(MARKS).filter((code) => codes.includes(code)).map((code) => [" ", badge(...MARKS[code])]);
+}
+
 const cells = (queue, refresh) => [
-  [h("a", { class: "name whole", href: to(["queues", queue.name]) }, queue.name), queue.paused && [" ", badge("PAUSED")]],
+  [h("a", { class: "name whole", href: to(["queues", queue.name]) }, queue.name), queue.paused && [" ", badge("PAUSED")], ...marks(queue)],
   count(queue.depth),
   count(queue.jobs.IN_PROGRESS),
   queue.jobs.DEAD ? h("a", { class: "bad-text", href: to(["jobs"], { queue: queue.name, status: "DEAD" }) }, count(queue.jobs.DEAD)) : "0",

@@ -1,12 +1,12 @@
 /**
- * What fails now and what else needs attention, as GET /status says, for the overview, queues and the browser's tab.
+ * The problems that GET /status lists, for the overview, queues and the browser's tab.
  *
  * It is read in the background as well, but less often: the tab shows an outage while the user does something else.
  */
 
 import { cluster, isElsewhere, look, wire } from "./api.js";
 import { h } from "./dom.js";
-import { clock, count, many, rate, span } from "./format.js";
+import { clock, count } from "./format.js";
 import { health, knowsLeader } from "./health.js";
 import { to } from "./router.js";
 
@@ -52,35 +52,35 @@ export async function follow() {
 }
 
 /** Whether an entry of the status is about another cluster than the views are. */
-export const isOfOther = (one) => Boolean(one.cluster) && one.cluster !== cluster();
-
-/** What tells the entries of the status apart. */
-export const keyOf = (one) => (isOfOther(one) ? `${one.cluster}/${one.queue}` : one.queue);
+const isOfOther = (one) => Boolean(one.cluster) && one.cluster !== cluster();
 
 /** The address of a view, in the cluster that an entry of the status is about. */
-export const within = (one, parts, query) => `${isOfOther(one) ? `${location.pathname}?chosen=${one.cluster}` : ""}${to(parts, query)}`;
-
-/** A link to the jobs of an entry's queue that match a filter. */
-const listed = (one, filter, text, kind) => h("a", { class: kind, href: within(one, ["jobs"], { queue: one.queue, ...filter }) }, text);
+const within = (one, parts, query) => `${isOfOther(one) ? `${location.pathname}?chosen=${one.cluster}` : ""}${to(parts, query)}`;
 
 /** After a number of dead jobs: "+" if the node had no time to count all. */
 export const orMore = () => (latest?.is_partial ? "+" : "");
 
-/** "payments", "payments and 2 others" */
-export const named = (failing) => `${failing[0].queue}${failing.length > 1 ? ` and ${many(failing.length - 1, "other")}` : ""}`;
+/** The problems of a queue of the cluster that the views are about, with those of its quotas. */
+export const problemsOf = (queue) =>
+  (latest?.problems ?? []).filter((one) => !isOfOther(one) && (one.scope === "quota" ? matches(one.subject, queue) : one.scope === "queue" && one.subject === queue));
 
-/** "since 13:42, 1.7 a second, all with the tag release:2.41.0" */
-const told = (one) => [`since ${minute(one.since)}`, `${rate(one.per_second)} a second`, shared(one)].filter(Boolean).join(", ");
+const matches = (pattern, name) => new RegExp(`^${pattern.replace(/[^\w*]/g, "\\$&").replace(/\*+/g, ".*")}$`).test(name);
 
-/** The failures of a queue that fails now, in a list of troubles. name: what the text begins with. action: a button. */
-export const failingQueue = (one, name, action) =>
-  h(
+/** A problem in a list, in the words of the node. action: a button. */
+export function problemRow(one, action) {
+  const view = { queue: ["queues", one.subject], quota: ["queues"], shared_limit: ["queues"] }[one.scope] ?? ["cluster"];
+  const jobs = one.job_id ? within(one, ["jobs", String(one.job_id)]) : one.jobs && within(one, ["jobs"], one.jobs);
+  const advice = one.advice.split("`").map((text, at) => (at % 2 ? h("code", { class: "code" }, text) : text));
+  return h(
     "li",
-    { class: "trouble bad", "data-key": keyOf(one) },
-    h("p", {}, name, ` ${told(one)}`, one.dead > 0 && [" · ", listed(one, { died_from: one.since }, `${count(one.dead)}${orMore()} dead`, "bad-text")]),
+    { class: one.severity === "critical" ? "trouble bad" : "trouble", "data-key": [one.cluster, one.code, one.subject].join("/"), "data-code": one.code },
+    h("p", {}, `${one.scope.replace("_", " ")} `, one.subject && h("a", { class: "name", href: within(one, view) }, one.subject), isOfOther(one) && ` (${one.cluster})`, h("span", { class: "hint" }, ` · ${one.severity} since ${minute(one.since)}`)),
     h("div", { class: "actions" }, action),
-    one.failure && h("a", { class: "error-line", href: within(one, ["jobs"], { failure: one.failure }) }, one.error || "No error text"),
+    h("p", { class: "detail" }, jobs ? h("a", { href: jobs }, one.message) : one.message),
+    one.error && h("a", { class: "error-line", href: jobs }, one.error),
+    h("p", { class: "detail hint" }, advice),
   );
+}
 
 /** "all with the tag release:2.41.0", "9 of 10 of consumer mailer-1"; "": nothing sets these jobs apart. */
 export function shared({ jobs, tags = {}, consumers = {} }) {
@@ -92,7 +92,6 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
 }
 
 const minute = (time) => clock(time).replace(/:\d\d$/, "");
-const waiting = (one) => listed(one, { status: ["QUEUED", "SCHEDULED", "BLOCKED"] }, `${many(one.depth, "job")} waiting`);
 
 const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the limit on cost", throttled: "the pause, after a throttled job," };
 const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };
@@ -105,18 +104,3 @@ export const limitsOf = ({ limited_by: limits = {} }) =>
       return `${LIMITS[kind] ?? kind} of ${OWNERS[owner]}${until ? ` until ${clock(until)}` : ""}`;
     })
     .join(", and ");
-
-const REASONS = {
-  dead: (one) => [listed(one, { died_from: one.since }, `${many(one.dead, "job")}${latest?.is_partial ? " or more" : ""} died`), ` since ${minute(one.since)}`],
-  expired: (one) => [one.expired ? listed(one, { status: "EXPIRED" }, `${many(one.expired, "job")} expired`) : "jobs expired", `, the last at ${minute(one.expired_at)}`],
-  parent_failed: (one) => [listed(one, { parent_failed: true }, `${many(one.parent_failed, "job")} blocked`), " by a parent that has failed"],
-  full: (one) => ["full: ", waiting(one)],
-  nearly_full: (one) => ["nearly full: ", waiting(one)],
-  paused: (one) => ["paused, ", waiting(one)],
-  late: (one) => `the oldest job waits for ${span(Math.floor(one.oldest_age_seconds))}`,
-  limited: (one) => `the oldest job is held back by ${limitsOf(one)}`,
-  no_consumer: (one) => [listed(one, { status: "QUEUED" }, `${many(one.ready, "job")} ready`), ", and no consumer has taken one for a minute"],
-};
-
-/** "paused, 12 jobs waiting", as texts and links; none if no reason is known. */
-export const reasons = (one) => one.reasons.filter((reason) => reason in REASONS).flatMap((reason, at) => [at ? "; " : "", REASONS[reason](one)].flat());

@@ -1,0 +1,251 @@
+"""The problems that a status can list, with all their wording.
+
+Nodes make the list. This module is a part of the client, because `cqueue status` has to make the list itself from the
+report of a node before version 0.8.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator
+from datetime import datetime, timedelta
+from typing import Any, Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from cqueue.client.models import Attention, Failing, NearLimit, Shared, StatusProblem, StatusReport
+from cqueue.text_output import size_text
+
+
+class Kind(NamedTuple):
+    """One kind of problem. `message`, `advice` and each word of `command` are format strings."""
+
+    severity: Literal["critical", "warning"]
+    scope: str
+    title: str
+    message: str
+    advice: str
+    command: str = ""
+
+
+# fmt: off
+KINDS: Final = {
+    "no_leader": Kind("critical", "member", "No leader",
+        "The member knows no leader, so it accepts no changes.",
+        "Start the members that are down, or repair the network between the members.", "cluster status"),
+    "cluster_unreachable": Kind("critical", "cluster", "Cluster without a status",
+        "The status of this cluster is missing: {detail}.",
+        "Start its nodes, or repair the network to its nodes."),
+    "member_diverged": Kind("critical", "member", "Member diverged",
+        "The data of this member differs from that of other members.",
+        "If its /readyz says that it is excluded, run `cqueue cluster rejoin` on its machine, and restart it."),
+    "member_down": Kind("critical", "member", "Member down",
+        "The member does not respond, so the cluster tolerates one failure less.",
+        "Restart the member, or replace it if its machine is lost.", "cluster status"),
+    "limit_full": Kind("critical", "limit", "Full",
+        "Requests are refused at this limit: {detail}.",
+        "{remedy}"),
+    "quota_full": Kind("critical", "quota", "Quota full",
+        "New jobs are refused: {detail}.",
+        "Add consumers, purge jobs, or raise the quota with `cqueue quota set`."),
+    "queue_full": Kind("critical", "queue", "Queue full",
+        "{count} waiting, so new jobs are refused at the queue's max_depth.",
+        "Add consumers, or raise the limit with `cqueue configure QUEUE max_depth=N`."),
+    "jobs_refused": Kind("critical", "queue", "Requests refused",
+        "A request was just refused: {detail}.",
+        "Add consumers, send smaller requests, or raise that limit."),
+    "failing": Kind("critical", "queue", "Failing now",
+        "{detail}.",
+        "Fix the cause of the errors, and redrive the jobs that have died.", "list --errors"),
+    "cleanup_dead": Kind("critical", "queue", "Clean-up dead",
+        "The clean-up {job_id} has died, so the work of a failed job is not undone.",
+        "Fix the cause of its error, and redrive the clean-up.", "redrive {job_id}"),
+    "reload_failed": Kind("warning", "member", "Reload failed",
+        "The last reload has failed, so the old tokens, certificates or settings are still in use.",
+        "Correct what the log line access_kept, tls_kept or settings_kept names, and reload again."),
+    "disk_slow": Kind("warning", "member", "Slow disk",
+        "The disk of this member has stalled, or is too slow for the cluster's writes.",
+        "Stop other load on the disk, or move the data directory to a faster disk."),
+    "disk_low": Kind("warning", "member", "Low disk space",
+        "The member has too little free disk space.",
+        "Free space on its disk, or purge jobs."),
+    "member_behind": Kind("warning", "member", "Member behind",
+        "The member is about ten seconds or more behind the other members.",
+        "Wait if it has just started; otherwise check its disk, CPU and network."),
+    "clock_off": Kind("warning", "member", "Wrong clock",
+        "The clock of this member differs from the other clocks by more than five seconds.",
+        "Repair its time synchronisation."),
+    "upgrade_unfinished": Kind("warning", "cluster", "Upgrade unfinished",
+        "The members run different versions: {detail}.",
+        "Upgrade the members with the older version, one at a time."),
+    "no_progress": Kind("warning", "queue", "No progress",
+        "Job {job_id} has been running for over an hour without reporting progress{detail}.",
+        "If the job hangs, end its lease; otherwise let its handler report progress.", "end-lease {job_id}"),
+    "spawn_refused": Kind("warning", "queue", "Children refused",
+        "Job {job_id} waits because the jobs that it adds were refused: {detail}.",
+        "Wait for other jobs to finish, or raise that limit."),
+    "push_failing": Kind("warning", "queue", "Push target failing",
+        "The push target does not accept jobs: {detail}.",
+        "Repair the target, or correct it with `cqueue push`."),
+    "jobs_dead": Kind("warning", "queue", "Jobs died",
+        "{count} dead after failing within the last hour.",
+        "Fix the cause of the errors, and then redrive or purge the jobs.", "list --errors"),
+    "jobs_expired": Kind("warning", "queue", "Jobs expired",
+        "{detail} expired without being finished.",
+        "Add consumers, and then redrive or purge the jobs.", "list"),
+    "dependency_failed": Kind("warning", "queue", "Jobs blocked",
+        "{count} blocked by a dependency that has failed.",
+        "Redrive the dependency, or redrive or cancel the blocked jobs.", "list"),
+    "no_consumer": Kind("warning", "queue", "No consumer",
+        "{count} ready, but no consumer has taken a job for a minute.",
+        "Start a worker for this queue."),
+    "queue_late": Kind("warning", "queue", "Backlog",
+        "A job has been ready for over five minutes, although no limit holds it back.",
+        "Add workers, and check that a worker takes the type of the oldest job.", "list"),
+    "throttled": Kind("warning", "queue", "Throttled",
+        "A provider has throttled a job, as with HTTP 429, so {detail} is paused.",
+        "Lower the rate if this recurs. The pause ends by itself, or when you resume the queue.", "resume {subject}"),
+    "limit_throttled": Kind("warning", "shared_limit", "Throttled",
+        "A provider has throttled a job, as with HTTP 429, so the shared limit is paused.",
+        "Lower the rate if this recurs. The pause ends by itself, or when you resume it.", "limit resume {subject}"),
+    "limit_missing": Kind("warning", "shared_limit", "Shared limit missing",
+        "Jobs of the queue {detail} name this shared limit, which does not exist and so limits nothing.",
+        "Create the limit with `cqueue limit set`, or correct the name in the producer."),
+    "limit_near": Kind("warning", "limit", "Nearly full",
+        "The limit is nearly reached: {detail}.",
+        "{remedy}"),
+    "quota_near": Kind("warning", "quota", "Quota nearly full",
+        "The quota is nearly reached: {detail}.",
+        "Add consumers, purge jobs, or raise the quota with `cqueue quota set`."),
+    "queue_nearly_full": Kind("warning", "queue", "Queue nearly full",
+        "{count} waiting, which is close to the queue's max_depth.",
+        "Add consumers, or raise the limit with `cqueue configure QUEUE max_depth=N`."),
+    "queue_paused": Kind("warning", "queue", "Paused",
+        "{count} waiting, and the queue is paused.",
+        "Resume the queue when the reason for the pause is over.", "resume {subject}"),
+}
+"""The kinds by their stable codes, in the order in which a status lists its problems."""
+# fmt: on
+
+_REMEDIES: Final = {
+    "jobs": "Add consumers, purge jobs, or raise --max-jobs.",
+    "bytes": "Add consumers, purge jobs, add memory, or raise --max-bytes.",
+    "memory": "Purge jobs, stop other programs, or give the fullest member more memory.",
+    "disk": "Free disk space on the members, or purge jobs.",
+    "idempotency_keys": "Let the clients use sessions instead of idempotency keys.",
+    "unique_keys": "Use a shorter unique_seconds.",
+    "waiting_requests": "Spread the consumers over the nodes, or raise --waiting-max.",
+}
+_OF_DEPTH: Final = {"full": "queue_full", "nearly_full": "queue_nearly_full", "paused": "queue_paused"}
+
+
+def problem(
+    code: str, subject: str, since: datetime, jobs: dict[str, list[str]] | None = None, **values: Any
+) -> StatusProblem:
+    """Word a problem. jobs: the query parameters that select its jobs within its queue. values: for its texts."""
+    kind, jobs = KINDS[code], {"queue": [subject], **jobs} if jobs else {}
+    words = [word.format(subject=subject, **values) for word in kind.command.split()]
+    for name, (value, *_) in jobs.items() if words[:1] == ["list"] else ():
+        words += ["--parent-failed"] if name == "parent_failed" else [f"--{name.replace('_', '-')}", value]
+    texts = kind.message.format(**values), kind.advice.format(**values)
+    command = shlex.join(["cqueue", *words]) if words else None
+    job_id, error = values.get("job_id") or None, values.get("error")
+    return StatusProblem(code, kind.severity, kind.scope, subject, since, *texts, command, jobs, job_id, error)
+
+
+def with_problems(report: StatusReport, problems: Iterable[StatusProblem]) -> StatusReport:
+    """The report with these problems, the most urgent first, and with their summary."""
+    places = {code: place for place, code in enumerate(KINDS)}  # a later version may know further codes
+    found = sorted(problems, key=lambda each: (each.severity != "critical", places.get(each.code, len(places))))
+    if found:
+        first, more = found[0], len(found) - 1
+        summary = ": ".join(filter(None, (KINDS[first.code].title if first.code in KINDS else "", first.subject)))
+        summary += f", and {_counted(more, 'more problem')}" if more else ""
+    elif report.is_partial:
+        summary = "No problem found so far, but not all failed jobs have been examined"
+    elif report.clusters and report.total:
+        summary = f"All queues of {' and '.join(cluster.name for cluster in report.clusters)} are well"
+    else:
+        summary = {0: "No queues yet", 1: "The queue is well"}.get(
+            report.total, f"All {report.total:,} queues are well"
+        )
+    return replace(report, problems=tuple(found), summary=summary)
+
+
+def problems_in(report: StatusReport, now: datetime, job_bytes: int = 1) -> Iterator[StatusProblem]:
+    """The problems that follow from the other fields of a report. A quota without `job_bytes` free is full."""
+    for cluster in report.clusters:
+        if cluster.problem:
+            yield problem("cluster_unreachable", cluster.name, now, detail=cluster.problem)
+    if report.refused:
+        yield replace(problem("jobs_refused", "", now, detail=report.refused), scope="cluster")
+    for near in report.limits:
+        yield replace(_of_limit(near, now, job_bytes), cluster=near.cluster)
+    for failing in report.failing:
+        yield replace(_of_failing(failing, is_partial=report.is_partial), cluster=failing.cluster)
+    for queue in report.attention:
+        yield from (replace(each, cluster=queue.cluster) for each in _of_queue(queue, now))
+
+
+def _of_limit(near: NearLimit, now: datetime, job_bytes: int) -> StatusProblem:
+    shown = size_text if near.limit in {"bytes", "memory", "quota", "disk"} else "{:,}".format
+    verb = {"disk": "needed", "quota": "used or reserved"}.get(near.limit, "used")
+    detail = f"{shown(near.used)} of {shown(near.allowed)} are {verb}"
+    if near.largest:
+        detail += ", most by " + ", ".join([f"{queue} ({shown(taken)})" for queue, taken in near.largest.items()])
+    if near.pattern:
+        code = "quota_full" if near.used + job_bytes > near.allowed else "quota_near"
+        return problem(code, near.pattern, now, detail=detail)
+    # The disk of one member refuses nothing. It is shown with a capacity of 0 when too few members have space.
+    is_full = not near.allowed if near.limit == "disk" else near.used >= near.allowed
+    remedy = _REMEDIES.get(near.limit, f"Delete the {near.limit.replace('_', ' ')} that are not needed.")
+    return problem("limit_full" if is_full else "limit_near", near.limit, now, detail=detail, remedy=remedy)
+
+
+def _of_failing(failing: Failing, *, is_partial: bool) -> StatusProblem:
+    detail = f"{failing.ratio * 100:.0f} % of the attempts fail ({failing.per_second:.2f} a second)"
+    detail = ", ".join(filter(None, (detail, shared_text(failing, failing.jobs))))
+    jobs = {"failure": [failing.failure]} if failing.failure else None
+    if failing.dead:
+        detail = f"{'At least ' * is_partial}{_jobs_are(failing.dead)} dead, and {detail}"
+        jobs = _died_from(failing.since)
+    elif not failing.jobs and not is_partial:
+        detail += ", but each job that failed has since succeeded, or was cancelled or deleted"
+    found = problem("failing", failing.queue, failing.since, jobs, detail=detail, error=failing.error)
+    return found if jobs else replace(found, command=shlex.join(["cqueue", "failures", "--queue", failing.queue]))
+
+
+def _of_queue(queue: Attention, now: datetime) -> Iterator[StatusProblem]:
+    name, reasons, ready_at = queue.queue, queue.reasons, now - timedelta(seconds=queue.oldest_age_seconds or 0)
+    if queue.dead and queue.since:
+        yield problem("jobs_dead", name, queue.since, _died_from(queue.since), count=_jobs_are(queue.dead))
+    if queue.expired_at:
+        detail = _counted(queue.expired, "job") if queue.expired else "Jobs"
+        yield problem("jobs_expired", name, queue.expired_at, {"status": ["EXPIRED"]}, detail=detail)
+    if queue.parent_failed:
+        yield problem("dependency_failed", name, now, {"parent_failed": ["true"]}, count=_jobs_are(queue.parent_failed))
+    for code in filter(None, map(_OF_DEPTH.get, reasons)):
+        yield problem(code, name, now, {"status": ["QUEUED", "SCHEDULED", "BLOCKED"]}, count=_jobs_are(queue.depth))
+    if "no_consumer" in reasons:
+        yield problem("no_consumer", name, ready_at, {"status": ["QUEUED"]}, count=_jobs_are(queue.ready))
+    elif "late" in reasons and "limited" not in reasons:
+        yield problem("queue_late", name, ready_at, {"status": ["QUEUED"]})
+
+
+def shared_text(found: Shared, jobs: int) -> str:
+    """Name the tags and consumers typical of the failed jobs, as in `all with the tag release:2.41.0`, or return ""."""
+    traits = {f"with the tag {tag}": number for tag, number in found.tags.items()}
+    traits |= {f"by {name}": number for name, number in found.consumers.items()}
+    return ", ".join([f"all {text}" if n == jobs else f"{n:,} of {jobs:,} {text}" for text, n in traits.items()])
+
+
+def _died_from(since: datetime) -> dict[str, list[str]]:
+    return {"died_from": [since.isoformat(timespec="milliseconds").replace("+00:00", "Z")]}
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+def _jobs_are(number: int) -> str:
+    return "1 job is" if number == 1 else f"{number:,} jobs are"

@@ -1,0 +1,128 @@
+"""Finds what is wrong with the queues, for the status. It reads counters and indexes, and only a few jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.structures.budgets import PARTS
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.types import constants
+from cqueue.core.types.histograms import MINUTE_MS
+from cqueue.core.types.jobs import BLOCKED, BY_CONSUMERS, EXPIRED, FAILURES, IN_PROGRESS, QUEUED, TRANSIENT, Job
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.results import Diagnosis, Finding, QueueHealth
+
+LATE_MS: Final = 300_000
+"""A queue is late if a job has been ready for this long."""
+LIMITED_MS: Final = 10_000
+"""A limit that holds jobs back for this much longer needs attention. Shorter waits are the daily work of a limit."""
+NO_PROGRESS_MS: Final = 3_600_000
+"""A running job counts as hung after this time without a progress report, a log line, output or a step."""
+VISITS_MAX: Final = 3_000
+"""How many leases, limit keys and shared limits are examined. The queues with unfinished jobs share this number."""
+
+
+def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
+    """Answer `Diagnose` as of `now_ms`."""
+    queues = [queue for name, queue in state.queues.items() if reach is None or reaches(reach, name)]
+    letters = {queue.settings.dead_letter_queue for queue in queues}
+    busy = [queue for queue in queues if not queue.is_idle]
+    visits = VISITS_MAX // (len(busy) or 1) + 1
+    findings = [finding for queue in busy for finding in _findings(state, queue, now_ms, visits)]
+    findings += [
+        Finding("spawn_refused", job.queue, 0, job.id, detail)
+        for job in map(state.jobs.get, state.refused_spawns)
+        if job and (detail := state.why_spawn_waits(job)) and reaches(reach, job.queue)
+    ]
+    health = [_health(state, queue, now_ms, takes_dead_letters=queue.name in letters) for queue in queues]
+    return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked())
+
+
+def _health(state: State, queue: Queue, now_ms: int, *, takes_dead_letters: bool) -> QueueHealth:
+    settings, counts, depth, ready_ms = queue.settings, queue.counts, queue.depth, queue.ready_times.first
+    has_limits = counts[QUEUED] and (queue.is_limited or type(queue.ready) is FairQueue)
+    limited_by = dict(limits_reached(state, queue, state.jobs[queue.ready.oldest()])) if has_limits else {}
+    is_transient = queue.name.endswith(TRANSIENT)
+    # Dead letters wait until a person looks at them.
+    needs_consumer = counts[QUEUED] and not (settings.paused or takes_dead_letters or is_transient)
+    waited_ms = now_ms - ready_ms if needs_consumer else 0
+    reasons = []
+    has_expired = counts[EXPIRED] or settings.retention_ms < constants.LATELY_MS  # else they were redriven or purged
+    if has_expired and not is_transient and queue.expired_ms > max(now_ms - constants.LATELY_MS, 0):
+        reasons.append("expired")
+    if 0 < constants.NEAR_PERCENT * settings.max_depth <= 100 * depth:
+        reasons.append("full" if depth >= settings.max_depth else "nearly_full")
+    if settings.paused:
+        reasons.append("paused")
+    if waited_ms >= LATE_MS:
+        # A saturated limit is open for a moment before each delivery, but it keeps turning consumers away.
+        reasons += ["late", "limited"] if limited_by or queue.turned_away else ["late"]
+    elif limited_by and max(limited_by.values()) >= now_ms + LIMITED_MS:
+        reasons.append("limited")
+    if waited_ms >= constants.UNATTENDED_MS and not (limited_by or _may_be_attended(state, queue, now_ms)):
+        reasons.append("no_consumer")
+    return QueueHealth(
+        queue.name,
+        reasons,
+        depth,
+        counts[QUEUED],
+        counts[BLOCKED],
+        counts[EXPIRED],
+        queue.count_recent(FAILURES),
+        queue.count_recent(("conclude",)),
+        queue.account.bytes,
+        ready_ms,
+        queue.expired_ms,
+        queue.pauses[-1][0] if queue.pauses else 0,
+        limited_by,
+    )
+
+
+def _may_be_attended(state: State, queue: Queue, now_ms: int) -> bool:
+    """Whether a consumer may have had a job of the queue within the last minute, or may wait for a slow rate limit."""
+    settings = queue.settings
+    is_slow = 0 < settings.rate_milli * MINUTE_MS < PARTS or 0 < settings.key_rate_milli * MINUTE_MS < PARTS
+    if queue.counts[IN_PROGRESS] or settings.push_url or is_slow:
+        return True
+    minute_ends_ms = (state.now_ms // MINUTE_MS + 1) * MINUTE_MS
+    return now_ms < minute_ends_ms + constants.UNATTENDED_MS and queue.count_recent(BY_CONSUMERS) > 0
+
+
+def _findings(state: State, queue: Queue, now_ms: int, visits: int) -> Iterator[Finding]:
+    if queue.leased and (hung := _hung_job(state, queue, now_ms - NO_PROGRESS_MS, visits)):
+        yield Finding("no_progress", queue.name, _progress_ms(hung), hung.id)
+    if queue.push is not None and queue.push.state != "taking":
+        yield Finding("push_failing", queue.name, queue.push.error_ms, detail=queue.push.error or "")
+    if queue.budget is not None and queue.budget.paused_ms > now_ms:
+        yield Finding("throttled", queue.name, queue.budget.at_ms, detail="the queue")
+    elif type(queue.ready) is FairQueue and (keys := queue.ready.keys.paused_keys(visits)):
+        yield Finding("throttled", queue.name, detail=f"the limit key {keys[0]}")
+    elif queue.demand.throttled:
+        yield Finding("throttled", queue.name, detail=f"job {next(iter(queue.demand.throttled))}")
+    for name in islice(queue.demand.shares, visits) if len(queue.demand.shares) else ():
+        limit = state.shared_limits.defined.get(name)
+        if limit is None:
+            yield Finding("limit_missing", name, detail=queue.name)
+        elif limit.budget is not None and limit.budget.paused_ms > now_ms:
+            yield Finding("limit_throttled", name, limit.budget.at_ms)
+
+
+def _hung_job(state: State, queue: Queue, before_ms: int, visits: int) -> Job | None:
+    """The job with the oldest lease among those that have made no progress after `before_ms`."""
+    for job_id in islice(queue.leased, visits):
+        job = state.jobs[job_id]
+        if job.started_ms > before_ms:
+            break
+        if _progress_ms(job) <= before_ms:
+            return job
+    return None
+
+
+def _progress_ms(job: Job) -> int:
+    """When a running job last showed progress. Extending the lease does not count: workers do that for hung jobs."""
+    return max(job.started_ms, job.details.progress_ms if job.details else 0)

@@ -1,0 +1,136 @@
+"""Reads the jobs whose last attempt failed, for the status and for the groups of failures."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import Final, NamedTuple
+
+from gevent.lock import RLock
+from msgspec.structs import replace
+
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, STATUSES, WAITING, Job
+from cqueue.core.types.operations import Reach
+from cqueue.core.types.queries import Diagnose, ListJobs
+from cqueue.core.types.results import Diagnosis
+from cqueue.error_lines import failure_id, last_line
+from cqueue.web.auth.principal import principal_of
+from cqueue.web.clusters.links import FORWARDED
+from cqueue.web.http import Environ
+from cqueue.web.replica.client import STALE, ReplicaClient
+from cqueue.web.schemas import statistics
+from cqueue.web.schemas.parameters import QueryParameters
+
+READ_S_MAX: Final = 0.5
+"""The time limit for reading failed jobs in one request, in seconds. The newest jobs are read first."""
+JOBS_MAX: Final = 50_000
+"""About so many of the newest failed jobs are read and cached. Beyond that, the result is partial."""
+KEPT_RATIO: Final = 20
+"""The list of failed jobs is cached for this many times as long as it took to read."""
+KEPT_S_MIN: Final = 1.0
+CALLERS_MAX: Final = 100
+"""How many lists of failed jobs are cached. There is one for each set of queues that callers may access."""
+QUEUES_COMPARED_MAX: Final = 10
+"""For at most this many queues, concluded jobs are read too, to find what sets the failed jobs apart."""
+COMPARED_JOBS: Final = 100
+
+
+class _Block(NamedTuple):
+    """The failed jobs in one range of ids, and by queue, how many jobs in that range wait for a failed job."""
+
+    jobs: list[statistics.FailedJob]
+    stuck: Counter[str]
+
+
+_Blocks = dict[tuple[int, int, int], _Block]
+"""The blocks by their entry in `Diagnosis.failed_ranges`, which changes whenever one of their failed jobs does."""
+
+
+class FailedJobsReader:
+    """Reads and caches the jobs whose last attempt failed.
+
+    The replicated state only counts past failures. This class reads the jobs themselves, so redriven and deleted jobs
+    are left out. It reads only the ranges of ids in which a failed job has changed. Even that can be slow, so a result
+    also serves requests that accept stale data, for a multiple of the time that it took.
+    """
+
+    def __init__(self, replica: ReplicaClient) -> None:
+        self._replica = replica
+        self._kept: dict[Reach | None, tuple[float, statistics.FailedJobs | None, _Blocks]] = {}
+        self._errors: dict[int, tuple[str, str]] = {}
+        self._lock = RLock()
+
+    def read(self, environ: Environ, given: QueryParameters) -> tuple[Diagnosis, statistics.FailedJobs, int]:
+        """The health and the failed jobs of the caller's queues, at least as new as `given` requires, and the index."""
+        reach = principal_of(environ).queues
+        diagnosis, index = self._replica.query(environ, statistics.decode_diagnosis, Diagnose(), given)
+        with self._lock:
+            until_s, found, blocks = self._kept.pop(reach, (0.0, None, {}))
+            begun_s = time.monotonic()
+            least = (given.min_index or 0) if given.consistency == "stale" and begun_s < until_s else float("inf")
+            if found is None or (found.at_index < least and blocks.keys() != set(diagnosis.failed_ranges)):
+                found, blocks = self._read(environ, diagnosis, index, blocks, found.usual if found else {})
+                now_s = time.monotonic()
+                until_s = now_s + max(KEPT_S_MIN, KEPT_RATIO * (now_s - begun_s))
+            self._kept[reach] = until_s, found, blocks
+            if len(self._kept) > CALLERS_MAX:
+                del self._kept[next(iter(self._kept))]
+            return diagnosis, found, index
+
+    def _read(
+        self,
+        environ: Environ,
+        diagnosis: Diagnosis,
+        index: int,
+        known: _Blocks,
+        usual: dict[str, frozenset[statistics.Trait]],
+    ) -> tuple[statistics.FailedJobs, _Blocks]:
+        until_s, has_blocked = time.monotonic() + READ_S_MAX, any(queue.blocked for queue in diagnosis.queues)
+        blocks: _Blocks = {}
+        jobs: list[statistics.FailedJob] = []
+        stuck: Counter[str] = Counter()
+        for key in sorted(diagnosis.failed_ranges, reverse=True):
+            if len(jobs) < JOBS_MAX and (key in known or time.monotonic() < until_s):
+                block = blocks[key] = known.get(key) or self._read_block(environ, *key[:2], has_blocked=has_blocked)
+                jobs += block.jobs
+                stuck.update(block.stuck)
+        self._errors.clear()
+        most = dict(Counter([job.queue for job in jobs if job.traits]).most_common(QUEUES_COMPARED_MAX))
+        usual = {queue: usual[queue] for queue in list(usual)[1:] if queue in most}  # each read renews the oldest
+        usual |= {queue: self._usual(environ, queue) for queue in most if queue not in usual}
+        return statistics.FailedJobs(jobs, usual, len(blocks) == len(diagnosis.failed_ranges), index, stuck), blocks
+
+    def _read_block(self, environ: Environ, first_id: int, last_id: int, *, has_blocked: bool) -> _Block:
+        def jobs_of(query: ListJobs) -> list[Job]:
+            query = replace(query, after=max(first_id - 1, 0), until=last_id, count=constants.PAGE_JOBS_MAX)
+            return [job for page, _ in self._replica.pages(environ, query, STALE, float("inf")) for job in page.jobs]
+
+        statuses = tuple(status for status in STATUSES if status not in FINISHED or status == DEAD)
+        failed = jobs_of(ListJobs(statuses=statuses, show="summary", has_failed=True))
+        stuck = jobs_of(ListJobs(statuses=(BLOCKED,), show="ids", has_failed_parent=True)) if has_blocked else []
+        return _Block([self._record_of(job) for job in reversed(failed)], Counter([job.queue for job in stuck]))
+
+    def _record_of(self, job: Job) -> statistics.FailedJob:
+        details = job.with_details()
+        change = details.changes[-1]
+        key = hash((job.type, change.error))
+        known = self._errors.get(key)  # parsing an error is the slowest part
+        failure, line = self._errors[key] = known or (failure_id(job.type, change.error), last_line(change.error or ""))
+        source = details.dead_letter_source if job.status in WAITING else ""  # as in the filter `died_from`
+        is_dead = bool(source) or job.status == DEAD
+        traits = _traits_of(job, change.consumer)
+        queue, cleanup_id = source or job.queue, job.id if job.cleanup.failed_id else 0
+        return statistics.FailedJob(failure, queue, is_dead, bool(source), line, change.at_ms, traits, cleanup_id)
+
+    def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
+        """Return the tags and consumers that most of the queue's newest concluded jobs have."""
+        query = ListJobs(queue=queue, count=COMPARED_JOBS, newest_first=True, statuses=(CONCLUDED,), show="summary")
+        # The failed jobs are in this cluster, even if the queue belongs to another one, so the query has to stay here.
+        page, _ = next(self._replica.pages(environ | {FORWARDED: "1"}, query, STALE, READ_S_MAX))
+        return frozenset(statistics.frequent([_traits_of(job, job.consumer) for job in page.jobs]))
+
+
+def _traits_of(job: Job, consumer: str | None) -> tuple[statistics.Trait, ...]:
+    tags = [("tag", f"{name}:{value}") for name, value in job.tags.items()]
+    return (*tags, *([("consumer", consumer)] if consumer else []))

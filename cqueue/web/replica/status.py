@@ -1,0 +1,215 @@
+"""Makes the status of this cluster, with the one list of problems that the command, the page and the metric show."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cqueue.client.models import NearLimit, StatusProblem, StatusReport
+from cqueue.client.status_problems import KINDS, problem, problems_in, with_problems
+from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.core.types import constants
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.queries import GetFigures, ListQuotas
+from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
+from cqueue.node.ipc import STATUS, NodeStatus, decode_status
+from cqueue.web.auth.principal import Principal, principal_of
+from cqueue.web.http import Environ
+from cqueue.web.replica.client import STALE, ReplicaClient
+from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader
+from cqueue.web.schemas import statistics
+from cqueue.web.schemas.fields import shown_seconds, shown_time, time_if
+from cqueue.web.schemas.parameters import QueryParameters
+from cqueue.web.schemas.queues import limited_by
+from cqueue.web.schemas.quotas import decode_quotas
+
+LARGEST_SHOWN: Final = 3
+"""How many queues the status names for a limit on memory."""
+EMPTY_JOB_BYTES: Final = BASE_BYTES + RESERVED_FOR_NEW_BYTES + len(b"null")
+"""A quota with fewer free bytes refuses every job."""
+UNSEEN_MS_MAX: Final = 300_000
+"""After this time without a status, a problem counts as new, because it may have ended in between."""
+
+
+class StatusReader:
+    """Reads the status for callers.
+
+    _seen: by the queues of a caller, the time of its last status, and {(code, subject): since when} of its problems.
+    """
+
+    def __init__(self, replica: ReplicaClient) -> None:
+        self._replica = replica
+        self.failed_jobs = FailedJobsReader(replica)
+        self._seen: dict[Reach | None, tuple[int, dict[tuple[str, str], datetime]]] = {}
+
+    def read(self, environ: Environ, given: QueryParameters) -> tuple[StatusReport, int]:
+        """The status of the caller's queues, and its log index."""
+        replica, caller = self._replica, principal_of(environ)
+        diagnosis, found, index = self.failed_jobs.read(environ, given)
+        node, states, at_ms = decode_status(replica.ask(STATUS)[0]), diagnosis.queues, diagnosis.now_ms
+        failing = _failing(replica, environ, statistics.candidates(diagnosis, found.jobs), diagnosis)
+        by_queue: defaultdict[str, list[statistics.FailedJob]] = defaultdict(list)
+        for job in found.jobs if failing else ():
+            by_queue[job.queue].append(job)
+        report = statistics.StatusAnswer(
+            tuple([_failing_answer(each, found._replace(jobs=by_queue[each.queue])) for each in failing]),
+            tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
+            len(states),
+            _near_limits(node.capacity, replica.query(environ, decode_quotas, ListQuotas(), STALE)[0], states),
+            _refused(node, caller),
+            dead_letters=sum([job.is_dead_letter for job in found.jobs]),
+            is_partial=not found.is_all,
+        )
+        problems = _problems(report, node, caller, diagnosis, found)
+        return with_problems(report, self._dated(problems, caller.queues, diagnosis)), index
+
+    def _dated(self, problems: list[StatusProblem], reach: Reach | None, diagnosis: Diagnosis) -> list[StatusProblem]:
+        """Keep one problem for each code and subject, with the earliest time that is known for it."""
+        seen_ms, known = self._seen.pop(reach, (0, {}))
+        known = known if diagnosis.now_ms - seen_ms < UNSEEN_MS_MAX else {}
+        known |= {("queue_paused", each.queue): _time(each.paused_ms) for each in diagnosis.queues if each.paused_ms}
+        by_key = {(each.code, each.subject): each for each in problems}
+        since = {key: min(each.since, known.get(key, each.since)) for key, each in by_key.items()}
+        self._seen[reach] = diagnosis.now_ms, since
+        if len(self._seen) > CALLERS_MAX:
+            del self._seen[next(iter(self._seen))]
+        return [replace(each, since=since[key]) for key, each in by_key.items()]
+
+
+def member_findings(node: NodeStatus, caller: Principal) -> list[Finding]:
+    """The problems of the members that this version knows. They do not concern a caller with only some queues."""
+    return [each for each in node.findings if each.code in KINDS and caller.queues is None]
+
+
+def _problems(
+    report: StatusReport, node: NodeStatus, caller: Principal, diagnosis: Diagnosis, found: statistics.FailedJobs
+) -> list[StatusProblem]:
+    # Decoding turns the times of the response, which are strings, into datetimes.
+    report = msgspec.json.decode(statistics.encode(report), type=StatusReport)
+    report = replace(report, refused=None) if node.refused_by_queue else report
+    problems = list(problems_in(report, _time(diagnosis.now_ms), EMPTY_JOB_BYTES))
+    findings = [*member_findings(node, caller), *diagnosis.findings]
+    full = tuple([each.subject for each in problems if each.code in {"quota_full", "queue_full"}])
+    for queue, refusal in node.refused_by_queue.items():
+        if caller.has_queue(queue) and not reaches(full, queue):
+            findings.append(Finding("jobs_refused", queue, detail=refusal.detail))
+    waiting = {each.queue: f"; the queue has {each.depth:,} waiting" for each in diagnosis.queues if each.depth}
+    for each in findings:
+        detail = waiting.get(each.subject, "") if each.code == "no_progress" else each.detail
+        since = _time(each.since_ms or diagnosis.now_ms)
+        problems.append(problem(each.code, each.subject, since, job_id=each.job_id, detail=detail))
+    for queue, job in {job.queue: job for job in found.jobs if job.cleanup_id and job.is_dead}.items():
+        problems.append(problem("cleanup_dead", queue, _time(job.at_ms), job_id=job.cleanup_id, error=job.error))
+    return [each for each in problems if caller.queues is None or each.code != "limit_near"]
+
+
+def _time(at_ms: int) -> datetime:
+    return datetime.fromtimestamp(at_ms / 1000, UTC)
+
+
+def _refused(node: NodeStatus, caller: Principal) -> str | None:
+    """The code of the last refusal at a limit. A caller with only some queues learns only of refusals in those."""
+    if caller.queues is None:
+        return node.refused
+    return next((each.code for queue, each in reversed(node.refused_by_queue.items()) if caller.has_queue(queue)), None)
+
+
+def _near_limits(
+    capacity: dict[str, tuple[int, int]], quotas: Quotas, states: list[QueueHealth]
+) -> tuple[NearLimit, ...]:
+    """Return the limits that are reached or near, the fullest first. `capacity` is {limit: (used, allowed)}."""
+    every = [NearLimit(name, used, allowed) for name, (used, allowed) in capacity.items()]
+    every += [
+        NearLimit("quota", each.bytes - each.deletable_bytes, each.max_bytes, pattern=each.pattern)
+        for each in quotas.quotas
+    ]
+    near = [_with_largest(each, states) for each in every if 100 * each.used >= constants.NEAR_PERCENT * each.allowed]
+    return tuple(sorted(near, key=lambda each: each.allowed / (each.used or 1)))
+
+
+def _with_largest(near: NearLimit, states: list[QueueHealth]) -> NearLimit:
+    """Add to a limit on memory which of the caller's queues, `states`, take the most of it."""
+    taken = Counter({each.queue: each.bytes for each in states if reaches((near.pattern or "*",), each.queue)})
+    largest = dict((+taken).most_common(LARGEST_SHOWN)) if near.limit in {"bytes", "memory", "quota"} else None
+    return statistics.NearLimitAnswer(near.limit, near.used, near.allowed, None, near.pattern, largest or None)
+
+
+def _failing(
+    replica: ReplicaClient, environ: Environ, names: set[str], diagnosis: Diagnosis
+) -> list[statistics.Failing]:
+    """Return the queues among `names` that are failing now, those with the most failed attempts first."""
+    if not names:
+        return []
+    at_ms, query = diagnosis.now_ms, GetFigures("hour", attempts_of=frozenset(names))
+    hour, _ = replica.query(environ, statistics.decode_figures, query, STALE)
+    minutes = statistics.ended_by_queue(hour)
+    for each in diagnosis.queues:  # the history has no separate figures for rarely used queues
+        minutes.setdefault(each.queue, {diagnosis.minute: (each.failed, each.failed + each.concluded)})
+    found = [statistics.failing(name, minutes.get(name, {}), at_ms) for name in names]
+    failing = [each for each in found if each is not None]
+    if any(statistics.is_from_before(each, at_ms) for each in failing):
+        day, _ = replica.query(environ, statistics.decode_figures, replace(query, over="day"), STALE)
+        half_hours = statistics.ended_by_queue(day)
+        failing = [
+            statistics.since_yesterday(each, half_hours.get(each.queue, {}))
+            if statistics.is_from_before(each, at_ms)
+            else each
+            for each in failing
+        ]
+    return sorted(failing, key=lambda each: (-each.failed, each.since_ms, each.queue))
+
+
+def _failing_answer(each: statistics.Failing, found: statistics.FailedJobs) -> statistics.FailingAnswer:
+    jobs = [job for job in found.jobs if job.at_ms >= each.since_ms]
+    failure, error = statistics.most_frequent_error(jobs) if jobs else (None, None)
+    return statistics.FailingAnswer(
+        queue=each.queue,
+        since=shown_time(each.since_ms),
+        per_second=round(each.failed * 1000 / each.over_ms, 3),
+        ratio=round(each.failed / each.ended, 3),
+        jobs=len(jobs),
+        dead=sum([job.is_dead for job in jobs]),
+        failure=failure,
+        error=error,
+        cluster=None,
+        **statistics.shared(found, jobs),
+    )
+
+
+def _attention(
+    states: list[QueueHealth], found: statistics.FailedJobs, failing: set[str], at_ms: int
+) -> list[statistics.AttentionAnswer]:
+    """List the queues that need attention, sorted by reason, then by the most dead and waiting jobs.
+
+    Dead jobs are no reason for the queues in `failing`, which are reported separately.
+    """
+    died = statistics.died_lately(found.jobs, at_ms)
+    answers = []
+    for state in states:
+        dead = [] if state.queue in failing else died.get(state.queue, [])
+        stuck = found.stuck[state.queue]
+        given = {"dead": bool(dead), "parent_failed": stuck > 0} | dict.fromkeys(state.reasons, True)
+        reasons = [reason for reason in statistics.REASONS if given.get(reason)]
+        if reasons:
+            answers.append(
+                statistics.AttentionAnswer(
+                    queue=state.queue,
+                    reasons=tuple(reasons),
+                    depth=state.depth,
+                    dead=len(dead),
+                    since=time_if(min([job.at_ms for job in dead], default=0)),
+                    oldest_age_seconds=shown_seconds(max(at_ms - state.ready_ms, 0)) if state.ready_ms else None,
+                    ready=state.ready if "no_consumer" in reasons else 0,
+                    expired=state.expired if "expired" in reasons else 0,
+                    expired_at=time_if(state.expired_ms if "expired" in reasons else 0),
+                    parent_failed=stuck,
+                    limited_by=limited_by(state) if "limited" in reasons else {},
+                )
+            )
+    return sorted(
+        answers, key=lambda each: (statistics.REASONS.index(each.reasons[0]), -each.dead, -each.depth, each.queue)
+    )
