@@ -32,7 +32,7 @@ from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.containers import grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
-from cqueue.core.structures.waiting_lines import LineRecord, Selector
+from cqueue.core.structures.waiting_lines import LineRecord, MissedTurn, Selector
 from cqueue.core.types import id_ranges
 from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
@@ -93,7 +93,7 @@ class Snapshot(Struct, array_like=True):
     quota_families: dict[str, int] = {}
     outputs: list[Output] = []
     lines: list[LineRecord] = []
-    missed_turns: list[tuple[Selector, int]] = []
+    missed_turns: list[tuple[Selector, MissedTurn]] = []
     families: list[tuple[int, Family]] = []
 
 
@@ -234,11 +234,11 @@ def _load_state(snapshot: Snapshot) -> State:
 
 def _load_turns(state: State, snapshot: Snapshot) -> None:
     """Restore the consumers that wait at limits, and the families that share quotas."""
+    state.lines.missed, state.families = dict(snapshot.missed_turns), dict(snapshot.families)
     for limit, waiters in snapshot.lines:
         for waiter in waiters:
             state.lines.add(limit, *waiter)
         state.lines.touch(limit)
-    state.lines.missed, state.families = dict(snapshot.missed_turns), dict(snapshot.families)
     for family in state.families.values():
         state.family_bytes.update(family.granted)
 

@@ -87,6 +87,9 @@ def dequeue(state: State, operation: Dequeue) -> Dequeued:
     """Lease up to `count` jobs, limited by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
     queues = _open_queues(state, operation)
     visit = turns.begin(state, operation, queues)
+    if visit is not None and state.lines.missed and operation.count:
+        visit.claim_second_turn()
+        queues = visit.usable_queues()
     answer = _LeasedJobs(state, operation, visit)
     if operation.weights is None:
         for queue in queues:
@@ -277,6 +280,8 @@ def available(state: State, operation: Dequeue, count_max: int) -> int:
     """
     count, queues = 0, _open_queues(state, operation)
     visit = turns.begin(state, operation, queues)
+    if visit is not None and state.lines.missed:
+        queues = visit.usable_queues()
     for queue in queues:
         count += _available_in(state, queue, operation, count_max - count, visit)
     return count or int(visit is not None and visit.has_news(queues))

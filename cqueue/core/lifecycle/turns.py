@@ -3,7 +3,7 @@
 - A dequeue gets a job at once if the limit has room for that job and for all who wait. Otherwise it joins the line.
 - A dequeue joins for the job that it chooses first. A second place for a job of another weight would cancel priorities.
 - The first waiter is called when its units are free. They are then reserved until it takes a job, finds none, or lets
-  `constants.TURN_MS` pass.
+  `constants.TURN_MS` pass. `missed_turns` says what follows then.
 - Dequeues do not visit the jobs that a limit hides, as there may be millions of limit keys. Instead, a queue records
   the consumers that it has turned away. These join the line when another consumer gets a job of their limit.
 
@@ -15,14 +15,15 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from cqueue.core.state.matching import count_wanted, has_next, next_rank, search_of, types_of
+from cqueue.core.lifecycle import missed_turns
+from cqueue.core.state.matching import count_wanted, has_next, next_rank
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket
-from cqueue.core.structures.waiting_lines import LimitId, Selector, Waiter
+from cqueue.core.structures.waiting_lines import LimitId, MissedTurn, Selector, Waiter
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import IN_PROGRESS, Job, shared_key
 from cqueue.core.types.operations import Dequeue
@@ -82,6 +83,8 @@ def _advance(state: State, limit: LimitId) -> None:
     lines, line, usage = state.lines, state.lines.by_limit[limit], _usage(state, limit)
     for waiter in [waiter for waiter, (_, ends_ms) in line.called.items() if ends_ms <= state.now_ms]:
         _miss(state, limit, waiter)
+    for waiter in [waiter for waiter, until_ms in line.standing_by.items() if until_ms <= state.now_ms]:
+        _end_standing_by(state, limit, waiter)
     reserved, due_ms = sum([weight for _, weight in line.called]), NEVER_MS
     while line.waiting:
         waiter = _next_waiter(state, limit, usage, reserved)
@@ -91,11 +94,13 @@ def _advance(state: State, limit: LimitId) -> None:
             if _fits_remainder(state, limit, (first, 1)):
                 state.ready_now.update([(name, None) for name in first.queues])
             break
-        turn_ms = lines.remove(limit, waiter)
-        lines.add(limit, waiter, turn_ms, state.now_ms + turn_ms)
+        if waiter in line.standing_by:
+            _end_standing_by(state, limit, waiter)
+        lines.remove(limit, waiter)
+        lines.add(limit, waiter, state.now_ms, state.now_ms + missed_turns.turn_ms(state, limit, waiter))
         _announce(state, limit, waiter)
         reserved += waiter[1]
-    due_ms = min([due_ms, *(ends_ms for _, ends_ms in line.called.values())])
+    due_ms = min([due_ms, *line.standing_by.values(), *(ends_ms for _, ends_ms in line.called.values())])
     line.planned_ms = lines.due.move(limit, line.planned_ms, 0 if due_ms == NEVER_MS else due_ms)
     lines.changed.discard(limit)
     if not line.units:
@@ -131,29 +136,35 @@ def _lighter_units(state: State, limit: LimitId, heavy: int) -> int:
     return shared.in_use - sum([units for weight, units in shared.by_weight.items() if weight >= heavy])
 
 
+def _end_standing_by(state: State, limit: LimitId, waiter: Waiter) -> None:
+    del state.lines.by_limit[limit].standing_by[waiter]
+    state.ready_now.update([(name, None) for name in waiter[0].queues])
+
+
 def _join(state: State, limit: LimitId, waiter: Waiter) -> None:
-    """Put a waiter in line. A consumer that is back soon after a missed turn polls, and gets a longer turn."""
+    """Put a waiter in line, unless it has a place."""
     if waiter not in state.lines.by_limit.get(limit, ()):
-        polls = state.lines.missed.get(waiter[0], 0) + constants.LONG_TURN_MS > state.now_ms
-        state.lines.add(limit, waiter, constants.LONG_TURN_MS if polls else constants.TURN_MS, 0)
+        state.lines.add(limit, waiter)
         _announce(state, limit, waiter)
 
 
-def _leave(state: State, limit: LimitId, waiter: Waiter) -> int:
-    """End the turn of a waiter, and return how long the turn could have lasted."""
-    turn_ms = state.lines.remove(limit, waiter)
+def _leave(state: State, limit: LimitId, waiter: Waiter) -> None:
+    """End the turn of a waiter."""
+    if state.lines.second_turn(limit, waiter):
+        line, usage = state.lines.by_limit[limit], _usage(state, limit)
+        reserved = sum([weight for _, weight in line.called])
+        is_whole = 0 < usage.max_in_progress <= reserved or (usage.bucket and usage.bucket.burst <= reserved)
+        called_ms, _ = line.called[waiter]
+        missed_turns.end_second_turn(state, waiter[0], called_ms, has_stopped_limit=bool(line.waiting and is_whole))
+    state.lines.remove(limit, waiter)
     _announce(state, limit, waiter)
-    return turn_ms
 
 
 def _miss(state: State, limit: LimitId, waiter: Waiter) -> None:
     """End a turn that was not used. Its consumer gets no further turn until it asks again."""
-    selector, missed = waiter[0], state.lines.missed
-    missed.pop(selector, None)
-    while missed and missed[oldest := next(iter(missed))] + constants.LONG_TURN_MS <= state.now_ms:
-        del missed[oldest]
-    if _leave(state, limit, waiter) == constants.TURN_MS:
-        missed[selector] = state.now_ms
+    selector = waiter[0]
+    missed_turns.record(state, limit, waiter)
+    _leave(state, limit, waiter)
     for queue in filter(None, map(state.queues.get, selector.queues)):
         _forget(state, queue, selector)
 
@@ -186,8 +197,9 @@ def begin(state: State, operation: Dequeue, queues: list[Queue]) -> Visit | None
         advance_lines(state)
     for queue in queues:
         if queue.is_limited or queue.turned_away or (type(queue.ready) is FairQueue and len(queue.ready.keys.limiters)):
-            return Visit(state, operation) if state.rules.limits_give_turns else None
-    return Visit(state, operation) if state.lines.calls and Selector.of(operation) in state.lines.calls else None
+            return Visit(state, operation, queues) if state.rules.limits_give_turns else None
+    has_turn = state.lines.calls and Selector.of(operation) in state.lines.calls
+    return Visit(state, operation, queues) if has_turn else None
 
 
 class Visit:
@@ -199,12 +211,61 @@ class Visit:
         new place there, so that the next dequeue can choose among all jobs.
     """
 
-    def __init__(self, state: State, operation: Dequeue) -> None:
+    def __init__(self, state: State, operation: Dequeue, queues: list[Queue]) -> None:
+        self._queues = queues
         self._state, self._operation, self._selector = state, operation, Selector.of(operation)
         self._had_turn: set[LimitId] = set()
         self._passed_over: set[LimitId] = set()
         self._first_turns = set(state.lines.calls.get(self._selector, ()))
         self._skipped: dict[str, tuple[Job, int]] = {}
+
+    def _with_jobs(self, limit: LimitId, weight: int) -> list[Queue]:
+        return missed_turns.queues_with_jobs(self._queues, limit, (self._selector, weight))
+
+    def _full_queue(self, limit: LimitId, weight: int) -> str:
+        return missed_turns.full_queue(self._state, self._with_jobs(limit, weight), limit, self._selector)
+
+    def _is_back(self) -> bool:
+        """Whether the consumer has missed a turn, and could use that turn now."""
+        missed = self._state.lines.missed.get(self._selector)
+        if missed is None or missed.back_ms or missed.brief_until_ms:
+            return False
+        return bool(self._with_jobs(missed.limit, missed.weight)) and not self._full_queue(missed.limit, missed.weight)
+
+    def claim_second_turn(self) -> None:
+        """Put a consumer that is back in the line where it missed its turn. It keeps the turn at its job's queue."""
+        if not self._is_back():
+            return
+        state, lines, selector = self._state, self._state.lines, self._selector
+        missed = lines.missed[selector] = lines.missed[selector]._replace(back_ms=state.now_ms)
+        waiter, own_limit = (selector, missed.weight), (missed.full_queue, "")
+        _join(state, missed.limit, waiter)
+        if waiter in (line := lines.by_limit[missed.limit]).waiting:
+            line.waiting.move_to_end(waiter, last=False)
+            line.standing_by[waiter] = missed.stands_by_until_ms
+        if (own_limit, 1) in self._first_turns:
+            lines.by_limit[own_limit].called[selector, 1] = state.now_ms, missed.stands_by_until_ms + constants.TURN_MS
+            lines.touch(own_limit)
+        _advance(state, missed.limit)
+
+    def _stands_by(self) -> MissedTurn | None:
+        """The missed turn, while the consumer stands by for its second turn."""
+        missed = self._state.lines.missed.get(self._selector)
+        if missed is None or not missed.back_ms:
+            return None
+        is_standing_by = (self._selector, missed.weight) in self._state.lines.by_limit[missed.limit].standing_by
+        return missed if is_standing_by and self._with_jobs(missed.limit, missed.weight) else None
+
+    def usable_queues(self) -> list[Queue]:
+        """The queues from which the dequeue may take jobs: all, unless the consumer stands by."""
+        missed = self._stands_by()
+        return [queue for queue in self._queues if missed is None or missed.full_queue not in {"", queue.name}]
+
+    def _keeps(self, limit: LimitId, weight: int) -> bool:
+        """Whether the consumer keeps an unused turn, because its job waits only for the other one of two limits."""
+        if missed := self._stands_by():
+            return limit == (missed.full_queue, "")
+        return bool(self._state.lines.second_turn(limit, (self._selector, weight)) and self._full_queue(limit, weight))
 
     def may_take(self, limit: LimitId, weight: int = 1) -> bool:
         """Whether the dequeue may take a job of this limit now. If not, it joins the line, unless it had a place."""
@@ -233,7 +294,10 @@ class Visit:
     def give_up_turns(self) -> None:
         """End the turns with which the dequeue has begun, once it has taken all the jobs that it could."""
         for limit, weight in sorted(self._first_turns & self._state.lines.calls.get(self._selector, set())):
-            _leave(self._state, limit, (self._selector, weight))
+            if not self._keeps(limit, weight):
+                if full_queue := self._full_queue(limit, weight):
+                    missed_turns.record(self._state, limit, (self._selector, weight), full_queue)
+                _leave(self._state, limit, (self._selector, weight))
 
     def admits(self, queue: Queue, job: Job) -> bool:
         """Like `may_take`, for a job's limit key or shared limit. If not, the dequeue skips such jobs in this queue."""
@@ -269,15 +333,14 @@ class Visit:
             queue.turned_away.append(self._selector)
 
     def _line_up(self, queue: Queue, other: Selector, taken: list[Job]) -> None:
-        state, operation, settings = self._state, other.as_dequeue(), queue.settings
+        state, operation = self._state, other.as_dequeue()
         if not count_wanted(queue, operation, 1):
             _forget(state, queue, other)
             return
-        if (settings.max_in_progress or settings.rate_milli or settings.cost_milli) and has_next(queue, operation):
+        if missed_turns.has_own_limit(queue) and has_next(queue, operation):
             _join(state, (queue.name, ""), (other, 1))
-        for key, job in {job.limiter_key: job for job in taken}.items():
-            if key and queue.as_fair().has_limited(key, types_of(queue, operation), search_of(queue, operation)):
-                limit, weight = limit_of(job)
+        for limit, weight in dict.fromkeys([limit_of(job) for job in taken if job.limiter_key]):
+            if missed_turns.queues_with_jobs([queue], limit, (other, weight)):
                 _join(state, limit, (other, weight))
 
     def _is_unrecorded(self, queue: Queue) -> bool:
@@ -286,7 +349,8 @@ class Visit:
 
     def has_news(self, queues: list[Queue]) -> bool:
         """Whether the dequeue has to be logged even without a job: to pass a turn on, or to record that it waits."""
-        return self._selector in self._state.lines.calls or any(map(self._is_unrecorded, queues))
+        has_turn = not all(self._keeps(*turn) for turn in self._first_turns)
+        return has_turn or self._is_back() or any(map(self._is_unrecorded, queues))
 
     def waits_in_line(self, queue: Queue) -> bool:
         """Whether the dequeue already waits in line for each job that the queue shows to it."""
@@ -301,6 +365,11 @@ class Visit:
 
     def _waits(self, limit: LimitId, weight: int) -> bool:
         line, waiter = self._state.lines.by_limit.get(limit), (self._selector, weight)
-        if line is None or waiter in line.called or not line.by_selector.of((self._selector, False)):
+        if line is None or waiter in line.called:
             return False
+        if not line.by_selector.of((self._selector, False)):
+            # A second turn for a job of another weight may be kept, and until its end the consumer gets no other place.
+            missed = self._state.lines.missed.get(self._selector)
+            has_second = missed is not None and missed.back_ms > 0 and missed.limit == limit
+            return has_second and _usage(self._state, limit).opens_ms(weight, line.units) > self._state.now_ms
         return waiter in line.waiting or not _fits_remainder(self._state, limit, waiter)

@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import NamedTuple
 
 from cqueue.core.structures.containers import Counts, TimerWheel
+from cqueue.core.types import constants
 from cqueue.core.types.operations import Dequeue
 
 
@@ -33,25 +34,53 @@ LimitId = tuple[str, str]
 Waiter = tuple[Selector, int]
 """Consumers in a line, and the weight of the job for which they wait."""
 LineRecord = tuple[LimitId, list[tuple[Waiter, int, int]]]
-"""A line in a snapshot, with the length and the end of each waiter's turn. The end is 0 until the turn begins."""
+"""A line in a snapshot, with the start and the end of each waiter's turn. Both are 0 until the turn begins."""
+
+
+class MissedTurn(NamedTuple):
+    """A turn that a consumer could not use; see `lifecycle.missed_turns`.
+
+    full_queue: the queue whose own limit was in the way; "" if the consumer did not ask in time.
+    back_ms: when the consumer has joined the line again; 0 before and after its second turn.
+    brief_until_ms: after the second turn, until when the consumer's turns at this limit are brief.
+    """
+
+    limit: LimitId
+    weight: int
+    full_queue: str
+    missed_ms: int
+    back_ms: int = 0
+    brief_until_ms: int = 0
+
+    @property
+    def patience_ms(self) -> int:
+        """For how long the consumer waits for the limit, and after that the limit for the consumer."""
+        return min(2 * (self.back_ms - self.missed_ms + constants.TURN_MS), constants.STAND_BY_MS_MAX)
+
+    @property
+    def stands_by_until_ms(self) -> int:
+        """When the consumer takes other jobs again, if its second turn has not come by then."""
+        return self.back_ms + self.patience_ms
 
 
 class Line:
     """The waiters at one limit.
 
     Attributes:
-        waiting: {waiter: how long its turn will last in ms}, in the order of arrival.
-        called: {waiter whose turn it is: (the length of the turn, its end)}. The limit reserves their units.
+        waiting: the waiters whose turn has not come, in the order of arrival.
+        standing_by: {waiter that takes no other job before its turn: until when}.
+        called: {waiter whose turn it is: (the start of the turn, its end)}. The limit reserves their units.
         units: the sum of the weights of all waiters.
         by_queue: {(queue, weight, whether they are called): number of waiters}.
         by_selector: {(selector, whether they are called): number of waiters}.
         planned_ms: when the line has to advance next; 0: only after a change.
     """
 
-    __slots__ = ("by_queue", "by_selector", "called", "planned_ms", "units", "waiting")
+    __slots__ = ("by_queue", "by_selector", "called", "planned_ms", "standing_by", "units", "waiting")
 
     def __init__(self) -> None:
-        self.waiting: OrderedDict[Waiter, int] = OrderedDict()
+        self.waiting: OrderedDict[Waiter, None] = OrderedDict()
+        self.standing_by: dict[Waiter, int] = {}
         self.called: dict[Waiter, tuple[int, int]] = {}
         self.by_queue: Counts[tuple[str, int, bool]] = Counts()
         self.by_selector: Counts[tuple[Selector, bool]] = Counts()
@@ -78,7 +107,7 @@ class WaitingLines:
 
     Attributes:
         calls: {selector: (limit, weight) of each turn that it has now}.
-        missed: {selector: when it has missed a turn}, for a short time.
+        missed: {selector: the turn that it has missed last}, oldest first.
         changed: the limits whose lines may be able to advance; empty between log entries.
         due: when each line has to advance.
     """
@@ -88,7 +117,7 @@ class WaitingLines:
     def __init__(self) -> None:
         self.by_limit: dict[LimitId, Line] = {}
         self.calls: dict[Selector, set[tuple[LimitId, int]]] = {}
-        self.missed: dict[Selector, int] = {}
+        self.missed: dict[Selector, MissedTurn] = {}
         self.changed: set[LimitId] = set()
         self.due: TimerWheel[LimitId] = TimerWheel()
 
@@ -97,26 +126,35 @@ class WaitingLines:
         if limit in self.by_limit:
             self.changed.add(limit)
 
-    def add(self, limit: LimitId, waiter: Waiter, turn_ms: int, ends_ms: int) -> None:
+    def second_turn(self, limit: LimitId, waiter: Waiter) -> MissedTurn | None:
+        """The missed turn for which a waiter is back in this line, if any."""
+        missed = self.missed.get(waiter[0])
+        return missed if missed and missed.back_ms and (missed.limit, missed.weight) == (limit, waiter[1]) else None
+
+    def add(self, limit: LimitId, waiter: Waiter, called_ms: int = 0, ends_ms: int = 0) -> None:
         """Append a waiter to a line. Unless `ends_ms` is 0, the waiter is called until then."""
         line = self.by_limit[limit] = self.by_limit.get(limit) or Line()
         if ends_ms:
-            line.called[waiter] = turn_ms, ends_ms
+            line.called[waiter] = called_ms, ends_ms
             self.calls.setdefault(waiter[0], set()).add((limit, waiter[1]))
         else:
-            line.waiting[waiter] = turn_ms
+            line.waiting[waiter] = None
+            if second := self.second_turn(limit, waiter):
+                line.standing_by[waiter] = second.stands_by_until_ms
         line.count(waiter, 1)
 
-    def remove(self, limit: LimitId, waiter: Waiter) -> int:
-        """Take a waiter out of its line, and return the length of its turn."""
+    def remove(self, limit: LimitId, waiter: Waiter) -> None:
+        """Take a waiter out of its line."""
         line, (selector, weight) = self.by_limit[limit], waiter
         line.count(waiter, -1)
         if waiter in line.waiting:
-            return line.waiting.pop(waiter)
+            del line.waiting[waiter]
+            line.standing_by.pop(waiter, None)
+            return
         self.calls[selector].remove((limit, weight))
         if not self.calls[selector]:
             del self.calls[selector]
-        return line.called.pop(waiter)[0]
+        del line.called[waiter]
 
     def hides(self, shared_limit: str, queue: str, weight: int) -> bool:
         """Whether dequeues skip these jobs, because consumers wait in line for them, and none of these is called."""
@@ -128,5 +166,5 @@ class WaitingLines:
         records = []
         for limit, line in sorted(self.by_limit.items()):
             called = [(waiter, *turn) for waiter, turn in line.called.items()]
-            records.append((limit, called + [(waiter, turn_ms, 0) for waiter, turn_ms in line.waiting.items()]))
+            records.append((limit, called + [(waiter, 0, 0) for waiter in line.waiting]))
         return records

@@ -99,7 +99,14 @@ FAIRNESS_WEIGHTS_MAX = 1_000
 TURN_MS = 250
 """How long a limit keeps free units for the consumer whose turn it is."""
 LONG_TURN_MS = 2_000
-"""The same for a consumer that has missed a turn within this time, and has asked again."""
+"""The same for the second turn of a consumer that has missed its turn."""
+STAND_BY_MS_MAX = 30_000
+"""The longest time for which a consumer takes no other job while it waits for a second turn."""
+BRIEF_TURN_MS = 25
+BRIEF_TURNS_FACTOR = 20
+"""A consumer that has stopped a limit gets brief turns for so many times as long as it has kept the units."""
+MISSED_TURNS_MAX = 1_000
+"""For how many different dequeues a missed turn is recorded. Beyond that, the oldest gets no second turn."""
 TURNED_AWAY_MAX = 64
 """The most different dequeues that a queue records as waiting. Others join a line only during another's turn."""
 PASSING_MAX = 64

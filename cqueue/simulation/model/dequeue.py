@@ -31,6 +31,10 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
     names = [name for name in weights if state.has_queue(name) and not state.settings(name)["paused"]]
     batch_max = operation.count
     called = [(each["who"], each["limit"], each["weight"]) for each in state.waiters if each["ends_ms"]]
+    if operation.count:
+        answer.claim_second_turn()
+    if standing := answer.standing_by():
+        names = [name for name in names if standing["full_queue"] not in {"", name}]
     if operation.weights is None:
         while names:
             answer.take(names.pop(0), operation.count - len(answer.jobs))
@@ -42,9 +46,9 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
         left = min(operation.count - len(answer.jobs), batch_max)
         parts = shares([weights[name] for name in names], left, state.last_token + 1)
         names = [name for name, count in zip(names, parts, strict=True) if answer.take(name, count)]
-    for waiter in [turns.find(state, *each) for each in called if each[0] == answer.selector and answer.has_room()]:
-        if waiter and waiter["ends_ms"]:
-            state.waiters.remove(waiter)
+    for turn in sorted(each for each in called if each[0] == answer.selector and answer.has_room()):
+        if (waiter := turns.find(state, *turn)) and waiter["ends_ms"]:
+            answer.give_up(waiter)
     return {"jobs": answer.jobs}
 
 
@@ -61,6 +65,55 @@ class Answer:
     def has_room(self) -> bool:
         """Whether the dequeue could take another job."""
         return len(self.jobs) < self.operation.count and sum(self.sizes) <= constants.DEQUEUE_PAYLOAD_BYTES_MAX
+
+    def queues_for(self, waiter: Record) -> list[str]:
+        """The open queues with a job for which this dequeue needs the waiter's turn."""
+        state, turn = self.state, (waiter["limit"], waiter["weight"])
+        return [
+            name
+            for name in self.selector.queues
+            if any(turn in turns.limits_of(job) for job in wanted_jobs(state, self.operation, name))
+            and not state.settings(name)["paused"]
+            and (waiter["limit"][1] or is_limited(state.queue(name)))
+        ]
+
+    def full_queue(self, waiter: Record) -> str:
+        """The first of `queues_for` a turn at a key or a shared limit, if the own limits of all are in the way."""
+        state, names = self.state, self.queues_for(waiter) if waiter["limit"][1] else []
+        for name in names:
+            line = turns.line_of(state, (name, ""))
+            has_turn = not line or any(each["who"] == self.selector and each["ends_ms"] for each in line)
+            if has_turn and not rate_limits.queue_reasons(state, state.queue(name)):
+                return ""
+        return min(names, default="")
+
+    def claim_second_turn(self) -> None:
+        """Put the consumer back in the line where it has missed a turn, if it could use that turn now."""
+        state, missed = self.state, self.state.missed.get(self.selector)
+        if missed and self.queues_for(missed) and not self.full_queue(missed):
+            del state.missed[self.selector]
+            late_ms = state.now_ms - missed["missed_ms"] + constants.TURN_MS
+            until_ms = state.now_ms + min(2 * late_ms, constants.STAND_BY_MS_MAX)
+            waiter = turns.join(state, self.selector, missed["limit"], missed["weight"])
+            waiter.update(back_ms=state.now_ms, stands_until_ms=until_ms, full_queue=missed["full_queue"])
+            state.waiters.sort(key=lambda each: each is not waiter or each["ends_ms"] > 0)
+            if (own := turns.find(state, self.selector, (missed["full_queue"], ""), 1)) and own["ends_ms"]:
+                own.update(called_ms=state.now_ms, ends_ms=until_ms + constants.TURN_MS)
+            turns.advance(state, missed["limit"])
+
+    def standing_by(self) -> Record | None:
+        """The place in line for which this consumer takes no other job."""
+        own = [each for each in self.state.waiters if each["who"] == self.selector]
+        return next((each for each in own if turns.stands_by(self.state, each) and self.queues_for(each)), None)
+
+    def give_up(self, waiter: Record) -> None:
+        """End an unused turn, unless it is kept for a job that waits for two limits."""
+        standing, full_queue = self.standing_by(), self.full_queue(waiter)
+        if (standing and waiter["limit"] == (standing["full_queue"], "")) or (waiter["back_ms"] and full_queue):
+            return
+        if full_queue:
+            turns.miss(self.state, waiter, full_queue)
+        turns.leave(self.state, waiter)
 
     def visible(self, name: str) -> list[Record]:
         """The jobs of a queue that the dequeue may take, or wait in line for."""
@@ -117,13 +170,12 @@ class Answer:
         self.jobs.append(show_job(job) | {"expires_ms": expires_ms})
         for limit, weight in turns.limits_of(job):
             if waiter := turns.find(state, self.selector, limit, weight):
-                state.waiters.remove(waiter)
+                turns.leave(state, waiter)
                 self.had_turns.append(limit)
 
     def leave_queue(self, name: str, taken: list[Record], *, wants_more: bool) -> None:
         """Put the consumers that a queue has turned away in line behind the `taken` jobs, and record this consumer."""
         state, queue = self.state, self.state.queue(name)
-        is_limited = queue["max_in_progress"] or queue["rate_milli"] or queue["cost_milli"]
         others = [each for each in queue["turned_away"] if each != self.selector]
         wants_more = wants_more and not any(limit in self.passed_over for limit in self.had_turns)
         goes_on = wants_more and any(not queue_name for queue_name, _ in self.had_turns)
@@ -131,7 +183,7 @@ class Answer:
             wanted = wanted_jobs(state, other.as_dequeue(), name)
             if not wanted:
                 turns.forget(queue, other)
-            if is_limited and not all(turns.is_hidden(state, job) for job in wanted):
+            if is_limited(queue) and not all(turns.is_hidden(state, job) for job in wanted):
                 turns.join(state, other, (name, ""), 1)
             for limit in [limit for job in taken for limit in turns.limits_of(job)[1:]]:
                 if any(limit in turns.limits_of(job) for job in wanted):
@@ -140,6 +192,11 @@ class Answer:
             turns.forget(queue, self.selector)
         elif wanted_jobs(state, self.operation, name) and self.selector not in queue["turned_away"]:
             queue["turned_away"] = [*queue["turned_away"], self.selector][: constants.TURNED_AWAY_MAX]
+
+
+def is_limited(queue: Record) -> bool:
+    """Whether the queue as a whole has a limit."""
+    return bool(queue["max_in_progress"] or queue["rate_milli"] or queue["cost_milli"])
 
 
 def lease(state: State, job: Record, operation: Dequeue) -> None:

@@ -73,6 +73,7 @@ class Model(State):
         other.clients = [dict(client) for client in self.clients]
         other.notifications = [{**each, "children": list(each["children"])} for each in self.notifications]
         other.waiters, other.roots = [dict(each) for each in self.waiters], deepcopy(self.roots)
+        other.missed, other.brief = dict(self.missed), dict(self.brief)
         return other
 
     def apply(self, index: int, data: bytes) -> list[Record] | None:

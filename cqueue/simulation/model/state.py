@@ -10,7 +10,7 @@ from msgspec.structs import asdict
 from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
 from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
-from cqueue.core.structures.waiting_lines import Selector
+from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.core.types.settings import QueueSettings
@@ -54,7 +54,8 @@ class State:
     quotas: {pattern: the most bytes of the queues that match it}.
     families: {pattern of a quota: the job whose family has last added children in its margin}.
     roots: from level 8 on, {id of a family's root: its bytes in each quota, and what it lacks}, oldest first.
-    waiters, missed: the consumers in the lines of limits, and when each has last missed a turn.
+    waiters, missed: the consumers in the lines of limits, and the turn that each has missed last.
+    brief: {consumer: the limit at which its turns are brief, and until when}.
     exceeded: the patterns of the quotas that were exceeded when the last entry began.
     deliveries: for each dequeue key, the answers that the client has not confirmed yet.
     ended_orders: the (queue, order key) of jobs that ended, whose next job has not been started yet.
@@ -85,7 +86,8 @@ class State:
         self.down_ms = 0
         self.roots: dict[int, Record] = {}
         self.waiters: list[Record] = []
-        self.missed: dict[Selector, int] = {}
+        self.missed: dict[Selector, Record] = {}
+        self.brief: dict[Selector, tuple[LimitId, int]] = {}
 
     # -- jobs ----------------------------------------------------------------------------------
 

@@ -61,8 +61,7 @@ def find(state: State, selector: Selector, limit: LimitId, weight: int) -> Recor
 
 def join(state: State, selector: Selector, limit: LimitId, weight: int) -> Record:
     """The waiter, which is put in line if necessary."""
-    is_long = state.now_ms - state.missed.get(selector, 0) < constants.LONG_TURN_MS
-    new = {"limit": limit, "who": selector, "weight": weight, "is_long": is_long, "ends_ms": 0}
+    new = {"limit": limit, "who": selector, "weight": weight, "ends_ms": 0, "back_ms": 0, "stands_until_ms": 0}
     known = find(state, selector, limit, weight)
     state.waiters += [] if known else [new]
     return known or new
@@ -86,14 +85,48 @@ def advance(state: State, only: LimitId | None = None) -> None:
     """End the turns that are over, and call the waiters that fit: in one line, or in all."""
     for limit in [only] if only else sorted({each["limit"] for each in state.waiters}):
         for late in [each for each in line_of(state, limit) if 0 < each["ends_ms"] <= state.now_ms]:
-            state.waiters.remove(late)
-            state.missed = {**state.missed, late["who"]: 0 if late["is_long"] else state.now_ms}
+            miss(state, late)
+            leave(state, late)
             for queue in state.queues:
                 forget(queue, late["who"])
         while (call := next_call(state, limit))[0] <= state.now_ms:
             state.waiters.remove(waiter := call[1])
             state.waiters.append(waiter)
-            waiter["ends_ms"] = state.now_ms + (constants.LONG_TURN_MS if waiter["is_long"] else constants.TURN_MS)
+            waiter.update(called_ms=state.now_ms, ends_ms=state.now_ms + turn_ms(state, waiter))
+
+
+def turn_ms(state: State, waiter: Record) -> int:
+    """How long a turn lasts that begins now."""
+    if waiter["back_ms"]:
+        has_stood_ms = 0 if stands_by(state, waiter) else waiter["stands_until_ms"] - waiter["back_ms"]
+        return int(constants.LONG_TURN_MS + has_stood_ms)
+    limit, until_ms = state.brief.get(waiter["who"], (None, 0))
+    return constants.BRIEF_TURN_MS if limit == waiter["limit"] and until_ms > state.now_ms else constants.TURN_MS
+
+
+def stands_by(state: State, waiter: Record) -> bool:
+    """Whether a waiter takes no other job before its second turn."""
+    return not waiter["ends_ms"] and waiter["stands_until_ms"] > state.now_ms
+
+
+def miss(state: State, waiter: Record, full_queue: str = "") -> None:
+    """Record that a consumer may have a second turn."""
+    has_second = any(each["who"] == waiter["who"] and each["back_ms"] for each in state.waiters)
+    if not has_second and state.brief.get(waiter["who"], (None, 0))[1] <= state.now_ms:
+        state.missed[waiter["who"]] = {**waiter, "missed_ms": state.now_ms, "full_queue": full_queue}
+
+
+def leave(state: State, waiter: Record) -> None:
+    """End a turn. A second turn that has stopped the whole limit for too long is followed by brief turns."""
+    line, own = line_of(state, waiter["limit"]), settings_of(state, waiter["limit"])
+    state.waiters.remove(waiter)
+    if waiter["back_ms"] and own and not all(each["ends_ms"] for each in line):
+        sizes = own["max_in_progress"], own["rate_milli"] and rate_limits.size(own["rate_milli"], own["rate_burst"])
+        if any(0 < size <= sum(each["weight"] for each in line if each["ends_ms"]) for size in sizes):
+            kept_ms = state.now_ms - waiter["called_ms"]
+            if kept_ms > max(waiter["called_ms"] - waiter["back_ms"], constants.BRIEF_TURN_MS):
+                brief_ms = constants.BRIEF_TURNS_FACTOR * (constants.TURN_MS + kept_ms)
+                state.brief[waiter["who"]] = waiter["limit"], state.now_ms + brief_ms
 
 
 def forget(queue: Record, selector: Selector) -> None:
@@ -104,6 +137,7 @@ def forget(queue: Record, selector: Selector) -> None:
 def due_times(state: State) -> list[int]:
     """When turns end or begin."""
     times = [time for each in state.waiters for time in (each["ends_ms"], next_call(state, each["limit"])[0])]
+    times += [each["stands_until_ms"] for each in state.waiters if stands_by(state, each)]
     return [int(time) for time in times if 0 < time < inf]
 
 
@@ -121,6 +155,8 @@ def waits(state: State, selector: Selector, limit: LimitId, weight: int) -> bool
     if waiter := find(state, selector, limit, weight):
         return not waiter["ends_ms"]
     is_waiting = any(each["who"] == selector and not each["ends_ms"] for each in line_of(state, limit))
+    if not is_waiting and any(each["who"] == selector and each["back_ms"] for each in line_of(state, limit)):
+        return fits_ms(state, limit, weight, line_of(state, limit)) > state.now_ms
     return is_waiting and not fits_remainder(state, selector, limit, weight)
 
 
