@@ -16,7 +16,9 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final, TextIO
 
 import msgspec
 
@@ -24,7 +26,6 @@ from cqueue.text_output import escaped
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 AUDIT: Final = "cqueue.audit"
-CONSOLE: Final = "%(asctime)s.%(msecs)03dZ %(levelname)-7s %(message)s"
 RESERVED: Final = ("timestamp", "level", "event", "exception")
 """The keys that every JSON log line may have; the fields of an event must not use these names."""
 FOREIGN: Final = "logged"
@@ -32,6 +33,9 @@ FOREIGN: Final = "logged"
 
 _PLAIN: Final = re.compile(r"[^\s'\"=\\]+")
 
+_MESSAGE: Final = logging.Formatter()
+_ATOMIC_BYTES: Final = 4_096 if sys.platform == "linux" else 512
+"""The most bytes that one write puts into a pipe as a whole (`PIPE_BUF`)."""
 _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 
 REFUSALS_S: Final = 10.0
@@ -52,6 +56,15 @@ class Log:
     def info(self, event: str, /, **fields: Any) -> None:
         """Normal events of interest to an operator."""
         self.log(logging.INFO, event, **fields)
+
+    def info_each(self, event: str, occasions: list[tuple[float, dict[str, Any]]]) -> None:
+        """Log a frequent event, given the time and the fields of each occasion, at a tenth of the cost of `info`."""
+        handler = next((each for each in logging.root.handlers if isinstance(each, _Stderr)), None)
+        if handler is None:
+            for _, fields in occasions:
+                self.info(event, **fields)
+        elif self._logger.isEnabledFor(logging.INFO):
+            handler.write([handler.line_of(_timestamp(int(s * 1000)), "INFO", event, each) for s, each in occasions])
 
     def announce(self, event: str, /, **fields: Any) -> None:
         """Log at level INFO, or write the line to stderr if the program has not set up logging."""
@@ -93,9 +106,8 @@ def of(name: str) -> Log:
 
 def configure(level: str, form: str) -> None:
     """Send log lines of at least `level` to stderr. `form` is `console`, `json`, or `auto` (JSON unless a terminal)."""
-    handler = logging.StreamHandler()
     is_json = form == "json" or (form == "auto" and not sys.stderr.isatty())
-    handler.setFormatter(_Json() if is_json else _Console())
+    handler = _Stderr(_json_line if is_json else _console_line)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     # Audit lines are written whatever the level is.
     logging.getLogger(AUDIT).setLevel(logging.INFO)
@@ -114,44 +126,62 @@ def configured() -> tuple[str, str] | None:
     """Return the arguments for `configure` that reproduce this process's logging, or None if it was not called."""
     root = logging.getLogger()
     for handler in root.handlers:
-        if isinstance(handler.formatter, _Console):
-            return logging.getLevelName(root.level), "json" if isinstance(handler.formatter, _Json) else "console"
+        if isinstance(handler, _Stderr):
+            return logging.getLevelName(root.level), "json" if handler.line_of is _json_line else "console"
     return None
 
 
 def text_of(event: str, fields: Mapping[str, Any]) -> str:
     """The line for a terminal. Values that are ambiguous or contain line breaks are quoted."""
-    return " ".join([event, *(f"{name}={_shown(value)}" for name, value in fields.items())])
+    return " ".join([event, *[f"{name}={_shown(value)}" for name, value in fields.items()]])
 
 
 def _shown(value: object) -> str:
+    if type(value) is int or type(value) is float:
+        return str(value)
     text = ",".join(map(str, value)) if isinstance(value, (list, tuple)) else str(value)
     return text if _PLAIN.fullmatch(text) and text.isprintable() else repr(text)
 
 
-class _Console(logging.Formatter):
-    def __init__(self) -> None:
-        super().__init__(CONSOLE, datefmt="%Y-%m-%dT%H:%M:%S")
-        self.converter = time.gmtime
+@lru_cache(maxsize=1)
+def _timestamp(time_ms: int) -> str:
+    return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(time_ms // 1000))}.{time_ms % 1000:03}Z"
+
+
+def _console_line(timestamp: str, level: str, event: str, fields: Mapping[str, Any]) -> str:
+    return f"{timestamp} {level:<7} {text_of(event, fields)}"
+
+
+def _json_line(timestamp: str, level: str, event: str, fields: Mapping[str, Any]) -> str:
+    return _encode({"timestamp": timestamp, "level": level.lower(), "event": event, **fields}).decode()
+
+
+class _Stderr(logging.StreamHandler[TextIO]):
+    """Writes the lines of cqueue's own processes. line_of: `_console_line` or `_json_line`."""
+
+    def __init__(self, line_of: Callable[[str, str, str, Mapping[str, Any]], str]) -> None:
+        super().__init__()
+        self.line_of = line_of
 
     def format(self, record: logging.LogRecord) -> str:
-        # Fields are quoted already. Tracebacks and messages of libraries can contain arbitrary text.
-        return escaped(super().format(record), "\n\t")
-
-
-class _Json(_Console):
-    def format(self, record: logging.LogRecord) -> str:
-        attributes = record.__dict__
-        line = {
-            "timestamp": f"{self.formatTime(record, self.datefmt)}.{record.msecs:03.0f}Z",
-            "level": record.levelname.lower(),
-            "event": attributes.get("event", FOREIGN),
-            **attributes.get("fields", {"logger": record.name, "message": record.getMessage()}),
-        }
+        timestamp, attributes = _timestamp(int(record.created * 1000)), record.__dict__
+        if self.line_of is _console_line:
+            # Fields are quoted already. Tracebacks and messages of libraries can contain arbitrary text.
+            return _console_line(timestamp, record.levelname, escaped(_MESSAGE.format(record), "\n\t"), {})
+        fields = attributes.get("fields", {"logger": record.name, "message": record.getMessage()})
         if record.exc_info:
             # An exception's message may contain invalid text, such as half of a surrogate pair.
-            line["exception"] = self.formatException(record.exc_info).encode("utf-8", "replace").decode()
-        return _encode(line).decode()
+            exception = _MESSAGE.formatException(record.exc_info).encode("utf-8", "replace").decode()
+            fields = {**fields, "exception": exception}
+        return _json_line(timestamp, record.levelname, attributes.get("event", FOREIGN), fields)
+
+    def write(self, lines: list[str]) -> None:
+        """Write lines in pieces that are so short that the lines of other processes cannot come between."""
+        count = max(_ATOMIC_BYTES // (max(map(len, map(str.encode, lines)), default=0) + 1), 1)
+        with suppress(OSError):  # as with any other line, a closed log fails no request
+            for start in range(0, len(lines), count):
+                self.stream.write("\n".join(lines[start : start + count]) + "\n")
+                self.stream.flush()
 
 
 log = of(__name__)

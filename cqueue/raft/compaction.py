@@ -12,7 +12,7 @@ from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 COMPACT_BYTES: Final = 64 * 1024 * 1024
 """Take a snapshot once it frees this much disk space, and at least as much as the last snapshot takes."""
 COMPACT_STRETCH: Final = 4
-"""However large the last snapshot is, the next one is taken once it frees this many times `COMPACT_BYTES`."""
+"""A large snapshot raises `REPLAY_S`, and the size of a log that is kept in memory, at most by this factor."""
 REPLAY_S: Final = 5.0
 """Take a snapshot once the entries since the last snapshot took this long to apply, as a restart would take as long."""
 TRAILING_ENTRIES: Final = 1_000
@@ -110,6 +110,7 @@ class LogCompaction:
         """
         bytes_now, kept_bytes = self._state_bytes(), self._latest.bytes
         needed_bytes = kept_bytes * bytes_now // self._bytes_then if bytes_now < self._bytes_then else kept_bytes
-        enough_bytes = min(max(self._compact_bytes, needed_bytes), COMPACT_STRETCH * self._compact_bytes)
+        bounded_bytes = min(max(self._compact_bytes, needed_bytes), COMPACT_STRETCH * self._compact_bytes)
+        enough_bytes = max(bounded_bytes, needed_bytes) if self._journal.has_files else bounded_bytes
         freed_bytes = self._journal.bytes_between(self._latest.index, applied) + kept_bytes - needed_bytes
-        return freed_bytes >= enough_bytes or self.applying_s * self._compact_bytes >= REPLAY_S * enough_bytes
+        return freed_bytes >= enough_bytes or self.applying_s * self._compact_bytes >= REPLAY_S * bounded_bytes

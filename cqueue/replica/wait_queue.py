@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cqueue.core.state.state import Ready
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.log_entry import inner_of
 from cqueue.core.types.operations import Dequeue, Enqueue, Idempotent, Operation
 from cqueue.core.types.results import Dequeued
 from cqueue.node import ipc
@@ -320,5 +321,5 @@ class WaitQueue:
 
 
 def _operation_of(request: Request) -> Any:
-    """The operation of a request, without its idempotency key."""
-    return request.body.operation if isinstance(request.body, Idempotent) else request.body
+    """The operation of a request, without its idempotency key and its scope."""
+    return inner_of(request.body)

@@ -26,6 +26,7 @@ from cqueue.core.types.operations import (
     Options,
     Redrive,
     Release,
+    Scoped,
     SetQueue,
 )
 from cqueue.node import ipc
@@ -332,10 +333,11 @@ def test_the_oldest_dequeues_join_an_enqueue(driver: Driver) -> None:
     assert [request.number for request in driver.waiting] == [3]
 
 
-def test_a_dequeue_joins_an_enqueue_with_an_idempotency_key(driver: Driver) -> None:
+@pytest.mark.parametrize("added", [Enqueue([NewJob("A", b"1")]), Scoped(("def*",), Enqueue([NewJob("A", b"1")]))])
+def test_a_dequeue_joins_an_enqueue_with_an_idempotency_key(driver: Driver, added: Enqueue | Scoped) -> None:
     """It may find nothing, if the key was used before, and waits again."""
     request = driver.parked()
-    enqueue = driver._request(OPERATE, Idempotent("k", b"", Enqueue([NewJob("A", b"1")])))
+    enqueue = driver._request(OPERATE, Idempotent("k", b"", added))
     assert driver.waiting.join(enqueue, driver.machine) == [request]
     driver.waiting.settle(request)
     driver.waiting.park(request)

@@ -12,14 +12,18 @@ from cqueue.core.types.operations import Dequeue
 
 
 def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
-    """The values of `Job.ready_type` that the dequeue may get from a queue; None if it may get every type."""
+    """The values of `Job.ready_type` that the dequeue may get from a queue now; None if it may get every job."""
     types = operation.types
-    if not queue.with_step_errors:
-        return types
-    if operation.knows_step_errors:
-        return types and (*types, *[kind + WITH_ERRORS for kind in types])
     if types is not None:
-        return types
+        if queue.with_step_errors and operation.knows_step_errors:
+            types = (*types, *[kind + WITH_ERRORS for kind in types])
+        if len(types) <= 1:
+            return types
+        # A worker may name hundreds of types. They are looked up once here, and not again for each job.
+        present, are_all = queue.ready.present(types)
+        return None if are_all else tuple(sorted(present))
+    if not queue.with_step_errors or operation.knows_step_errors:
+        return None
     return tuple(sorted([kind for kind in queue.ready.all_types() if not kind.endswith(WITH_ERRORS)]))
 
 

@@ -222,6 +222,10 @@ class Sharded(Generic[K, V]):
         """The value of a key, which must be present."""
         return self._part(key)[key]
 
+    def among(self, keys: tuple[K, ...]) -> set[K]:
+        """Those of `keys` that are present."""
+        return set(filter(self.__contains__, keys)) if self._mask else self._parts[0].keys() & keys
+
     def get(self, key: K) -> V | None:
         """The value of `key`, or None."""
         parts, mask = self._parts, self._mask

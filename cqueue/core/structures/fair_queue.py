@@ -282,6 +282,11 @@ class FairQueue:
             return self.plain.count(None) + self._unlimited + self.keys.passing
         return self.plain.count(types) + sum([self._count_type(kind) for kind in set(types)])
 
+    def present(self, types: tuple[str, ...]) -> tuple[set[str], bool]:
+        """Those of `types` that have jobs, and whether no other type has any."""
+        found, (plain, are_all) = self.types.keys() & types | self._few.among(types), self.plain.present(types)
+        return found | plain, are_all and len(found) == len(self.types) + len(self._few)
+
     def all_types(self) -> set[str]:
         """The types that have jobs."""
         return {*self.types, *self._few, *self.plain.all_types()}

@@ -216,6 +216,11 @@ class ReadyJobs:
             return self._size
         return sum(_size(self.types.get(kind) or self._few.get(kind)) for kind in set(types))
 
+    def present(self, types: tuple[str, ...]) -> tuple[set[str], bool]:
+        """Those of `types` that have jobs, and whether no other type has any."""
+        found = self.types.keys() & types | self._few.among(types) if self._size else set()
+        return found, len(found) == len(self.types) + len(self._few)
+
     def all_types(self) -> set[str]:
         """The types that have jobs."""
         return {*self.types, *self._few}

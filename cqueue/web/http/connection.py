@@ -54,6 +54,8 @@ CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """The cipher suites allowed with TLS 1.2. All cipher suites of TLS 1.3 are acceptable."""
 _PARTING_S_MAX: Final = 1.0
 """Seconds that a client whose handshake failed has to read the reason."""
+_RECORD_BYTES_MAX: Final = 16_384
+"""A read returns at most one TLS record, so a larger buffer would be allocated in vain (RFC 8446, 5.1)."""
 _PLAIN: Final = "HTTP_REQUEST"
 """OpenSSL's error for a client that sends plain HTTP."""
 _SPEAK_TLS: Final = (
@@ -63,8 +65,12 @@ _SPEAK_TLS: Final = (
 
 
 class TlsSocket(gevent.ssl.SSLSocket):
-    """A TLS connection that can be checked for a disconnect without consuming data, and that sends a closing alert."""
+    """A TLS connection that can be checked for a disconnect without consuming data, and that sends a closing alert.
 
+    may_hold_more: whether TLS may have data, or the end of the connection, although the socket is not readable.
+    """
+
+    may_hold_more = True
     _ahead = b""
     _sock: Any
     _sslobj: Any
@@ -85,13 +91,21 @@ class TlsSocket(gevent.ssl.SSLSocket):
         if self._ahead:
             ahead, self._ahead = self._ahead, b""
             return ahead
-        with _broken_is_reset():
-            return bytes(self._sslobj.read(size))
+        size = min(size, _RECORD_BYTES_MAX)
+        try:
+            data: bytes = self._sslobj.read(size)
+        except ssl.SSLError as error:
+            self.may_hold_more = not isinstance(error, ssl.SSLWantReadError)
+            raise _as_socket_error(error) from error
+        self.may_hold_more = not 0 < len(data) < size
+        return data
 
     def send_now(self, data: bytes) -> int:
         """Send as much as possible without waiting, and return the number of bytes sent."""
-        with _broken_is_reset():
+        try:
             return int(self._sslobj.write(data))
+        except ssl.SSLError as error:
+            raise _as_socket_error(error) from error
 
     def pending(self) -> int:
         """Bytes that can be read without waiting for the client."""
@@ -99,6 +113,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
 
     def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
         """Receive data, as with any socket."""
+        self.may_hold_more = True
         if self._ahead and buflen:
             return self.receive_now(buflen)
         with _broken_is_reset():
@@ -106,6 +121,7 @@ class TlsSocket(gevent.ssl.SSLSocket):
 
     def recv_into(self, *args: Any, **kwargs: Any) -> int:
         """Receive data, as with any socket."""
+        self.may_hold_more = True
         with _broken_is_reset():
             return int(super().recv_into(*args, **kwargs))
 
@@ -134,13 +150,17 @@ class TlsSocket(gevent.ssl.SSLSocket):
 
 @contextmanager
 def _broken_is_reset() -> Iterator[None]:
-    """Raise TLS errors as `BlockingIOError` or `ConnectionResetError`, which callers handle for any socket."""
     try:
         yield
-    except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-        raise BlockingIOError from None
     except ssl.SSLError as error:
-        raise ConnectionResetError(errno.ECONNRESET, reason_of(error)) from error
+        raise _as_socket_error(error) from error
+
+
+def _as_socket_error(error: ssl.SSLError) -> OSError:
+    """Convert a TLS error to `BlockingIOError` or `ConnectionResetError`, which callers handle for any socket."""
+    if isinstance(error, ssl.SSLWantReadError | ssl.SSLWantWriteError):
+        return BlockingIOError()
+    return ConnectionResetError(errno.ECONNRESET, reason_of(error))
 
 
 class Tls:

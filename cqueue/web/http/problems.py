@@ -122,6 +122,7 @@ KINDS: Final[dict[str, Kind]] = {
 
 CODE_BY_STATUS: Final = {404: "not_found", 405: "method_not_allowed", 413: "body_too_large"}
 """Error codes for the statuses that Flask raises."""
+_PLAIN_PATH: Final = re.compile("[a-z0-9/]*")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@~-]{1,128}")
 
 
@@ -194,7 +195,8 @@ def new_request_id() -> str:
 
 def path_of(environ: dict[str, Any]) -> str:
     """The request's path, percent-encoded again. WSGI passes the path decoded, as Latin-1."""
-    return quote(environ["PATH_INFO"], encoding="latin-1")
+    path: str = environ["PATH_INFO"]
+    return path if _PLAIN_PATH.fullmatch(path) else quote(path, encoding="latin-1")
 
 
 def render(problem: Problem, path: str, request_id: str) -> tuple[int, list[tuple[str, str]], bytes]:

@@ -270,6 +270,8 @@ def one_or_many(
 
 def types_of(one: str | UnsetType, many: list[str] | UnsetType, pointer: str) -> tuple[str, ...]:
     """Read the fields `type` and `types`."""
+    if one is UNSET and many is not UNSET and "".join(many).isprintable():  # a worker sends hundreds with each dequeue
+        return tuple(dict.fromkeys(many))
     names = one_or_many(one, many, "type", "types", pointer)
     return tuple(dict.fromkeys(check_printable(name, place) for name, place in names))
 

@@ -13,7 +13,6 @@ import re
 import time
 import zlib
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
@@ -25,7 +24,7 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from werkzeug.http import parse_accept_header
 
 from cqueue import logs
-from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.errors import CqueueError, Unavailable
 from cqueue.node.config import Settings
 from cqueue.web import sqs
 from cqueue.web.auth.authenticator import Access
@@ -33,12 +32,12 @@ from cqueue.web.auth.principal import AUDIT_FIELDS, PRINCIPAL, Principal
 from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.http import Environ, problems
 from cqueue.web.http.connection import ClientConnection, client_of, set_client_address
-from cqueue.web.http.problems import Problem, path_of, safe_request_id
+from cqueue.web.http.problems import Problem, path_of
 from cqueue.web.http.response import STATUS_LINES, Answer
 from cqueue.web.replica.client import METHODS, ReplicaClient
 from cqueue.web.replica.link import OVERLOADED_RETRY_S, Handling, ReplicaLink, complete, wait
-from cqueue.web.routes.route_spec import INDEX, Application, Route, Shed, placeholders
-from cqueue.web.schemas import parameters
+from cqueue.web.routes.route_spec import Application, Route, Shed, placeholders
+from cqueue.web.server.access_log import AccessLog, with_identifiers
 from cqueue.web.server.admission import Admission, Origins, is_of_page
 
 if TYPE_CHECKING:
@@ -52,7 +51,6 @@ _NO_ROUTE: Final = Route("")
 _READS: Final = frozenset(("GET", "HEAD"))
 _UNCACHED: Final = "Cache-Control: no-store\r\n"
 """Reads change all the time and may hold secrets. Caches store no answers to other methods (RFC 9111, 3)."""
-_JOB: Final = re.compile(r"/jobs/(?:[a-z]+/)?([1-9][0-9]{0,18})(?:/|\Z)")
 
 BYTES_MIN: Final = 1_024
 """Shorter answers are not compressed: they fit into one or two packets anyway."""
@@ -86,7 +84,7 @@ class Front:
         self._origins = Origins(app, (*settings.allowed_origins, *settings.node_urls))
         self._admission = Admission(access, request_rate=settings.request_rate)
         self._shedder = LoadShedder(self.link)
-        self._is_logged = settings.access_log
+        self.access_log = AccessLog() if settings.access_log else None
         self._routes = app.routes
         self._access = access
         if access.is_on:
@@ -155,8 +153,8 @@ class Front:
             answer.add_headers(more)
         taken_ns = time.monotonic_ns() - begun_ns
         self._counts.answered(counted, method, answer.status, taken_ns)
-        if self._is_logged:
-            _log_request(environ, answer, taken_ns)
+        if self.access_log is not None:
+            self.access_log.add(environ, answer, taken_ns)
         if route.is_audited:
             _audit_request(environ, route, answer)
         return answer
@@ -297,43 +295,9 @@ class LoadShedder:
             raise
 
 
-def _log_request(environ: Environ, answer: Answer, taken_ns: int) -> None:
-    """Write a line to the optional access log. `taken_ns` is the time since the request arrived.
-
-    The log is off by default (`--access-log`), because it can double the time of a request. Query strings, which
-    may contain a ticket, and bodies are never logged.
-    """
-    log.info(
-        "request_answered",
-        method=environ["REQUEST_METHOD"],
-        path=path_of(environ),
-        status=int(answer.status[:3]),
-        ms=round(taken_ns / 1_000_000, 1),
-        address=environ.get("REMOTE_ADDR", "-"),
-        **_log_fields_of(environ, answer),
-    )
-
-
-def _log_fields_of(environ: Environ, answer: Answer) -> dict[str, Any]:
-    """Fields that identify a request in the log: request_id, job_id, index and consumer, each if it applies."""
-    headers = dict(answer.headers)
-    consumer = None
-    with suppress(Refused):
-        consumer = parameters.consumer(environ)
-    job = _JOB.match(headers.get("Location") or environ["PATH_INFO"])
-    index = headers.get(INDEX)
-    found = {
-        "request_id": headers.get("X-Request-Id") or safe_request_id(environ.get("HTTP_X_REQUEST_ID", "")),
-        "job_id": job and int(job[1]),
-        "index": index and int(index),
-        "consumer": consumer,
-    }
-    return {name: value for name, value in found.items() if value is not None}
-
-
 def _audit_request(environ: Environ, route: Route, answer: Answer) -> None:
     principal: Principal | None = environ.get(PRINCIPAL)
     if principal is not None:
         what, address = f"{route.name} {path_of(environ)}", environ.get("REMOTE_ADDR", "-")
-        fields = _log_fields_of(environ, answer) | environ.get(AUDIT_FIELDS, {})
+        fields = with_identifiers({}, environ, answer) | environ.get(AUDIT_FIELDS, {})
         principal.audit(what, answer.status[:3], address, **fields)

@@ -194,7 +194,7 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
         else:
             self.has_begun = False
             self._until_s = time.monotonic() + self._begin_s
-            if self._until_s < self._looks_s or self._tls is not None or not self._readable.active:
+            if self._until_s < self._looks_s or (self._tls and self._tls.may_hold_more) or not self._readable.active:
                 self._watch()
 
     def fail(self, error: Exception) -> None:
@@ -207,8 +207,7 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
             self._look_in(self._until_s - time.monotonic())
         if not self._readable.active:
             self._readable.start(self._on_readable)
-        if self._tls is not None:
-            # The TLS layer may hold data, or the end of the connection, although the socket is not readable.
+        if self._tls is not None and self._tls.may_hold_more:
             self._readable.feed(_READABLE, self._on_readable)
 
     def _on_readable(self) -> None:
