@@ -274,7 +274,9 @@ def _check_real_time(answered: list[Request]) -> list[str]:
     return violations
 
 
-def search(history: list[Request], bounds: tuple[int, int] | None = None) -> list[str]:
+def search(
+    history: list[Request], bounds: tuple[int, int] | None = None, levels: Iterable[int] = (LEVEL,)
+) -> list[str]:
     """Search for a sequential order that explains a short history in which no lease expires, without using the log.
 
     Requests answered with "nothing was done" are left out. So are times and indexes in responses, which depend on the
@@ -283,6 +285,7 @@ def search(history: list[Request], bounds: tuple[int, int] | None = None) -> lis
     Args:
         history: all requests.
         bounds: the cluster's limits for jobs and bytes. None means the defaults.
+        levels: the feature levels that the cluster had. They differ in when finished jobs are evicted.
 
     Raises:
         Undecided: the search takes too long.
@@ -295,11 +298,13 @@ def search(history: list[Request], bounds: tuple[int, int] | None = None) -> lis
             calls.append(Call(request.what, request.sent_s))
             if isinstance(request.what, Dequeue):
                 calls.append(Call(_ReleaseLost(request.what.consumer), request.sent_s))
-    start = Model()
-    start.rules = LEVEL
-    start.jobs_max, start.bytes_max = bounds or (start.jobs_max, start.bytes_max)
-    explained = is_linearizable(calls, _HashableModel(start), _step)
-    return [] if explained else [f"no order of the {len(calls)} calls explains the responses"]
+    for level in sorted(levels, reverse=True):
+        start = Model()
+        start.rules = level
+        start.jobs_max, start.bytes_max = bounds or (start.jobs_max, start.bytes_max)
+        if is_linearizable(calls, _HashableModel(start), _step):
+            return []
+    return [f"no order of the {len(calls)} calls explains the responses"]
 
 
 class _HashableModel:

@@ -13,7 +13,7 @@ from typing import Final
 import pysyncobj.syncobj as pysyncobj_module
 from msgspec.structs import replace
 
-from cqueue.core.types import constants
+from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
 from cqueue.node import ipc
 from cqueue.raft import raft_log
@@ -155,8 +155,9 @@ def run(
         workload.stop()
         verdict = judge(seed, cluster, workload.history)
         if is_short and not cluster.lost_entries:
+            levels = {log_entry.RULES[data[0] - 1] for data in cluster.log.values()} or {LEVEL}
             try:
-                verdict.violations += checkers.search(workload.history, setup.bounds)
+                verdict.violations += checkers.search(workload.history, setup.bounds, levels)
                 verdict.searched = True
             except Undecided:
                 pass

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 import pytest
 
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.types.jobs import IN_PROGRESS, Job
-from cqueue.core.types.operations import Dequeue, Enqueue, NewJob, Operation
+from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
 from cqueue.core.types.results import Dequeued, Enqueued, Result
 from cqueue.node import ipc
 from cqueue.simulation import checkers
 from cqueue.simulation.checkers import Call, Undecided, is_linearizable
 from cqueue.simulation.runner import run
 from cqueue.simulation.workload import Request, encode
+from tests.core.driver import Driver
 
 
 def register(value: int, what: Any) -> tuple[int, Any]:
@@ -87,6 +90,18 @@ def handed_out(job_id: int, token: int) -> Dequeued:
 
 
 ADD, TAKE = Enqueue([NewJob("A", b"1")]), Dequeue(1, 300_000)
+
+
+def test_a_history_is_searched_by_the_rules_of_its_feature_level() -> None:
+    """Level 1 evicts a finished job where later levels keep it."""
+    done = Conclude([Conclusion(1)])
+    old = Driver()
+    old.level, old.machine.state.max_jobs = LEVEL_FIRST, 1
+    history = given_history(
+        *[(what, at, at + 0.5, deepcopy(old.perform(what)[0])) for at, what in enumerate((ADD, TAKE, done, ADD, done))]
+    )
+    assert checkers.search(history, (1, 10**6), {LEVEL_FIRST, LEVEL}) == []
+    assert checkers.search(history, (1, 10**6)) != []
 
 
 def test_concurrent_dequeues_may_get_jobs_in_any_order() -> None:
