@@ -172,7 +172,7 @@ def _broker_row(name: str) -> str:
 
 CLAIMS: dict[str, Callable[[], str]] = {
     "headline": lambda: (
-        f"{_one('soak', 'batches', 100)} jobs a second in batches and {_one('soak', 'singly', 50)} single ones"
+        f"{_one('soak', 'batches', 100)} jobs a second in batches and {_one('soak', 'singly', 10)} single ones"
     ),
     "sustained": lambda: (
         f"{_one('soak', 'batches', 100)} jobs a second in batches of 1,000, "
