@@ -197,6 +197,8 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 	$(BIN)/python -m benchmarks.peers
 	$(BIN)/python -m benchmarks.task_queues
 	$(BIN)/python -m benchmarks.cluster.slow_disks
+	$(BIN)/python -m benchmarks.production
+	$(BIN)/python -m benchmarks.production.steps
 
 bench-celery: $(DEV) $(SDKS)/celery-suite/.ready redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json
 	$(BIN)/python -m benchmarks.celery_broker

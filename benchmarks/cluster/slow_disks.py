@@ -4,12 +4,13 @@ Three nodes of each queue run side by side, and slices of the same load go to th
 stalls, and then that of the leader. The callers are spread over all nodes, and each pauses at random between its calls.
 So a caller that hangs adds only one slow call, which the worst latency shows even if the p99 does not.
 
-cqueue's callers are default `Client`s that know all nodes. RabbitMQ's speak AMQP directly to one node each, with
-publisher confirms, which costs them less than a client library would. benchmarks/peers/install.sh installs RabbitMQ.
+cqueue's callers are default `Client`s that know all nodes. RabbitMQ's use py-amqp, the library below Celery, with
+publisher confirms, at one node each. benchmarks/peers/install.sh installs RabbitMQ and that library.
 """
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 import time
@@ -21,7 +22,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 from threading import Event
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -29,7 +30,7 @@ from benchmarks.harness import servers
 from benchmarks.harness.delays import Delays
 from benchmarks.harness.load import Connection, WrongAnswer
 from benchmarks.harness.servers import NotServed, Server
-from benchmarks.peers.peer import FSYNC, Stage, converse
+from benchmarks.peers.peer import FSYNC, INSTALLED, Stage, converse
 from benchmarks.peers.rabbitmq import RabbitMQ
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
@@ -71,6 +72,7 @@ class _Call(NamedTuple):
 @scale.options
 def main(*, repetitions: int, slice_s: float, alone: bool, directory: Path, file: Path, check: bool) -> None:
     """Load cqueue and RabbitMQ with delayed syncs and links, and stall one disk."""
+    os.environ["PATH"] = f"{INSTALLED / 'bin'}:{os.environ['PATH']}"
     if not (alone or RabbitMQ().is_there()):
         raise click.ClickException("RabbitMQ is not installed: run benchmarks/peers/install.sh, or pass --alone")
     starts = {"cqueue": _start_cqueue} | ({} if alone else {f"RabbitMQ {RabbitMQ().version()}": _start_rabbitmq})
@@ -88,11 +90,31 @@ def main(*, repetitions: int, slice_s: float, alone: bool, directory: Path, file
     scale.conclude("slow_disks", about, measure, file, check=check)
 
 
-def _start_cqueue(delays: Delays, stack: ExitStack) -> _Queue:
+def delayed_nodes(delays: Delays, stack: ExitStack, **options: Any) -> list[Server]:
+    """Start three synced nodes with slow disks and links. `options` are those of `servers.start_nodes`."""
     with delays.preloaded():
-        nodes = servers.start_nodes(3, delays.directory)
+        nodes = servers.start_nodes(3, delays.directory, **options)
     stack.enter_context(delays.links_to([int(node.raft_addr.partition(":")[2]) for node in nodes]))
-    stack.enter_context(servers.running(nodes))
+    return stack.enter_context(servers.running(nodes))
+
+
+def delayed_rabbitmq(delays: Delays, stack: ExitStack, rabbit: RabbitMQ) -> list[Server]:
+    """Start three nodes of RabbitMQ with slow disks and links. The last leads their quorum queue `jobs`."""
+    stage = Stage(3, FSYNC)
+    with delays.preloaded():
+        nodes = rabbit.start(stage, delays.directory)
+    stack.enter_context(delays.links_to([int(node.environ["RABBITMQ_DIST_PORT"]) for node in nodes]))
+    stack.enter_context(servers.running(nodes, _RABBITMQ_START_S))
+    with Connection(nodes[-1].address, rabbit.speech.whole_bytes) as connection:
+        rabbit.speech.greet(connection)
+        converse(connection, rabbit.prepare(stage))
+    if len(list(delays.directory.glob("*/*/quorum/*/*JOB*"))) != len(nodes):
+        raise NotServed("RabbitMQ has not put its queue on all three nodes")
+    return nodes
+
+
+def _start_cqueue(delays: Delays, stack: ExitStack) -> _Queue:
+    nodes = delayed_nodes(delays, stack)
     urls = [f"127.0.0.1:{node.address[1]}" for node in nodes]
 
     def caller(first: int) -> Enqueue:
@@ -102,25 +124,15 @@ def _start_cqueue(delays: Delays, stack: ExitStack) -> _Queue:
 
 
 def _start_rabbitmq(delays: Delays, stack: ExitStack) -> _Queue:
-    rabbit, stage = RabbitMQ(), Stage(3, FSYNC)
-    with delays.preloaded():
-        nodes = rabbit.start(stage, delays.directory)
-    stack.enter_context(delays.links_to([int(node.environ["RABBITMQ_DIST_PORT"]) for node in nodes]))
-    stack.enter_context(servers.running(nodes, _RABBITMQ_START_S))
+    import amqp  # noqa: PLC0415 - not needed with --alone
 
-    def connect(at: int) -> Connection:
-        connection = stack.enter_context(Connection(nodes[at].address, rabbit.speech.whole_bytes))
-        rabbit.speech.greet(connection)
-        return connection
+    nodes = delayed_rabbitmq(delays, stack, RabbitMQ())
 
     def caller(at: int) -> Enqueue:
-        connection, client = connect(at), rabbit.client([f'"{_PAYLOAD}"'.encode()])
-        return lambda: converse(connection, client.enqueue())
+        connection = amqp.Connection(f"127.0.0.1:{nodes[at].address[1]}", confirm_publish=True)
+        channel = stack.enter_context(connection).channel()
+        return lambda: channel.basic_publish(amqp.Message(_PAYLOAD, delivery_mode=2), routing_key="jobs")
 
-    # The node at which a quorum queue is declared becomes its leader.
-    converse(connect(-1), rabbit.prepare(stage))
-    if len(list(delays.directory.glob("*/*/quorum/*/*JOB*"))) != len(nodes):
-        raise NotServed("RabbitMQ has not put its queue on all three nodes")
     return _Queue(lambda: nodes, _callers(caller))
 
 

@@ -184,10 +184,11 @@ def start_nodes(
     log_level: str = "warning",
     more: Sequence[str] = (),
     python: str = sys.executable,
+    is_ready: Callable[[Address], bool] | None = None,
 ) -> list[Server]:
     """`count` nodes of one queue; with `data_dir` each keeps a journal there, in a directory named after its port.
 
-    more: arguments of each. python: the interpreter that runs them.
+    more: arguments of each. python: the interpreter that runs them. is_ready: for nodes without plain HTTP.
     """
     ports = [free_port() for _ in range(count)]
     raft_addrs = [f"127.0.0.1:{free_port()}" for _ in range(count)]
@@ -201,7 +202,7 @@ def start_nodes(
             arguments += ["--raft-addr", raft_addr, "--peers", peers, "--cluster-secret", secret]
         if data_dir is not None:
             arguments += ["--data-dir", str(data_dir / str(port)), "--fsync", fsync]
-        nodes.append(Server(arguments, port, answers(rendered("GET", "/readyz")), raft_addr))
+        nodes.append(Server(arguments, port, is_ready or answers(rendered("GET", "/readyz")), raft_addr))
     return nodes
 
 

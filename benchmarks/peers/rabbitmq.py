@@ -137,6 +137,8 @@ class RabbitMQ(Peer):
     program = "rabbitmq-server"
     stages = frozenset({Stage(3, FSYNC)})
     speech = Speech(_greet, len)
+    more_settings: tuple[str, ...] = ()
+    """Further lines of the configuration, for each node."""
 
     def _home(self) -> Path:
         """Its scripts in PATH would run as another user."""
@@ -160,11 +162,11 @@ class RabbitMQ(Peer):
         members = "cluster_formation.peer_discovery_backend = classic_config\n"
         members += "".join(f"cluster_formation.classic_config.nodes.{i} = {name}\n" for i, name in enumerate(names))
         nodes = []
-        for port, name in zip(ports, names, strict=True):
+        for port, name, more in zip(ports, names, self.more_settings or [""] * len(ports), strict=True):
             place = directory / str(port)
             place.mkdir()
             listener = f"listeners.tcp.1 = 127.0.0.1:{port}\ndistribution.listener.interface = 127.0.0.1\n"
-            (place / "rabbitmq.conf").write_text(listener + _PATIENCE + members)
+            (place / "rabbitmq.conf").write_text(listener + _PATIENCE + members + more)
             (place / "enabled_plugins").write_text("[].")
             told = {
                 "detached": "1",  # the script becomes the server, rather than its parent

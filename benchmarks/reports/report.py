@@ -115,15 +115,7 @@ def markdown(results: Results) -> str:
         f"cqueue {results.version} on {machine.cores} cores ({machine.cpu}), {machine.system}, {machine.python}. "
         f"Medians of {results.repetitions} slices of {results.slice_s:g} s, by the number of nodes:"
     )
-    return "\n\n".join([where, block(lines), verdict(results.bars)])
-
-
-def verdict(bars: list[Bar]) -> str:
-    """How many targets were met, and each that was missed."""
-    measured = [bar for bar in bars if bar.measured is not None]
-    missed = [f"- {bar.what}: {figure(bar.measured or 0)}, target {bar.bound}" for bar in measured if not bar.ok]
-    met = f"Targets met: {len(measured) - len(missed)} of {len(measured)}."
-    return f"{met} Missed:\n\n{chr(10).join(missed)}" if missed else met
+    return "\n\n".join([where, block(lines)])
 
 
 def _by_stage(results: Results) -> dict[str, list[Row]]:

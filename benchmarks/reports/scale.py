@@ -29,6 +29,8 @@ END: Final = "<!-- scale: end -->"
 EXIT_MISSED: Final = 1
 
 RUNS: Final = {
+    "production": "benchmarks.production",
+    "durable_steps": "benchmarks.production.steps",
     "deep": "benchmarks.node.deep",
     "memory": "benchmarks.node.memory",
     "steps": "benchmarks.node.steps",
@@ -167,25 +169,17 @@ def _cells(figure: Figure) -> tuple[str, ...]:
 
 
 def markdown(runs: Runs) -> str:
-    """How many targets were met, and each that was missed, for the docs. The file has all figures."""
+    """The conditions of the runs and their pictures, for the docs. The file has all figures."""
     found = {name: runs.runs[name] for name in RUNS if name in runs.runs}
     machines = sorted({f"{run.machine.cores} cores ({run.machine.cpu})" for run in found.values()})
     about = f"On {' and '.join(machines)}."
     busy = [f"`{name}`" for name, run in found.items() if run.was_disturbed]
     if busy:
         about += f" Other programs ran during {', '.join(busy)}."
-    judged = [(name, figure) for name, run in found.items() for figure in run.figures if figure.bound]
-    missed = [
-        f"- `{name}`: {figure.what}: {report.figure(figure.measured)} {figure.unit}".rstrip()
-        + f", target {figure.bound}"
-        for name, figure in judged
-        if not figure.ok
-    ]
-    about += f" Targets met: {len(judged) - len(missed)} of {len(judged)}." + (" Missed:" if missed else "")
     pictures = [
         f"![{PICTURES[name][1]}, by {PICTURES[name][0]}](../images/{name}.svg)" for name in PICTURES if name in found
     ]
-    return "\n\n".join([about, *(["\n".join(missed)] if missed else []), *pictures])
+    return "\n\n".join([about, *pictures])
 
 
 def pictures(runs: Runs) -> dict[str, str]:

@@ -31,6 +31,8 @@ MOMENTS = {
     "auth": ["--repetitions", "1", "--slice-s", "0.02"],
     "fsync": ["--repetitions", "1", "--slice-s", "0.02"],
     "slow_disks": ["--repetitions", "1", "--slice-s", "0.1", "--alone"],
+    "production": ["--jobs", "20", "--rounds", "1", "--alone"],
+    "durable_steps": ["--rounds", "1", "--steps", "2", "--alone"],
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
     "memory": ["--jobs", "1000"],
     "batching": ["--calls", "1000", "--pairs", "1"],
@@ -65,7 +67,7 @@ def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Pat
     """It starts real processes."""
     if name == "relay" and not PostgreSQL().is_there():
         do_without("no PostgreSQL (`make relay` installs it)")
-    if name == "slow_disks" and shutil.which("cc") is None:
+    if name in {"slow_disks", "production", "durable_steps"} and shutil.which("cc") is None:
         do_without("no C compiler")
     file = tmp_path / "results.json"
     scale.write(Runs({"another": given_runs().runs["failover"]}), file)
@@ -116,7 +118,7 @@ def test_a_figure_that_equals_its_threshold_meets_it() -> None:
     assert scale.at_least("a", 0.49, "", 0.5).bound == "≥ 0.5"
 
 
-def test_the_report_shows_missed_thresholds_and_whether_the_machine_was_busy() -> None:
+def test_the_report_shows_whether_the_machine_was_busy() -> None:
     """It is in the docs."""
     found = (
         scale.at_most("to the next write", 3.5, "s", 3.0),
@@ -124,9 +126,7 @@ def test_the_report_shows_missed_thresholds_and_whether_the_machine_was_busy() -
         scale.at_most("of them bad", 0, "", 0),
     )
     runs = given_runs(*found, Figure("best", 0.25, "s"))
-    assert scale.markdown(runs) == (
-        "On 2 cores (a cpu). Targets met: 1 of 2. Missed:\n\n- `failover`: to the next write: 3.50 s, target ≤ 3"
-    )
+    assert scale.markdown(runs) == "On 2 cores (a cpu)."
     runs.runs["failover"].load_before = 2.5
     assert "Other programs ran during `failover`." in scale.markdown(runs)
     runs.runs["failover"].busy_before = 0.1  # The load average was that of the benchmark before.

@@ -1,0 +1,68 @@
+"""The same application for cqueue and for Celery, for its producer and its worker. Variables name the servers."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final
+
+from cqueue import App, context
+
+TASK_NAMES: Final = [f"shop.orders.tasks.task_{number}" for number in range(60)]
+QUEUE: Final = "jobs"
+
+Add = Callable[[Any], object]
+
+
+@cache
+def _runs_file() -> int:
+    return os.open(os.environ["PRODUCTION_RUNS"], os.O_WRONLY | os.O_APPEND)
+
+
+def work(lines: list[dict[str, Any]]) -> None:
+    """Count a run, with one byte in a file."""
+    del lines
+    os.write(_runs_file(), b".")
+
+
+def short_text() -> str:
+    """The work of a step."""
+    return "x" * 10
+
+
+app: Final = App(queue=QUEUE)
+cqueue_tasks: Final[list[Add]] = [app.task(name=name)(work).enqueue for name in TASK_NAMES]
+
+
+@app.task
+def with_steps(count: int) -> None:
+    """Store this many steps, one after the other."""
+    for number in range(count):
+        context().step(str(number), short_text)
+
+
+def celery_app() -> Any:
+    """The application for Celery, which delivers at least once with these settings."""
+    from celery import Celery  # noqa: PLC0415 - may not be installed
+
+    celery = Celery(
+        broker=os.environ["PRODUCTION_BROKER"],
+        broker_use_ssl={"ca_certs": os.environ["CQUEUE_CA"], "cert_reqs": ssl.CERT_REQUIRED},
+        broker_transport_options={"confirm_publish": True},
+        broker_pool_limit=64,
+        task_default_queue=QUEUE,
+        task_default_queue_type="quorum",
+        task_acks_late=True,
+    )
+    for name in TASK_NAMES:
+        celery.task(name=name, shared=False)(work)
+    return celery
+
+
+if __name__ == "__main__":
+    # As many slots as a worker of cqueue has by default. The three features need queues that RabbitMQ 4 deprecates.
+    celery_app().worker_main(
+        ["worker", "--concurrency=8", "--without-mingle", "--without-gossip", "--without-heartbeat"]
+    )
