@@ -11,7 +11,7 @@ So each marker gets at most one successor, whichever relay sends it and however 
 stores the id of the last marker in the transaction that deletes the rows. Markers are deleted in groups, once the next
 group has begun. The oldest go first, because otherwise a late request could follow a marker whose successor is gone.
 
-While a queue is full, its rows wait, and the rows of other queues are still moved.
+While a queue is full or not allowed, its rows wait, and the rows of other queues are still moved.
 docs/how-to/enqueue-in-a-transaction.md is the guide.
 """
 
@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from base64 import urlsafe_b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from secrets import token_hex
@@ -33,8 +32,9 @@ from cqueue.client import jobs as requests
 from cqueue.client.extras import require
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
+from cqueue.client.request import cursor_after
 from cqueue.client.sync_client import Client
-from cqueue.errors import Refused, Unavailable, Unusable
+from cqueue.errors import CqueueError, Refused, Unavailable, Unusable
 from cqueue.text_output import escaped
 
 log = logs.of(__name__)
@@ -62,7 +62,12 @@ _GROUP: Final = "group"
 _GROUP_MAX: Final = 100
 _MISSING: Final = frozenset(("not_found", "gone"))
 _FULL: Final = "queue_full"
-_NOT_ALLOWED: Final = frozenset(("unauthenticated", "forbidden"))
+_NEVER_VALID: Final = frozenset(
+    ("invalid_json", "invalid_field", "body_too_large", "parent_not_found", "unique_key_taken", "several_clusters")
+)
+"""The error codes that blame a row itself. After any other code, the row stays in the outbox."""
+_OF_ONE_QUEUE: Final = frozenset((_FULL, "insufficient_scope", "too_many_queues"))
+"""The error codes after which the rows of one queue wait, as for a full queue, while other rows are moved."""
 
 _LAST_MARKER: Final = "SELECT marker FROM cqueue_outbox_position"
 _ROWS: Final = "FROM cqueue_outbox WHERE error IS NULL AND id > %s ORDER BY id LIMIT %s"
@@ -90,8 +95,8 @@ class Mover:
     def __init__(self, database: Database, client: Client, queue: str = QUEUE_DEFAULT) -> None:
         self._database, self._client, self._queue = database, client, queue
         self._rows_max = ROWS_MAX
-        self._full: set[str] = set()
-        """Queues whose rows wait until `_full_until_s`."""
+        self._full: dict[str, CqueueError] = {}
+        """Queues whose rows wait until `_full_until_s`, each with its error."""
         self._full_until_s = self._warned_until_s = 0.0
         self._passed = -1
         """All rows up to this id belong to full queues, so the next read skips them."""
@@ -104,6 +109,12 @@ class Mover:
     def is_held_up(self) -> bool:
         """Whether rows wait because their queues are full."""
         return bool(self._full)
+
+    def check_allowed(self) -> None:
+        """Raise `Refused` if rows wait for an operator, for example because the token does not allow their queue."""
+        for error in self._full.values():
+            if isinstance(error, Refused):
+                raise error
 
     def move(self) -> bool:
         """Move the next batch of rows. Returns True if more rows may be ready, so that the caller should not wait.
@@ -185,9 +196,10 @@ class Mover:
             self._last = None
             follower = self._follower(last)
             if follower is None:
-                if error.code in _NOT_ALLOWED or (error.pointer or "").startswith("/0"):
-                    raise
-                self._search_fault(last, ids, error)
+                if error.code in _NEVER_VALID and not (error.pointer or "").startswith("/0"):
+                    self._search_fault(last, ids, error)
+                else:
+                    self._leave_room(error, rows)
                 return None
             marker, ids = _marker_in(follower), follower.payload
         self._rows_max = min(ROWS_MAX, 2 * self._rows_max)
@@ -197,15 +209,15 @@ class Mover:
                 self._database.execute(f"DELETE FROM cqueue_outbox WHERE id IN ({','.join(map(str, ids))})")  # noqa: S608 - numbers
         return marker
 
-    def _leave_room(self, error: Unavailable, rows: Sequence[_Row]) -> None:
-        """Handle a full queue: halve the batch or, for a single row, pause its queue. Other errors are raised again."""
-        if error.code != _FULL:
+    def _leave_room(self, error: CqueueError, rows: Sequence[_Row]) -> None:
+        """If a queue takes no rows, halve the batch or, for a single row, pause that queue. Raise any other error."""
+        if error.code not in _OF_ONE_QUEUE:
             raise error
         self._rows_max = max(1, len(rows) // 2)
         if len(rows) > 1:
             return
         now_s = time.monotonic()
-        self._full.add(_queue_of(rows[0][1]))
+        self._full[_queue_of(rows[0][1])] = error
         self._full_until_s = now_s + FULL_S
         if now_s >= self._warned_until_s:
             self._warned_until_s = now_s + WARNED_S
@@ -299,11 +311,6 @@ class Mover:
         parameters = (marker, last)
         changed = self._database.execute("UPDATE cqueue_outbox_position SET marker = %s WHERE marker = %s", parameters)
         return bool(changed.rowcount)
-
-
-def cursor_after(job_id: int) -> str | None:
-    """Return the cursor that lists the jobs after `job_id`, or None for 0. Mirrors `cqueue.web.schemas.parameters`."""
-    return urlsafe_b64encode(str(job_id).encode()).decode().rstrip("=") if job_id else None
 
 
 def _marker_in(job: Job) -> _Marker:

@@ -16,11 +16,13 @@ from cqueue import system
 
 system.require_unix("cqueue.testing")
 
+import asyncio
+import atexit
 import math
 import socket
 import tempfile
 import threading
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Token
@@ -38,6 +40,7 @@ from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
 from cqueue.client.job_fields import Job, Step
+from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.sync_client import Client
 from cqueue.client.values import encode
@@ -71,6 +74,16 @@ _HOST: Final = "127.0.0.1"
 _CONNECT_S: Final = 0.005
 _READABLE: Final = 1
 """The event mask with which PySyncObj's poller watches for readable sockets."""
+_idle_loops: Final[PerProcess[list[asyncio.AbstractEventLoop]]] = PerProcess(list)
+"""The event loop of `run_due`. It lasts as long as the process, because the pools of a program belong to their loop."""
+
+
+@atexit.register
+def _close_loops() -> None:
+    for loop in _idle_loops.get():
+        if tasks := [task for task in asyncio.all_tasks(loop) if task.cancel()]:
+            loop.run_until_complete(asyncio.wait(tasks, timeout=1))
+        loop.close()
 
 
 class LocalQueue(Client):
@@ -104,6 +117,7 @@ class LocalQueue(Client):
         """
         worker = target.worker() if isinstance(target, App) else target
         worker.configure(Connection((self.address,)), processes=1, max_jobs=None, max_memory_mib=None)
+        worker._idle_loops = _idle_loops.get()
         if not isinstance(target, App):
             worker.run(until_empty=True)
             return
@@ -187,9 +201,9 @@ class RecordingContext(TaskContext):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         current.reset(self._tokens.pop())
 
-    def _converted(self, name: str, value: Any, kind: Any) -> Any:
+    def _expect(self, name: str, function: Callable[..., Any]) -> Any:
         # A handler, which gets this context as its argument, has to see JSON as it does in a worker.
-        return super()._converted(name, value, kind) if self._tokens else value
+        return super()._expect(name, function) if self._tokens else Any
 
     def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Record the pending log lines and progress reports at once, instead of sending them to a node."""

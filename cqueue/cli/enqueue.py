@@ -20,7 +20,7 @@ from cqueue.client.job_fields import JobOptions
 
 _STDIN: Final = "-"
 _FIRST: Final = ("queue", "type", "priority", "delay_seconds", "run_at")
-_OTHERS: Final = [name for name in JobOptions.__annotations__ if name not in {*_FIRST, "backoff"}]
+_OTHERS: Final = [name for name in JobOptions.__annotations__ if name not in {*_FIRST, "backoff", "cleanup_backoff"}]
 
 
 def _encoding(_ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:

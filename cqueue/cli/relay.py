@@ -123,8 +123,10 @@ def _move(
             metrics.update(database)
             count_at_s = time.monotonic() + COUNT_S
         if not is_more:
-            if until_empty and not mover.is_held_up:
-                return
+            if until_empty:
+                mover.check_allowed()
+                if not mover.is_held_up:
+                    return
             database.wait()
 
 

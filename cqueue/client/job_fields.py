@@ -131,6 +131,10 @@ class _CommonOptions(RunOptions, total=False):
     """Priority, 0 (first) to 1000; by default, as the queue sets for the type."""
     on_failure: TypeOrTask
     """Type of a clean-up job, which is added if this job dies, expires or is cancelled."""
+    cleanup_max_attempts: Annotated[int, Meta(ge=1, le=1_000)]
+    """Maximum number of attempts of the clean-up; default: 20, or that of the queue if it is higher."""
+    cleanup_backoff: BackoffOptions
+    """Wait after a failed attempt of the clean-up."""
 
 
 class JobOptions(_CommonOptions, total=False):

@@ -53,6 +53,7 @@ class QueueSettings(Struct, frozen=True):
     key_cost_per_second: float = 0
     key_cost_burst: int = 0
     output_retention_seconds: float = 3600
+    max_steps_bytes: int = 16777216
 
 
 class Settings(TypedDict, total=False):
@@ -122,3 +123,5 @@ class Settings(TypedDict, total=False):
     """`cost_burst` for each `limit_key`."""
     output_retention_seconds: WholeSeconds
     """How long the output of a job stays after its end."""
+    max_steps_bytes: int
+    """How many bytes all steps of one job may store."""

@@ -5,6 +5,7 @@ The functions of the client's modules build requests; `cqueue.client.retry` runs
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from enum import Enum
@@ -58,7 +59,7 @@ class Request(NamedTuple, Generic[T]):
 Seconds = float | timedelta
 WholeSeconds = int | timedelta
 
-_WITH_SECONDS: Final = frozenset(("backoff", "changes", "enqueue", "job", "jobs", "wait"))
+_WITH_SECONDS: Final = frozenset(("backoff", "changes", "cleanup_backoff", "enqueue", "job", "jobs", "wait"))
 """Fields that hold seconds, or contain fields that do, in addition to those whose name ends in "seconds"."""
 
 
@@ -115,6 +116,11 @@ def query(base: str, parameters: Mapping[str, Any]) -> str:
     """Append `parameters` to the path `base` as a query string. None is omitted; a list repeats its parameter."""
     pairs = list(_pairs(parameters))
     return f"{base}?{urlencode(pairs)}" if pairs else base
+
+
+def cursor_after(job_id: int) -> str | None:
+    """Return the cursor that lists the jobs after `job_id`, or None for 0. Mirrors `cqueue.web.schemas.parameters`."""
+    return urlsafe_b64encode(str(job_id).encode()).decode().rstrip("=") if job_id else None
 
 
 def _pairs(parameters: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -7,38 +7,48 @@ msgspec lacks: pydantic models, NumPy, paths, and unions whose members look alik
 from __future__ import annotations
 
 import os
-import reprlib
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import fields, is_dataclass
-from datetime import datetime
+from dataclasses import is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from inspect import signature
 from pathlib import PurePath
-from types import UnionType
+from types import GenericAlias, UnionType
 from typing import Annotated, Any, Final, Literal, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec.inspect import CustomType, type_info
+
+from cqueue.client.model_classes import (
+    API_LIBRARIES,
+    CLASS_KEY,
+    is_api_model,
+    is_model,
+    with_class,
+    with_models,
+    without_parameters,
+)
 
 T = TypeVar("T")
 
 Decode = Callable[[bytes], Any]
 """Makes a value of one type from JSON. It raises `msgspec.ValidationError` if the JSON does not fit the type."""
 
-_SCALARS: Final = frozenset((str, int, float, bool, type(None)))
+_CLASS_KEY: Final = f'"{CLASS_KEY}":'.encode()
 
 
 def _encodable(value: Any) -> Any:
     """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths, and texts."""
-    if _is_text(value):
+    if is_text(value):
         return str.__str__(str(value) if not isinstance(value, str) else value)  # `str` may return the subclass
     if isinstance(value, int | float):
         return int(value) if isinstance(value, int) else float(value)
     if isinstance(value, Mapping):
         return dict(value)
     if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json")
+        plain = value.model_dump(mode="json", **({"warnings": False} if is_api_model(type(value)) else {}))
+        return plain if sys.modules.keys().isdisjoint(API_LIBRARIES) else rewritten(value, plain, _without_unset)
     if hasattr(value, "tolist"):
         return value.tolist()
     if isinstance(value, os.PathLike):
@@ -46,7 +56,7 @@ def _encodable(value: Any) -> Any:
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
-def _is_text(value: Any) -> bool:
+def is_text(value: Any) -> bool:
     """Whether a value is a `str`, of a subclass such as a rendered template, or one of Django's lazy translations."""
     if hasattr(type(value), "_proxy____cast"):
         value = value._proxy____cast()
@@ -56,76 +66,38 @@ def _is_text(value: Any) -> bool:
 encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
 
 
-def is_plain(value: Any) -> bool:
-    """Whether a value survives a round trip through JSON without a type annotation. A tuple may become a list."""
-    if isinstance(value, dict):
-        return all(_is_text(name) and is_plain(each) for name, each in value.items())
-    if isinstance(value, list) or type(value) is tuple:
-        return all(map(is_plain, value))
-    return type(value) in _SCALARS or _is_text(value)
+def encode_with_classes(value: Any) -> bytes:
+    """Encode a value, with the name of the class of each model in it."""
+    plain = msgspec.json.decode(encode(value))
+    return encode(rewritten(value, plain, lambda part, its: with_class(part) if is_model(part) else its))
 
 
-def encode_repeatably(value: Any) -> bytes:
-    """Encode a value as JSON with each set sorted, so that every process produces the same bytes."""
-    data = encode(value)
-    if b"[" not in data:
-        return data
-    plain = msgspec.json.decode(data)
-    ordered = _with_sorted_sets(value, plain)
-    return data if ordered == plain else encode(ordered)
+def has_classes(data: bytes) -> bool:
+    """Whether JSON has a model with the name of its class."""
+    return _CLASS_KEY in data
 
 
-def _with_sorted_sets(value: Any, plain: Any) -> Any:
-    """Copy `plain`, the decoded JSON of `value`, and sort each list in it that was a set in `value`."""
-    if isinstance(plain, list) and isinstance(value, list | tuple | set | frozenset) and len(plain) == len(value):
-        items = list(map(_with_sorted_sets, value, plain))
-        return sorted(items, key=encode) if isinstance(value, set | frozenset) else items
-    if isinstance(plain, dict) and isinstance(value, Mapping) and len(plain) == len(value):
-        return dict(zip(plain, map(_with_sorted_sets, value.values(), plain.values()), strict=True))
-    if isinstance(plain, dict):
-        return {name: _with_sorted_sets(getattr(value, name, None), each) for name, each in plain.items()}
-    return plain
+def rewritten(value: Any, plain: Any, change: Callable[[Any, Any], Any]) -> Any:
+    """Copy `plain`, the decoded JSON of `value`. `change` gets each part of `value` with its JSON, and returns JSON."""
+    if not isinstance(plain, list | dict):
+        return plain
+    rewrite = partial(rewritten, change=change)
+    if isinstance(plain, list):
+        if isinstance(value, list | tuple | set | frozenset) and len(plain) == len(value):
+            plain = list(map(rewrite, value, plain))
+    elif isinstance(value, Mapping) and len(plain) == len(value):
+        plain = dict(zip(plain, map(rewrite, value.values(), plain.values()), strict=True))
+    else:
+        plain = {name: rewrite(getattr(value, name, None), each) for name, each in plain.items()}
+    return change(value, plain)
 
 
-def check_arrival(
-    sent: Any, arrived: Any, path: str, *, may_convert: bool = False, keeps_classes: bool = False
-) -> None:
-    """Raise `ValueError` if `arrived`, the value after a round trip through JSON, differs from `sent`.
-
-    A tuple may become a list, and a subclass its base class unless `keeps_classes` is set. With `may_convert`, a part
-    may also arrive as any other type but None, as a `UUID` arrives as a string. `path` names the value in the message.
-    """
-    if type(sent) is type(arrived) and type(sent) in _SCALARS and sent == arrived:
-        return
-    sent = sent.tolist() if hasattr(sent, "tolist") else sent
-    check = partial(check_arrival, may_convert=may_convert, keeps_classes=keeps_classes)
-    if isinstance(sent, type(arrived)) and (names := _field_names(arrived)):
-        if keeps_classes and type(sent) is not type(arrived):
-            raise ValueError(f"{path} would arrive as a {type(arrived).__name__} instead of a {type(sent).__name__}")
-        for name in names:
-            check(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
-    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
-        for key, each in sent.items():
-            check(each, arrived[key], f"{path}[{key!r}]")
-    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
-        for at, each in enumerate(sent):
-            check(each, arrived[at], f"{path}[{at}]")
-    elif not _may_differ(sent, arrived, may_convert=may_convert) and sent != arrived:
-        raise ValueError(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
-
-
-def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
-    if isinstance(sent, datetime) and isinstance(arrived, datetime):
-        return True  # JSON keeps the instant. When the clocks go back, Python may compare the two as unequal.
-    is_converted = not isinstance(sent, type(arrived)) or isinstance(sent, Mapping)  # its keys have become texts
-    return may_convert and is_converted and arrived is not None
-
-
-def _field_names(record: Any) -> Iterable[str]:
-    """The fields of a dataclass, a struct or a pydantic model; none for other values."""
-    if is_dataclass(record):
-        return [field.name for field in fields(record)]
-    return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
+def _without_unset(value: Any, plain: Any) -> Any:
+    """Omit the fields that the response of an API did not have. The API would refuse some of them as `null`."""
+    if not is_api_model(type(value)):
+        return plain
+    unset = type(value).model_fields.keys() - value.model_fields_set
+    return {name: each for name, each in plain.items() if each is not None or name not in unset}
 
 
 def decode_as(value: Any, kind: type[T]) -> T:
@@ -134,25 +106,38 @@ def decode_as(value: Any, kind: type[T]) -> T:
     Raises:
         TypeError, msgspec.ValidationError: the value does not fit.
     """
-    converted: T = decoder_of(kind)(encode(value))
+    data = encode(value)
+    has_models = msgspec.json.decode(data) != value  # `with_models` has made a part of the value already
+    converted: T = decoder_of(kind, with_classes=has_models)(encode_with_classes(value) if has_models else data)
     return converted
 
 
-def decoder_of(kind: Any) -> Decode:
-    """The function that makes values of a type from JSON.
+def decoder_of(kind: Any, *, with_classes: bool = True) -> Decode:
+    """The function that makes values of a type from JSON. `with_classes` lets the JSON name the classes of models.
 
     Raises:
         TypeError: JSON cannot represent the type.
     """
     try:
         # Python takes `A | B` and `B | A` for the same key, so their text is part of the key.
-        return _known_decoder(kind, repr(kind))
+        return _known_decoder(kind, repr(kind), with_classes=with_classes)
     except TypeError:  # some annotations cannot be hashed
-        return _decoder(kind)
+        return _decoder(kind, with_classes=with_classes)
 
 
-def _decoder(kind: Any, _text: str = "") -> Decode:
-    return msgspec.json.Decoder(_for_msgspec(kind), dec_hook=_decodable).decode
+def _decoder(kind: Any, _text: str = "", *, with_classes: bool) -> Decode:
+    decoder = msgspec.json.Decoder(_for_msgspec(kind), dec_hook=_decodable)
+
+    def decode(data: bytes) -> Any:
+        if not has_classes(data):
+            return decoder.decode(data)
+        try:
+            value = with_models(msgspec.json.decode(data))
+        except (TypeError, ValueError) as error:
+            raise msgspec.ValidationError(str(error)) from None
+        return msgspec.convert(value, decoder.type, str_keys=True, dec_hook=_decodable)
+
+    return decode if with_classes else decoder.decode
 
 
 _known_decoder: Final = lru_cache(1_000)(_decoder)
@@ -160,6 +145,10 @@ _known_decoder: Final = lru_cache(1_000)(_decoder)
 
 def _decodable(kind: Any, value: Any) -> Any:
     """Convert to types that msgspec cannot decode."""
+    if get_origin(kind) is Iterable:  # as in the parameters of `openai`
+        return decode_as(value, GenericAlias(list, get_args(kind)))  # type: ignore[arg-type]
+    if hasattr(kind, "model_dump") and issubclass(type(value), without_parameters(kind)):
+        return value if isinstance(value, kind) else kind.model_construct(value.model_fields_set, **dict(value))
     return _maker_of(kind)(value)
 
 
@@ -230,6 +219,8 @@ def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
             return _OwnType("Literal", (), {"convert": partial(_literal_of, parts)})
         if origin is Annotated:
             return Annotated[_for_msgspec(parts[0]), *parts[1:]]
+        if is_dataclass(origin):  # with type parameters
+            return _for_msgspec(origin)
         if origin is not None:
             return origin[tuple(part if part is ... else _for_msgspec(part) for part in parts)]
         if hasattr(kind, "__value__"):  # an alias of the `type` statement, which may refer to itself
@@ -250,6 +241,8 @@ def _literal_of(members: tuple[Any, ...], value: Any) -> Any:
 
 def _one_of(members: tuple[Any, ...], value: Any) -> Any:
     """Convert a JSON value to the union member that keeps all of its data, or else to the first member that fits."""
+    if is_model(value) and type(value) in members:
+        return value
     fitting, errors = [], []
     for member in sorted(members, key=lambda member: member is str):  # every date and UUID would be a `str`
         try:
@@ -267,6 +260,8 @@ def _one_of(members: tuple[Any, ...], value: Any) -> Any:
 
 def _record_of(kind: Any, value: Any) -> Any:
     """Build a dataclass, `Struct` or `TypedDict` from JSON when msgspec cannot decode a union among its fields."""
+    if type(value) is kind:
+        return value
     given = decode_as(value, _fields_of(kind))
     if missing := getattr(kind, "__required_keys__", frozenset()) - given.keys():
         raise ValueError(f"Object missing required field `{min(missing)}`")

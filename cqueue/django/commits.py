@@ -5,26 +5,57 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from importlib import import_module
+from itertools import count
 from typing import Any, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections, transaction
 
 from cqueue.client.sync_client import Client
+from cqueue.errors import CqueueError
 from cqueue.tasks.unsent import Unsent, send
 from cqueue.worker.databases import open_transactions
 
 _ROLLBACK: Final = re.compile(r"ROLLBACK TO SAVEPOINT \W?s\d+_x(\d+)")
 """Django's statement for `savepoint_rollback`. It numbers the savepoints of a connection in turn."""
-_Calls = WeakKeyDictionary[Callable[[], None], tuple[Unsent, int]]
-_waiting: Final[WeakKeyDictionary[Any, _Calls]] = WeakKeyDictionary()
-"""For each connection, its waiting calls in order, each under the function that Django calls for it after the commit.
+_numbers: Final = count()
+_waiting: Final[WeakKeyDictionary[Any, WeakKeyDictionary[_Call, None]]] = WeakKeyDictionary()
+"""For each connection, its waiting calls in order.
 
-Django holds the only strong reference to such a function, and drops it when an `atomic` is rolled back. So the calls
-that are left at the commit are those to send. Each call has the number of the last savepoint before it.
+Django holds the only strong reference to a call, and drops it when an `atomic` is rolled back. So the calls that are
+left at the commit are those to send.
 """
+
+
+class _Call:
+    """The function of `on_commit` for a call. It also sends the calls that follow it with no other function between.
+
+    savepoint: the number of the last savepoint before the call.
+    error: why earlier calls have failed. The last call raises it, because Django drops all functions after an error.
+    """
+
+    def __init__(self, unsent: Unsent, connection: Any) -> None:
+        self.unsent, self.savepoint = unsent, connection.savepoint_state
+        self.error: CqueueError | None = None
+        self._waiting = _waiting.setdefault(connection, WeakKeyDictionary())
+        before = connection.run_on_commit[-1][1] if connection.run_on_commit else None
+        self._group: list[ref[_Call]] = before._group if isinstance(before, _Call) else []
+        self._group.append(ref(self))
+        self._number = next(_numbers)
+
+    def __call__(self) -> None:
+        calls = [call for each in self._group if (call := each()) is not None and call in self._waiting]
+        self._group.clear()
+        for call in calls:
+            del self._waiting[call]
+        try:
+            send([call.unsent for call in calls])
+        except CqueueError as error:
+            max([self, *self._waiting], key=lambda call: call._number).error = error
+        if self.error is not None:
+            raise self.error
 
 
 def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
@@ -39,6 +70,8 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
             _outbox().store(rows, alias, None)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation("the outbox is a table: in a coroutine, await enqueue_async") from None
+        blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
+        unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
     elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
     else:
@@ -47,18 +80,11 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
 
 
 def send_after_commit(unsent: Unsent, alias: str) -> None:
-    """Send calls when the open transaction of a database has committed, together with its other calls.
-
-    All are sent in the place of the first among the functions of `on_commit`, since Django drops the later functions
-    when one raises.
-    """
+    """Send calls when the open transaction has committed, and the earlier functions of `on_commit` have run."""
     connection = connections[alias]
-
-    def send_all() -> None:
-        _send_waiting(connection)
-
-    transaction.on_commit(send_all, using=alias)
-    _waiting.setdefault(connection, WeakKeyDictionary())[send_all] = unsent, connection.savepoint_state
+    call = _Call(unsent, connection)
+    transaction.on_commit(call, using=alias)
+    _waiting[connection][call] = None
     if _drop_at_rollback not in connection.execute_wrappers:
         connection.execute_wrappers.insert(0, _drop_at_rollback)  # programs add and remove theirs at the end
 
@@ -67,15 +93,16 @@ def _drop_at_rollback(execute: Callable[..., Any], sql: Any, parameters: Any, ma
     """Run a statement. After that of `savepoint_rollback`, drop the calls since the savepoint; Django would not."""
     result = execute(sql, parameters, many, context)
     if isinstance(sql, str) and (rollback := _ROLLBACK.match(sql)):
-        calls = _waiting.get(context["connection"]) or _Calls()
-        for function, (_, savepoint) in list(calls.items()):
-            if savepoint >= int(rollback[1]):
-                del calls[function]
+        for call in list(_waiting.get(context["connection"], ())):
+            if call.savepoint >= int(rollback[1]):
+                del _waiting[context["connection"]][call]
     return result
 
 
 def _send_waiting(connection: Any) -> bool:
-    calls = [unsent for unsent, _ in _waiting.pop(connection, _Calls()).values()]
+    waiting = _waiting.get(connection, WeakKeyDictionary())
+    calls = [call.unsent for call in waiting]
+    waiting.clear()
     send(calls)
     return bool(calls)
 

@@ -19,11 +19,12 @@ from django.db import Error, connections, transaction
 
 from cqueue import logs, system
 from cqueue.client.models import Job
+from cqueue.client.request import cursor_after
 from cqueue.client.sync_client import Client
 from cqueue.django.models import Outbox, OutboxPosition
 from cqueue.errors import CqueueError
 from cqueue.processes import fork
-from cqueue.relay import CHANNEL, POLL_S, Mover, cursor_after, turn_limit
+from cqueue.relay import CHANNEL, POLL_S, Mover, turn_limit
 from cqueue.worker.databases import prepare_for_forks
 
 log = logs.of(__name__)

@@ -292,7 +292,7 @@ def _order_keys_have_one_line(machine: StateMachine) -> Iterator[str]:
         if list(others) != sorted(others):
             yield f"the line {name!r} is out of order: {others}"
         job = machine.state.jobs.get(first)
-        if job is not None and job.status == BLOCKED and others and others[0] < first:
+        if job is not None and job.status == BLOCKED and others and others[0] < job.order_position[0]:
             yield f"job {others[0]} waits for job {first}, which is newer and BLOCKED"
 
 

@@ -94,6 +94,8 @@ class App(Producer):
             may also be the alias of another one, or a scoped session of SQLAlchemy.
         outbox: write such calls into the table `cqueue_outbox` instead, as a part of the transaction. With `django`, it
             implies `on_commit=True`.
+        keep_unsent_s: if no node responds within `timeout_s`, raise no error, but keep the calls in memory for up to
+            this time, at most 600 seconds, and send them when a node is back.
     """
 
     def __init__(
@@ -110,11 +112,12 @@ class App(Producer):
         django: bool | str | None = False,
         on_commit: OnCommit | None = None,
         outbox: bool | None = False,
+        keep_unsent_s: Seconds | None = None,
     ) -> None:
         timeout_s = TIMEOUT_S_DEFAULT if timeout_s is None else timeout_s
         connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
         on_commit = bool(django and outbox) if on_commit is None else on_commit
-        super().__init__(connection, timeout_s, on_commit, has_outbox=bool(outbox))
+        super().__init__(connection, timeout_s, on_commit, seconds_of(keep_unsent_s or 0), has_outbox=bool(outbox))
         self._has_django = bool(django)
         if isinstance(django, str):
             os.environ.setdefault("DJANGO_SETTINGS_MODULE", django)
@@ -185,6 +188,8 @@ class App(Producer):
 
         self.find_tasks()
         worker = AppWorker(self, self.name, list(self.tasks.values()), **settings)
+        if hasattr(self._on_commit, "registry"):
+            worker.middleware(import_module("cqueue.tasks.job_sessions").middleware_for(self._on_commit))
         for middleware in self._middleware:
             worker.middleware(middleware)
         if self._lifespan is not None:

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
 from cqueue.client.job_fields import Job, NewJob, Status
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Enqueued, OutputEvent
-from cqueue.client.request import Seconds
+from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.values import encode
+from cqueue.errors import CqueueError
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import NotSent, Unsent
+
+RELAY_S: Final = 5.0
+"""How long the handle of a call in the outbox waits for its job. Only `result` has a time of its own."""
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -57,6 +64,7 @@ class Handle(Generic[T_co]):
             JobNotFinished: the job had no result in time. This is also a `TimeoutError`.
             DecodeError: the result does not fit the annotation.
         """
+        timeout_s = self._wait_for_job(timeout_s)
         return self._converted(self.task.app.client.result(self.id, timeout_s))
 
     def job(self) -> Job:
@@ -86,11 +94,12 @@ class Handle(Generic[T_co]):
 
     async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
         """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
+        timeout_s = await self._wait_for_job_async(timeout_s)
         return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
 
     async def job_async(self) -> Job:
         """Read the whole job, with its progress, errors and steps, from async code."""
-        return await self.task.app.async_client.get(self.id)
+        return await self.task.app.async_client.get(await self._id_async())
 
     async def status_async(self) -> Status:
         """Read the status of the job, from async code."""
@@ -98,17 +107,29 @@ class Handle(Generic[T_co]):
 
     async def cancel_async(self) -> Job:
         """Cancel the job if it waits, or ask the task to stop if it runs, from async code."""
-        return await self.task.app.async_client.cancel(self.id)
+        return await self.task.app.async_client.cancel(await self._id_async())
 
-    def output_async(self, after: str | None = None) -> AsyncIterator[OutputEvent]:
+    async def output_async(self, after: str | None = None) -> AsyncIterator[OutputEvent]:
         """Iterate over what the task writes, with `async for`; see `output`."""
-        return self.task.app.async_client.output(self.id, after)
+        async for event in self.task.app.async_client.output(await self._id_async(), after):
+            yield event
 
     async def output_url_async(self, seconds: Seconds = 3_600, *, base: str | None = None) -> str:
         """A URL for a browser's `EventSource`, from async code; see `output_url`."""
         client = self.task.app.async_client
-        path = (await client.output_ticket(self.id, seconds)).path
+        path = (await client.output_ticket(await self._id_async(), seconds)).path
         return client.url_of(path) if base is None else base.rstrip("/") + path
+
+    def _wait_for_job(self, timeout_s: Seconds | None) -> Seconds | None:
+        """Wait until a relay has added the job, if the call is in the outbox. Returns what is left of the time."""
+        return timeout_s
+
+    async def _wait_for_job_async(self, timeout_s: Seconds | None) -> Seconds | None:
+        return timeout_s
+
+    async def _id_async(self) -> int:
+        await self._wait_for_job_async(RELAY_S)
+        return self.id
 
     def _converted(self, result: Any) -> T_co:
         data, decode = encode(result), self.task.signature().decode_result
@@ -131,12 +152,14 @@ class WaitingHandle(Handle[T_co]):
             object.__setattr__(self, name, value)
 
     def __repr__(self) -> str:
-        return f"Handle(id={self.id}, duplicate={self.duplicate})" if self.is_sent else "Handle(not sent)"
+        return f"Handle(id={self.id}, duplicate={self.duplicate})" if self._known() else "Handle(not sent)"
 
     @property
     def is_sent(self) -> bool:
         """Whether a node has the call."""
-        return self._unsent.added is not None
+        with suppress(CqueueError, NotSent):
+            self._wait_for_job(0)
+        return self._known() is not None
 
     @property
     def id(self) -> int:
@@ -149,9 +172,40 @@ class WaitingHandle(Handle[T_co]):
         return self._added().duplicate
 
     def _added(self) -> Enqueued:
-        if self._unsent.added is None:
-            raise NotSent(f"this call of {self.task.name}() has no job id: {self._unsent.why_no_id}")
-        return self._unsent.added[self._position]
+        self._wait_for_job(RELAY_S)
+        return cast("Enqueued", self._known())
+
+    def _known(self) -> Enqueued | None:
+        if self._unsent.added is not None:
+            return self._unsent.added[self._position]
+        return self._unsent.in_outbox[self._position].added if self._unsent.in_outbox else None
+
+    def _wait_for_job(self, timeout_s: Seconds | None) -> Seconds | None:
+        begun_s = time.monotonic()
+        for pause_s in self._pauses(begun_s, timeout_s):
+            time.sleep(pause_s)
+            self._unsent.in_outbox[self._position].search(self.task.app.client)
+        return _left(begun_s, timeout_s)
+
+    async def _wait_for_job_async(self, timeout_s: Seconds | None) -> Seconds | None:
+        begun_s = time.monotonic()
+        for pause_s in self._pauses(begun_s, timeout_s):
+            await asyncio.sleep(pause_s)
+            await asyncio.to_thread(self._unsent.in_outbox[self._position].search, self.task.app.client)
+        return _left(begun_s, timeout_s)
+
+    def _pauses(self, begun_s: float, timeout_s: Seconds | None) -> Iterator[float]:
+        """Yield the pause before each search, until the job is known. Raises `NotSent` if it is not known in time."""
+        pause_s = 0.0
+        while self._known() is None:
+            if not self._unsent.may_be_committed() or (pause_s and _left(begun_s, timeout_s) == 0):
+                raise NotSent(f"this call of {self.task.name}() has no job id: {self._unsent.why_no_id}")
+            yield pause_s
+            pause_s = min(2 * pause_s + 0.02, 1.0)
+
+
+def _left(begun_s: float, timeout_s: Seconds | None) -> float | None:
+    return None if timeout_s is None else max(round(begun_s + seconds_of(timeout_s) - time.monotonic(), 2), 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cqueue.client.job_fields import Job, Status
+from cqueue.client.model_classes import without_classes
 from cqueue.tasks.calls import TaskOfCall
 from cqueue.worker.context import Context, is_async
 from cqueue.worker.outcomes import Dead
@@ -47,5 +48,5 @@ def _failed_job(job: Job, tasks: Mapping[str, TaskOfCall]) -> FailedJob:
         with suppress(Dead):
             arguments = tasks[job.type].signature().arguments_of(job.payload)
     error = job.errors[-1].error if job.errors else None
-    steps = {step.name: step.value for step in job.steps if not step.timed_out}
+    steps = {step.name: without_classes(step.value) for step in job.steps if not step.timed_out}
     return FailedJob(job.id, job.type, "DEAD" if job.dead_letter_source else job.status, arguments, error, steps)

@@ -12,10 +12,11 @@ import msgspec
 
 from cqueue.client.job_fields import BackoffOptions, Job, NewJob
 from cqueue.client.request import Seconds
-from cqueue.client.values import encode
+from cqueue.client.round_trip import encode_checked, needs_no_type, without_defaults
+from cqueue.client.values import decoder_of, encode
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.signatures import result_type
-from cqueue.worker.children import ChildFailed
+from cqueue.worker.children import ChildFailed, NewChildren
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.step_methods import RetryingSteps, StepMethods
@@ -40,8 +41,8 @@ class TypedSteps(StepMethods):
             Cancelled: the task must stop.
             Dead: the result cannot be stored or does not fit the function's annotation, or the name is used twice.
         """
-        kind = _result_type_of(name, function)
-        return cast("T", self._converted(name, self._step(name, partial(function, *args, **kwargs)), kind))
+        kind = self._expect(name, function)
+        return cast("T", self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind))
 
     @overload
     async def step_async(
@@ -51,17 +52,25 @@ class TypedSteps(StepMethods):
     async def step_async(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def step_async(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Call a `def` or `async def` function and store its result, or return the stored result; see `step`."""
-        kind = _result_type_of(name, function)
-        return self._converted(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
+        kind = self._expect(name, function)
+        return self._own_steps().convert(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
 
-    def _converted(self, name: str, value: Any, kind: Any) -> Any:
-        steps = self._own_steps()
-        if kind is Parameter.empty:
-            steps.check_plain(name)
-            return value
-        converted = steps.convert(name, value, kind)
-        steps.check_converted(name, converted)
-        return converted
+    def _expect(self, name: str, function: Callable[..., Any]) -> Any:
+        """Return the type of a step, and have a new result of the step checked against that type."""
+        kind = _result_type_of(name, function)
+        self._own_steps().encoders[name] = partial(_encode_result, kind)
+        return Any if kind is Parameter.empty else kind
+
+
+def _encode_result(kind: Any, result: Any) -> bytes:
+    if kind is Parameter.empty and not needs_no_type(result):
+        raise ValueError(
+            f"its function has no return annotation, and its {type(result).__name__} is no plain JSON, so name the type"
+            " with `step_as`"
+        )
+    return encode_checked(
+        result, decoder_of(Any if kind is Parameter.empty else kind), "the result", keeps_classes=True
+    )
 
 
 def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
@@ -104,7 +113,7 @@ class TaskContext(TypedSteps, Context):
         """Enqueue these calls together with the task's result: exactly once, and only if this attempt succeeds."""
         super().enqueue_next(map(_job_of, jobs))
 
-    def _children_of(self, name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
+    def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
         calls = list(jobs)
 
         def converted(call: Any, outcome: Any) -> Any:
@@ -117,7 +126,13 @@ class TaskContext(TypedSteps, Context):
                     f"the result of {call.task.name}() in the step {name} does not fit its type: {error}"
                 ) from None
 
-        return super()._children_of(name, map(_job_of, calls))[0], lambda outcomes: [*map(converted, calls, outcomes)]
+        def asked_for(position: int, payload: Any) -> Any:
+            if isinstance(call := calls[position], Mapping):
+                return payload
+            return without_defaults(call.task.signature().arguments_of(payload), payload)
+
+        news = super()._children_of(name, map(_job_of, calls))
+        return NewChildren(news.jobs, lambda outcomes: [*map(converted, calls, outcomes)], asked_for)
 
     if TYPE_CHECKING:
 
@@ -181,6 +196,12 @@ def _job_of(call: Call[Any] | NewJob) -> NewJob:
 
 
 current: Final[ContextVar[TaskContext]] = ContextVar("cqueue_task_context")
+
+
+def is_in_job() -> bool:
+    """Whether a worker runs the calling code as a task."""
+    running = current.get(None)
+    return running is not None and any(job.id for job in running.jobs)
 
 
 def context() -> TaskContext:

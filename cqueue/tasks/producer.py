@@ -17,9 +17,13 @@ from importlib import import_module
 from typing import TypeVar
 
 from cqueue.client.job_fields import NewJob
+from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Seconds, encode_fields
 from cqueue.tasks.calls import Call, Handle, WaitingHandle
 from cqueue.tasks.clients import Clients
+from cqueue.tasks.contexts import is_in_job
+from cqueue.tasks.kept_calls import KEEP_S_MAX, KeptCalls
+from cqueue.tasks.outbox_jobs import OutboxJob
 from cqueue.tasks.unsent import Unsent, send, send_async, with_parent_ids
 from cqueue.worker.settings import Connection
 from cqueue.worker.step_flow import inside
@@ -35,8 +39,13 @@ E = TypeVar("E", bound=EnqueueHook)
 class Producer(Clients):
     """Adds the calls of an app's tasks as jobs, now or later. `App` explains the arguments."""
 
-    def __init__(self, connection: Connection, timeout_s: Seconds, on_commit: OnCommit, *, has_outbox: bool) -> None:
+    def __init__(
+        self, connection: Connection, timeout_s: Seconds, on_commit: OnCommit, keep_s: float, *, has_outbox: bool
+    ) -> None:
         super().__init__(connection, timeout_s)
+        if not 0 <= keep_s <= KEEP_S_MAX:
+            raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX}")
+        self._kept = PerProcess(lambda: KeptCalls(keep_s)) if keep_s else None
         self._on_commit, self._has_outbox = on_commit, has_outbox
         self.django_outbox = django_alias(on_commit) if has_outbox else None
         """The alias of the Django database whose outbox the app's workers empty; None if there is none."""
@@ -92,27 +101,40 @@ class Producer(Clients):
 
     def hold(self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None) -> list[Handle[T]] | None:
         """Keep these calls for later, and return their handles. Returns None if the caller has to send them now."""
-        if not calls:
-            return []
-        database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
-        if database is False and block is None:
-            return None
-        unsent = Unsent(self, [call.job for call in calls], key)
-        is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
-        if is_held or (block is not None and block.add([unsent])):
-            return [WaitingHandle(call.task, unsent, position) for position, call in enumerate(calls)]
-        return None
+        handles, due = self._place(calls, key, on_commit)
+        if due:
+            send(due)
+        return handles
 
     async def hold_async(
         self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None
     ) -> list[Handle[T]] | None:
         """Do the work of `hold` for async code, whose transaction in Django belongs to the thread of its queries."""
         if django_alias(self._on_commit if on_commit is None else on_commit) is None:
-            return self.hold(calls, key, on_commit)
-        handles: list[Handle[T]] | None = await import_module("asgiref.sync").sync_to_async(self.hold)(
-            calls, key, on_commit
-        )
+            handles, due = self._place(calls, key, on_commit)
+        else:
+            handles, due = await import_module("asgiref.sync").sync_to_async(self._place)(calls, key, on_commit)
+        if due:
+            await send_async(due)
         return handles
+
+    def _place(
+        self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None
+    ) -> tuple[list[Handle[T]] | None, list[Unsent]]:
+        """Return the result of `hold`, and the calls that are due now, but are to be kept if no node responds."""
+        if not calls:
+            return [], []
+        database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
+        # A job that fails is retried, which is safer than the memory of its worker.
+        kept = self._kept.get() if self._kept and on_commit is not False and not is_in_job() else None
+        if database is False and block is None and kept is None:
+            return None, []
+        unsent = Unsent(self, [call.job for call in calls], key, kept=kept)
+        is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
+        is_held = is_held or (block is not None and block.add([unsent]))
+        if not is_held and kept is None:
+            return None, []
+        return [WaitingHandle(call.task, unsent, at) for at, call in enumerate(calls)], [] if is_held else [unsent]
 
     def _hold_for(self, database: OnCommit, unsent: Unsent, *, is_named: bool) -> bool:
         """Give calls to the transaction or the outbox of a database. Returns False if they need not wait.
@@ -124,9 +146,10 @@ class Producer(Clients):
         library = import_module("cqueue.tasks.sessions" if alias is None else "cqueue.django.commits")
         if alias is None and not is_named and not library.has_work_to_commit(database):
             return False
-        rows = _rows_of(unsent) if self._has_outbox else None
-        is_held: bool = library.hold(unsent, rows, alias or database)
-        if is_held and rows is not None:
+        jobs = list(map(OutboxJob, unsent.jobs)) if self._has_outbox else []
+        is_held: bool = library.hold(unsent, _rows_of(jobs, unsent.key) if jobs else None, alias or database)
+        if is_held and jobs:
+            unsent.in_outbox = jobs
             unsent.why_no_id = "it went into the outbox, from which a relay sends it"
         return is_held
 
@@ -136,10 +159,10 @@ def django_alias(on_commit: OnCommit) -> str | None:
     return "default" if on_commit is True else on_commit if isinstance(on_commit, str) else None
 
 
-def _rows_of(unsent: Unsent) -> list[bytes]:
+def _rows_of(calls: list[OutboxJob], key: str | None) -> list[bytes]:
     """The JSON of each job for the outbox. Raises `ValueError` for what a relay could not keep."""
-    jobs = list(map(with_parent_ids, unsent.jobs))
-    if unsent.key is not None:
+    jobs = [with_parent_ids(call.fields) for call in calls]
+    if key is not None:
         raise ValueError("key: a row of the outbox has no idempotency key; use unique_key")
     if any(isinstance(parent, Mapping) for job in jobs for parent in job.get("depends_on", ())):
         raise ValueError("depends_on: a row of the outbox can depend only on existing jobs, not on positions")

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import cache
+from itertools import islice
+from traceback import walk_stack
 from typing import Any, Final
 from weakref import WeakSet, ref
 
 import msgspec
-from sqlalchemy import JSON, BigInteger, Column, Connection, Engine, Table, event
-from sqlalchemy.orm import Session, SessionTransaction, registry
+from sqlalchemy import JSON, Column, Connection, Engine, MetaData, Table, event
+from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import await_only
+from sqlalchemy.util.concurrency import in_greenlet
 
 from cqueue import logs
 from cqueue.tasks.unsent import Unsent, send, send_async
@@ -31,20 +36,11 @@ _WRITE: Final = re.compile(
 """Statements that write. All others count as reads: a call is rather sent early than lost for want of a commit."""
 _writing: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have run such a statement."""
+_begun_for_savepoint: Final[WeakSet[SessionTransaction]] = WeakSet()
+"""The transactions that `begin_nested` has begun. Their `origin` is BEGIN, although no commit may follow."""
 _last_begun: Final[ContextVar[ref[SessionTransaction]]] = ContextVar("cqueue_transaction")
 """The last transaction that this asyncio task has begun, or that its parent had begun when it started this task."""
-
-
-class _OutboxRow:
-    def __init__(self, job: bytes) -> None:
-        self.job = msgspec.json.decode(job)
-
-
-_tables: Final = registry()
-_tables.map_imperatively(
-    _OutboxRow,
-    Table("cqueue_outbox", _tables.metadata, Column("id", BigInteger, primary_key=True), Column("job", JSON)),
-)
+_OUTBOX: Final = Table("cqueue_outbox", MetaData(), Column("job", JSON))
 
 
 @cache
@@ -55,6 +51,8 @@ def watch_transactions() -> None:
     def note_begin(_session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:
             _last_begun.set(ref(transaction))
+            if any(frame.f_code.co_name == "begin_nested" for frame, _ in islice(walk_stack(sys._getframe()), 8)):
+                _begun_for_savepoint.add(transaction)
 
     @event.listens_for(Engine, "after_cursor_execute", named=True)
     def note_write(*, conn: Connection, statement: str, **_: object) -> None:
@@ -64,14 +62,16 @@ def watch_transactions() -> None:
 
 
 def has_work_to_commit(session: object) -> bool:
-    """Whether a commit is to be expected: the program is inside `with session.begin()`, or has changed something.
+    """Whether a commit is to be expected: the program has called `session.begin()`, or has changed something.
 
     A mere query, such as that for `order.id` after a commit, also begins a transaction, but programs do not commit it.
     """
     plain = _existing(session)
     if plain is None or (transaction := plain.get_transaction()) is None:
         return False
-    if plain._trans_context_manager is not None or plain.in_nested_transaction():
+    has_calls = _KEY in plain.info and any(plain.info[_KEY].live())
+    is_explicit = transaction.origin is SessionTransactionOrigin.BEGIN and transaction not in _begun_for_savepoint
+    if is_explicit or plain.in_nested_transaction() or has_calls:
         return True
     has_written = any(connection.get_transaction() in _writing for connection, *_ in transaction._connections.values())
     return has_written or bool(plain.new or plain.deleted) or any(map(plain.is_modified, plain.dirty))
@@ -89,12 +89,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
     if _KEY not in plain.info:
         plain.info[_KEY] = _Calls(plain)
     calls: _Calls = plain.info[_KEY]
-    calls.types.update(job["type"] for job in unsent.jobs)
-    # Another asyncio task may be waiting for the answer to its COMMIT, which would not include a new row.
-    if rows is None or (transaction.parent is None and transaction._state.name == "PREPARED"):
-        calls.waiting.append((unsent, transaction))
-    else:
-        plain.add_all(map(_OutboxRow, rows))
+    calls.add(plain, _Call(unsent, transaction, list(rows or ())))
     return True
 
 
@@ -127,35 +122,92 @@ def _innermost(session: Session) -> SessionTransaction | None:
     return session.get_nested_transaction() or session.get_transaction()
 
 
+def _is_async(session: Session) -> bool:
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")
+    return extension is not None and extension.async_session(session) is not None
+
+
+def _outbox_bind(session: Session) -> Any:
+    """The database of the outbox: that of its table in `binds`, or the session's default, or its only database."""
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # private before version 2.1
+    for table, bind in binds.items():
+        if getattr(table, "name", None) == _OUTBOX.name:
+            return bind
+    with suppress(UnboundExecutionError):
+        return session.get_bind(clause=_OUTBOX.insert())
+    if len(set(binds.values())) != 1:
+        raise ValueError('name the database of the outbox in the session\'s binds: {table("cqueue_outbox"): engine}')
+    return next(iter(binds.values()))
+
+
+@dataclass(eq=False, slots=True)
+class _Call:
+    """A call with its rows for the outbox, and the transactions or savepoints in which it was made and inserted."""
+
+    unsent: Unsent
+    made_in: SessionTransaction
+    rows: list[bytes]
+    inserted_in: SessionTransaction | None = None
+
+
 class _Calls:
-    """The calls that wait for the commit of one session, each with its transaction or savepoint."""
+    """The calls that wait for the commit of one session."""
 
     def __init__(self, session: Session) -> None:
-        self.waiting: list[tuple[Unsent, SessionTransaction]] = []
-        self.types: set[str] = set()
-        """The tasks that were called in this transaction, also through the outbox."""
+        self._calls: list[_Call] = []
+        self._deferred: list[_Call] = []
+        """The calls whose rows could not be inserted at once."""
         self._has_committed: dict[SessionTransaction | None, bool] = {}
         event.listen(session, "after_commit", lambda ended: self._has_committed.update({_innermost(ended): True}))
         event.listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
         # An error of the nodes in an earlier event would leave the session unusable.
         event.listen(session, "after_transaction_end", self._end)
 
+    def add(self, session: Session, call: _Call) -> None:
+        """Keep a call, and insert its rows: at once, or before the commit if the calling code cannot run a query."""
+        if call.rows and call.made_in.is_active and (not _is_async(session) or in_greenlet()):
+            self._insert(session, call)
+        elif call.rows:
+            self._deferred.append(call)
+            if not event.contains(session, "before_commit", self._insert):
+                event.listen(session, "before_commit", self._insert)
+        self._calls.append(call)
+
+    def live(self) -> Iterator[_Call]:
+        """Yield the calls that no rollback has dropped."""
+        return (call for call in self._calls if self._stands(call.made_in))
+
+    def _insert(self, session: Session, *new: _Call) -> None:
+        # A row may have been inserted in a later savepoint than that of its call, and rolled back with it.
+        missing = [call for call in self._deferred if self._stands(call.made_in) and not self._stands(call.inserted_in)]
+        if calls := [*missing, *new]:
+            rows = [{"job": msgspec.json.decode(row)} for call in calls for row in call.rows]
+            session.connection(bind_arguments={"bind": _outbox_bind(session)}).execute(_OUTBOX.insert(), rows)
+            for call in calls:
+                call.inserted_in = _innermost(session)
+
     def _end(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is not None:
+            if transaction.nested:
+                self._has_committed.setdefault(transaction, False)
             return
-        kept = [unsent for unsent, made_in in self.waiting if self._is_kept(made_in)]
-        if self.types and transaction not in self._has_committed:
-            log.warning("calls_dropped", types=sorted(self.types), why="their session was closed without a commit")
-        self.waiting, self.types, self._has_committed = [], set(), {}
-        extension = sys.modules.get("sqlalchemy.ext.asyncio")
-        if kept and extension is not None and extension.async_session(session) is not None:
-            await_only(send_async(kept))
+        if self._calls and transaction not in self._has_committed:
+            types = sorted({job["type"] for call in self._calls for job in call.unsent.jobs})
+            log.warning("calls_dropped", types=types, why="their session was closed without a commit")
+        due = []
+        for call in self.live() if self._has_committed.get(transaction) else ():
+            if self._stands(call.inserted_in):
+                call.unsent.may_be_committed = lambda: True
+            else:  # also a call that another asyncio task has made during the commit, too late for the outbox
+                due.append(call.unsent)
+        self._calls, self._deferred, self._has_committed = [], [], {}
+        if due and _is_async(session):
+            await_only(send_async(due))
         else:
-            send(kept)
+            send(due)
 
-    def _is_kept(self, transaction: SessionTransaction) -> bool:
-        """Whether a transaction has committed, and so have all savepoints and the transaction around it."""
-        is_real = transaction.nested or transaction.parent is None  # a flush has a transaction that only marks it
-        if is_real and not self._has_committed.get(transaction):
+    def _stands(self, transaction: SessionTransaction | None) -> bool:
+        """Whether there is a transaction or savepoint, and neither it nor one around it was rolled back."""
+        if transaction is None or self._has_committed.get(transaction) is False:
             return False
-        return transaction.parent is None or self._is_kept(transaction.parent)
+        return transaction.parent is None or self._stands(transaction.parent)

@@ -13,7 +13,8 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue.client.values import Decode, check_arrival, check_decodable, decoder_of, encode, encode_repeatably
+from cqueue.client.round_trip import Changed, encode_checked
+from cqueue.client.values import Decode, check_decodable, decoder_of, encode, has_classes
 from cqueue.worker.outcomes import Dead
 
 _EMPTY: Final = inspect.Parameter.empty
@@ -41,8 +42,8 @@ class Signature:
         self._is_decorated = hasattr(function, "__wrapped__") and not hasattr(function, "__signature__")
         self.why_unusable: str | None = None
         """Why no call can be enqueued: JSON cannot describe a required argument. Other tasks of the app still run."""
-        self._decoders: dict[str, Decode | None] = {}
-        """The function that decodes each parameter from JSON, or None if the parameter has no annotation."""
+        self._decoders: dict[str, Decode] = {}
+        """The function that decodes each parameter from JSON."""
         self._rest: str | None = None
         """The name of the parameter `**kwargs`."""
         for parameter in list(parameters):
@@ -66,7 +67,7 @@ class Signature:
         if is_batch and (len(parameters) != 1 or self._rest):
             raise TypeError(f"{name}(): the function of a batch takes one parameter, the list of its calls")
         what, kind = f"{name}(): the result", result_type(function, name)
-        self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what) or msgspec.json.decode
+        self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what)
 
     def payload_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Raw]:
         """Encode arguments as a job's payload, and decode each again to check that the worker gets an equal value.
@@ -78,8 +79,7 @@ class Signature:
         for name, position in self._positions(len(args), *kwargs).items():
             value = values[position]
             try:
-                data = encode_repeatably(value)  # `gather` compares the payloads of each call of a handler
-                check_arrival(value, (self._decoder_for(name) or msgspec.json.decode)(data), name)
+                data = encode_checked(value, self._decoder_for(name), name)
             except _UNFIT as error:
                 raise TypeError(self._unfit(name, error)) from None
             payload[name] = Raw(data)
@@ -119,8 +119,7 @@ class Signature:
         arguments = {}
         for name, value in payload.items():
             try:
-                decode = self._decoder_for(name)
-                arguments[name] = value if decode is None else decode(encode(value))
+                arguments[name] = self._decoder_for(name)(encode(value))
             except _UNFIT as error:
                 raise Dead(self._unfit(name, error)) from None
         return arguments
@@ -134,16 +133,14 @@ class Signature:
         if result is None or type(result) in _EXACT:
             return result
         try:
-            arrived = self.decode_result(encode(result))
+            data = encode_checked(result, self.decode_result, "the result", may_convert=True)
+        except Changed as error:
+            raise Dead(f"{self._name}(): {error}") from None
         except Exception:  # noqa: BLE001 - the worker reports that, or the call that reads the result
             return result
-        try:
-            check_arrival(result, arrived, "the result", may_convert=True)
-        except ValueError as error:
-            raise Dead(f"{self._name}(): {error}") from None
-        return result
+        return Raw(data) if has_classes(data) else result
 
-    def _decoder_for(self, name: str) -> Decode | None:
+    def _decoder_for(self, name: str) -> Decode:
         try:
             return self._decoders[name]
         except KeyError:
@@ -192,9 +189,9 @@ def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:
         raise TypeError(f"{what} has an annotation that is needed at run time, but {error}: {hint}") from None
 
 
-def _decoder(kind: Any, what: str) -> Decode | None:
+def _decoder(kind: Any, what: str) -> Decode:
     try:
-        return None if kind is _EMPTY else decoder_of(kind)
+        return decoder_of(Any if kind is _EMPTY else kind)
     except (TypeError, NameError) as error:
         raise TypeError(f"{what} has a type that cannot be made from JSON: {error}") from None
 

@@ -31,7 +31,8 @@ T = TypeVar("T")
 
 JOB_OPTIONS: Final = JobOptions.__optional_keys__ - {"type"}
 """The options of a task's jobs. Their `type` is always the name of the task."""
-
+_CLEANUP_RETRIES: Final = {"cleanup_max_attempts": "max_attempts", "cleanup_backoff": "backoff"}
+"""The options that a job takes from the task of its clean-up, with their names in that task."""
 
 _OURS: Final = {
     "type": "name",
@@ -70,23 +71,24 @@ def checked_options(options: Mapping[str, Any], known: frozenset[str]) -> dict[s
         similar = [_OURS[name]] if name in _OURS else get_close_matches(name, known, 1)
         hint = f": {_NO_OPTIONS[name]}" if name in _NO_OPTIONS else f"; did you mean {similar[0]}?" if similar else ""
         raise TypeError(f"there is no option {name}{hint}")
-    return without_none({**options, "on_failure": _cleanup_name(options.get("on_failure"))})
+    return without_none(options) | _cleanup_options(options.get("on_failure"), options)
 
 
-def _cleanup_name(cleanup: object) -> str | None:
-    """The type of job for the option `on_failure`. Raises `TypeError` if a task cannot be a clean-up."""
+def _cleanup_options(cleanup: object, given: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a job whose `on_failure` is a task. Raises `TypeError` if that task cannot be a clean-up."""
     if cleanup is None or isinstance(cleanup, str):
-        return cleanup
+        return {}
     if not isinstance(cleanup, BaseTask) or cleanup.running.batch:
         raise TypeError(f"on_failure: expected a task that gets a FailedJob, or the name of one, but got {cleanup!r}")
     try:
         inspect.signature(cleanup.function).bind(None)
     except TypeError:
         raise TypeError(f"on_failure: {cleanup.name}() has to take one argument, the FailedJob") from None
-    if own := sorted(cleanup.options.keys() - {"queue"}):
-        why = "a clean-up runs in the queue of the failed job, with the settings of that queue"
+    if own := sorted(cleanup.options.keys() - {"queue", *_CLEANUP_RETRIES.values()}):
+        why = "a clean-up takes the place of the failed job, and has only its own max_attempts and backoff"
         raise TypeError(f"on_failure: {cleanup.name}() cannot have the option {own[0]}, because {why}")
-    return cleanup.name
+    retries = {option: given.get(option) or cleanup.options.get(own) for option, own in _CLEANUP_RETRIES.items()}
+    return without_none({"on_failure": cleanup.name, **retries})
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,8 +131,11 @@ class BaseTask(Generic[P, T]):
         on_commit: whose commit its calls wait for, as for `App`. With False, they wait for no commit.
         """
         given = checked_options(options, JOB_OPTIONS)
+        kept: Mapping[str, Any] = self.options
+        if "on_failure" in given:
+            kept = {name: value for name, value in kept.items() if name not in _CLEANUP_RETRIES}
         changed = object.__new__(type(self))
-        vars(changed).update(vars(self), options=self.options | given, _key=key or self._key)
+        vars(changed).update(vars(self), options={**kept, **given}, _key=key or self._key)
         changed._on_commit = self._on_commit if on_commit is None else on_commit
         return changed
 
@@ -206,8 +211,6 @@ class BaseTask(Generic[P, T]):
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
-            if job.cleanup_id and self.options.get("on_failure"):  # only a dead letter is handed out with a clean-up
-                raise Dead(f"{self.name}() does not run, because job {job.cleanup_id} undoes the work of this job")
             is_cleanup = job.cleanup_of is not None
             return _then(
                 clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job.payload)), checked

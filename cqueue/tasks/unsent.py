@@ -8,9 +8,10 @@ request of its own, because a key, the positions of jobs, and the cluster of the
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby, islice
+from secrets import token_hex
 from typing import Any, Final, Protocol
 
 from cqueue.client import jobs as requests
@@ -19,7 +20,8 @@ from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Enqueued
 from cqueue.client.request import Request
 from cqueue.client.sync_client import Client
-from cqueue.errors import CqueueError, Refused
+from cqueue.errors import CqueueError, OutcomeUnknown, Refused
+from cqueue.tasks.outbox_jobs import OutboxJob
 
 JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
@@ -39,12 +41,26 @@ class Sender(Protocol):
         """The client for async code."""
 
 
+class Kept(Protocol):
+    """The calls that wait for a node; see `KeptCalls`."""
+
+    is_sending: bool
+
+    def add(self, calls: list[Unsent]) -> None:
+        """Send these calls when a node is back."""
+
+
 @dataclass(eq=False, slots=True)
 class Unsent:
     """The jobs of one `enqueue` or `enqueue_many` that has to wait.
 
     added: the node's answer for each job, once the jobs are sent.
     why_no_id: until then, what has become of the call, for the error of its handle.
+    kept: where the call waits if no node responds. With None, the caller gets the error.
+    request_key: the idempotency key of a request with this call that may have arrived.
+    is_lost: whether sending has failed for good.
+    in_outbox: the jobs, if they have become rows of the outbox.
+    may_be_committed: whether a relay may see these rows, so that it makes sense to wait for their jobs.
     """
 
     sender: Sender
@@ -53,6 +69,11 @@ class Unsent:
     on_sent: Callable[[], None] | None = None
     added: list[Enqueued] | None = None
     why_no_id: str = "it waits for the end of its block or transaction, or was dropped by a rollback or an exception"
+    kept: Kept | None = None
+    request_key: str | None = None
+    is_lost: bool = False
+    in_outbox: Sequence[OutboxJob] = ()
+    may_be_committed: Callable[[], bool] = bool
 
 
 class NotSent(RuntimeError):
@@ -66,9 +87,12 @@ def with_parent_ids(job: NewJob) -> NewJob:
     return {**job, "depends_on": [getattr(parent, "id", parent) for parent in job["depends_on"]]}
 
 
-def send(waiting: Iterable[Unsent]) -> None:
-    """Send these calls. If some fail, send the others, and then raise the last `CqueueError`."""
-    for sender, request, outcome in _requests(waiting):
+def send(waiting: Iterable[Unsent], *, are_kept: bool = False) -> None:
+    """Send these calls. If some fail, send the others, and then raise the last `CqueueError`.
+
+    are_kept: the calls come from `KeptCalls`, where they stay if no node responds.
+    """
+    for sender, request, outcome in _requests(waiting, are_kept=are_kept):
         try:
             outcome(sender.client.run(request))
         except CqueueError as error:
@@ -84,7 +108,9 @@ async def send_async(waiting: Iterable[Unsent]) -> None:
             outcome(error)
 
 
-def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any], Callable[[Any], None]]]:
+def _requests(  # noqa: C901 - a branch for each outcome of a request
+    waiting: Iterable[Unsent], *, are_kept: bool = False
+) -> Iterator[tuple[Sender, Request[Any], Callable[[Any], None]]]:
     """Yield each request with its sender, and with the function that the caller gives its result or error to."""
     groups = deque(list(group) for _, group in groupby(waiting, _group_of))
     left_out = 0
@@ -100,8 +126,13 @@ def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any],
             _lose(group, "an earlier call for its queue could not be sent")
             left_out += len(jobs)
             continue
+        kept = group[0].kept
+        if kept and kept.is_sending and not are_kept:
+            kept.add(group)
+            continue
+        key = group[0].key or group[0].request_key or (token_hex(16) if kept else None)
         try:
-            request = _request_of(jobs, group[0].key, is_combined=len(group) > 1)
+            request = _request_of(jobs, key, is_combined=len(group) > 1)
         except Refused as error:
             outcomes.append(error)
         else:
@@ -110,7 +141,13 @@ def _requests(waiting: Iterable[Unsent]) -> Iterator[tuple[Sender, Request[Any],
         if not isinstance(outcome, CqueueError):
             _note_sent(group, outcome)
         elif len(group) > 1 and _may_concern_a_part(outcome):
+            _set_request_key(group, None)
             groups.extendleft((group[len(group) // 2 :], group[: len(group) // 2]))
+        elif kept and not isinstance(outcome, Refused) and outcome.code != _FULL:
+            _set_request_key(group, key if isinstance(outcome, OutcomeUnknown) else group[0].request_key)
+            if are_kept:
+                break
+            kept.add(group)
         else:
             _lose(group, f"sending it has failed: {outcome}")
             errors.append(outcome)
@@ -132,7 +169,12 @@ def _last_of(errors: list[CqueueError], left_out: int) -> CqueueError:
 
 def _group_of(unsent: Unsent) -> object:
     is_alone = unsent.key is not None or any("depends_on" in job for job in unsent.jobs)
-    return unsent if is_alone else unsent.sender
+    return unsent if is_alone else (unsent.sender, unsent.kept, unsent.request_key)
+
+
+def _set_request_key(group: list[Unsent], key: str | None) -> None:
+    for unsent in group:
+        unsent.request_key = key
 
 
 def _request_of(jobs: list[NewJob], key: str | None, *, is_combined: bool) -> Request[list[Enqueued]]:
@@ -164,4 +206,4 @@ def _note_sent(group: list[Unsent], added: list[Enqueued]) -> None:
 
 def _lose(group: list[Unsent], why: str) -> None:
     for unsent in group:
-        unsent.why_no_id = why
+        unsent.why_no_id, unsent.is_lost = why, True

@@ -24,6 +24,7 @@ from cqueue.worker import failures
 from cqueue.worker.context import Context, Entry, Link, Plan
 from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.outcomes import AttemptOutcome
+from cqueue.worker.stored_steps import refuse_undone
 
 Phase = Literal["waiting", "running", "collected", "ended", "settled", "lost"]
 
@@ -112,6 +113,8 @@ class Attempts:
         """Make an attempt for a newly leased job, and write the job to a free slot of the shared memory."""
         slots, slot, entries = self.slots, self._free.pop(), self._plan.entries
         entry = entries.get(job.type) or entries[None]
+        if job.cleanup_id and job.type in entries:  # only a dead letter is delivered with a clean-up
+            entry = Entry(refuse_undone, entry.is_async, None, context_class=entry.context_class)
         context = entry.context_class(link, slot, job)
         attempt = self._by_slot[slot] = Attempt(job, entry, context, context, slot, now_s)
         if job.expires_at is not None and job.lease_expires_at is not None:

@@ -128,6 +128,19 @@ class Child(NamedTuple):
         return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
 
 
+class NewChildren(NamedTuple):
+    """The children that a handler passes to `gather`.
+
+    jobs: the JSON of each child.
+    convert: gets the list of each child's result or `ChildFailed`, and returns the list for the handler.
+    without_defaults: gets the position and the payload of a child, and omits the fields that have their defaults.
+    """
+
+    jobs: Sequence[bytes]
+    convert: Callable[[list[Any]], list[Any]] = list
+    without_defaults: Callable[[int, Any], Any] = lambda _position, payload: payload
+
+
 @dataclass(frozen=True)
 class Gathering:
     """The child jobs that one call of `gather` needs added or read.
@@ -195,10 +208,13 @@ def check_all(children: Sequence[Child], timed_out_at: datetime | None, room_byt
     raise error
 
 
-def check_same(name: str, news: Sequence[bytes], children: Sequence[Child]) -> None:
+def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
     """Raise `Dead` if the jobs that a handler passes to `gather` ask for other work than the stored children do."""
-    for at, (new, (child_id, job)) in enumerate(zip(map(_decode_new, news), children, strict=True)):
-        if job is not None and (job.type != new.type or not (job.payload_updated or _agree(job.payload, new.payload))):
+    for at, (new, (child_id, job)) in enumerate(zip(map(_decode_new, news.jobs), children, strict=False)):
+        if job is None:
+            continue
+        is_same = job.payload_updated or _agree(job.payload, new.payload)
+        if job.type != new.type or not (is_same or _agree(job.payload, news.without_defaults(at, new.payload))):
             raise Dead(
                 f"the child at position {at} of the step {name} now has another type or payload than job {child_id}:"
                 " let an earlier step make the list, or redrive the job from this step"
@@ -246,14 +262,11 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
     steps: Steps,
     request: RequestChildren,
     name: str,
-    jobs: Sequence[bytes],
-    convert: Callable[[list[Any]], list[Any]],
+    news: NewChildren,
     timeout: Seconds | None,  # noqa: ASYNC109 - of the job
     caller: Caller,
 ) -> Returned:
     """Add these child jobs once, and return their results, or `ChildrenFailed` as the error if some failed.
-
-    convert: gets the list of each child's result or `ChildFailed`, and returns the list for the handler.
 
     Raises:
         Cancelled, Dead, GivenBack, Suspended: the attempt ends.
@@ -262,8 +275,8 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
     timeout_name = _part_name(name, "timeout")
     wait: Wait = {"names": [name] if timeout is None else [name, timeout_name], "seconds": wait_seconds(timeout)}
     with steps.flow.guarded(name):
-        children = await _children(steps, request, wait, jobs, caller)
-        check_same(name, jobs, children)
+        children = await _children(steps, request, wait, news, caller)
+        check_same(name, news, children)
     timed_out = steps.stored.results.get(timeout_name)
     room_bytes = REASONS_BYTES_MAX - len(encode(list(steps.stored.errors.values())))
     check = partial(check_all, children, timed_out.at if timed_out else None, room_bytes)
@@ -271,7 +284,7 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
     with steps.flow.guarded(name):
         if failed is not None and not isinstance(failed, FailedPositions):
             raise Dead(f"a worker in another language has stored which children of the step {name} have failed")
-        outcomes = convert(outcomes_of(name, children, failed))
+        outcomes = news.convert(outcomes_of(name, children, failed))
     if failed is None:
         return Returned(outcomes)
     error = ChildrenFailed(name, outcomes)
@@ -280,10 +293,10 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
 
 
 async def _children(
-    steps: Steps, request: RequestChildren, wait: Wait, jobs: Sequence[bytes], caller: Caller
+    steps: Steps, request: RequestChildren, wait: Wait, news: NewChildren, caller: Caller
 ) -> list[Child]:
     """Add the child jobs that are missing, and return all children. Suspends the job until its `wait` has ended."""
-    stored, flow, name = steps.stored, steps.flow, wait["names"][0]
+    stored, flow, name, jobs = steps.stored, steps.flow, wait["names"][0], news.jobs
     step, gathered = stored.results.get(name), _part_name(name, "gathered")
     steps.ask_for(name, is_taken=step is not None and not step.has_children)
     added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
@@ -311,7 +324,7 @@ async def _children(
             await stored.store_errors(caller)
             if 0 < added < len(jobs):
                 earlier = await caller.wait(request(Gathering(name, jobs[:added], added, must_read=True)))
-                check_same(name, jobs[:added], earlier or [])
+                check_same(name, news, earlier or [])
             children = await caller.wait(request(Gathering(name, jobs, added, must_read)))
     finally:
         flow.reading.discard(position or (-1, -1))

@@ -7,6 +7,7 @@ except for the log: see `Context.take_reports`.
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import sys
 import threading
@@ -19,6 +20,8 @@ from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
+
+import msgspec
 
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
@@ -260,7 +263,7 @@ class Context(StepAndWaitMethods):
             TypeError, ValueError: the chunk cannot be encoded as JSON, or the step does not run.
         """
         self.check()
-        data, flow = encode(chunk), self._steps and self._steps.flow
+        data, flow = _encode_chunk(chunk), self._steps and self._steps.flow
         if step and not (flow and step in flow.running):
             raise ValueError(f"step: expected the name of a step that is running, but got {step!r}")
         if self.unsent_output is None:
@@ -390,6 +393,18 @@ class Context(StepAndWaitMethods):
             self._update_event()
 
 
+def _encode_chunk(chunk: Any) -> bytes:
+    """The JSON of a chunk of output, with a replacement character for each half of a surrogate pair."""
+    try:
+        return encode(chunk)
+    except ValueError:
+        plain = msgspec.to_builtins(
+            chunk, enc_hook=lambda it: it.model_dump() if hasattr(it, "model_dump") else str(it)
+        )
+        text = json.dumps(plain, ensure_ascii=False, allow_nan=False)
+        return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
+
+
 class _StopEvent(threading.Event):
     """The event `Context.cancelled`. A handler that finds it set has seen `Context.reason`."""
 
@@ -478,6 +493,7 @@ class Plan:
     has_token_file: whether the token is read from a file, so that a refused token may be replaced.
     replace: starts a process to replace this one, which then only finishes its jobs. It is None if that is impossible.
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
+    idle_loops: the handlers take their event loop from this list, and put it back. With None, their loop is closed.
     """
 
     options: DequeueOptions
@@ -495,6 +511,7 @@ class Plan:
     has_token_file: bool = False
     replace: Callable[[], None] | None = None
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
+    idle_loops: list[asyncio.AbstractEventLoop] | None = None
 
     @property
     def batched_jobs_max(self) -> int:

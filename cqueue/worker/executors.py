@@ -238,10 +238,11 @@ class LoopExecutor:
         self._context = copy_context()
         self.ended: futures.Future[None] = futures.Future()
         """Done once the loop is closed, and the tasks that handlers have left could clean up."""
+        self._idle_loops = plan.idle_loops
         self._start_loop()
 
     def _start_loop(self) -> None:
-        self._loop = asyncio.new_event_loop()
+        self._loop = self._idle_loops.pop() if self._idle_loops else asyncio.new_event_loop()
         self._loop.set_default_executor(BlockingCalls())
         self._thread = threading.Thread(target=self._run, name="cqueue-handlers", daemon=True)
         self._thread.start()
@@ -323,13 +324,17 @@ class LoopExecutor:
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
         try:
-            # At its end, the runner cancels the tasks that handlers have left, and closes their async generators.
-            with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-                while not self._is_over:
-                    # A `SystemExit` in a task that a handler started is passed to the handler, and also stops the loop.
-                    # So does an exception that the program raises in this thread.
-                    with suppress(BaseException):
-                        runner.get_loop().run_forever()
+            while not self._is_over:
+                # A `SystemExit` in a task that a handler started is passed to the handler, and also stops the loop.
+                # So does an exception that the program raises in this thread.
+                with suppress(BaseException):
+                    self._loop.run_forever()
+            if self._idle_loops is None:
+                # At its end, the runner cancels the tasks that handlers have left, and closes their async generators.
+                with asyncio.Runner(loop_factory=lambda: self._loop):
+                    pass
+            else:
+                self._idle_loops.append(self._loop)
         finally:
             self.ended.set_result(None)
 

@@ -26,6 +26,8 @@ from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S, by_cluster
 _logger: Final = logging.getLogger("cqueue.worker.engine")
 log = logs.of(_logger.name)
 
+RUNNING_S: Final = 0.5
+"""Each check extends the lease of a running job if it is this old, because the response tells of a cancel."""
 HISTORY_S: Final = 1.5
 """How long to wait for the history of a job."""
 _REPORTED: Final = frozenset(("conclude", "retry", "retry_now", "give_up", "release", "release_later"))
@@ -50,7 +52,11 @@ class Leases:
             return False
         self._next_s = now_s + min(self._lease_s / 6, PAUSE_S)
         extended_s = self._held.slots.taken_s
-        late = [each for each in self._held if extended_s[each.slot] < now_s - self._lease_s / 3]
+        late_s = now_s - self._lease_s / 3
+        running_s = max(late_s, now_s - RUNNING_S)
+        late = [
+            each for each in self._held if extended_s[each.slot] < (running_s if each.phase == "running" else late_s)
+        ]
         in_doubt = {each for each in late if extended_s[each.slot] < now_s - self._lease_s}
         for attempt in self._in_doubt - in_doubt:
             attempt.watched.doubt_lease(is_in_doubt=False)

@@ -33,7 +33,7 @@ from cqueue.worker.intake import Intake
 from cqueue.worker.lease_keeper import IDS_EACH
 from cqueue.worker.leases import Leases
 from cqueue.worker.outcomes import RELEASED, UNBEGUN, AttemptOutcome, Cancelled, Dead, GivenBack, ParentsGone, Suspended
-from cqueue.worker.stored_steps import NewStep, errors_name
+from cqueue.worker.stored_steps import STEP_LIMITS, NewStep, errors_name
 
 log = logs.of(__name__)
 
@@ -173,7 +173,7 @@ class Reporter:
         if isinstance(outcome, Undelivered):
             self._undelivered(attempt, attempt.ending or RELEASED, outcome)
         elif outcome.code == "steps_full":  # the job's new wait would be one step too many
-            self._fail(attempt, "the job has no room for another step")
+            self._fail(attempt, f"the job has no room for another step: {STEP_LIMITS}")
         else:
             self._leases.settled(attempt, outcome)
 
@@ -281,7 +281,7 @@ class Reporter:
         if outcome.code == "step_exists":
             raise Suspended(name, 0, [])
         if outcome.code == "steps_full":
-            raise Dead(f"the job has no room for the step {name}")
+            raise Dead(f"the job has no room for the step {name}: {STEP_LIMITS}")
         self._leases.answered(attempt, outcome)
         if outcome.code is not None:
             raise Cancelled("lease_lost")

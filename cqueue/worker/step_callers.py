@@ -31,6 +31,9 @@ SPREAD_ITERATIONS: Final = 32
 
 T = TypeVar("T")
 
+calling_tasks: Final[dict[object, object]] = {}
+"""For each asyncio task that runs the function of a step, the task that has called the step."""
+
 Position = tuple[int, int]
 """The sort key of a step's stored result or error: it gives the order in which the handler first got the outcomes."""
 
@@ -241,6 +244,9 @@ class TaskCaller:
     async def _finish(self, result: Awaitable[Any]) -> Any:
         """Await a step's function. Pass a cancellation on to it, unless the failure of a parallel step caused it."""
         running = asyncio.ensure_future(result)
+        if running is not result:
+            calling_tasks[running] = asyncio.current_task()
+            running.add_done_callback(calling_tasks.pop)
         try:
             await asyncio.wait([running])
         except asyncio.CancelledError as cancellation:

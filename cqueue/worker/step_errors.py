@@ -6,6 +6,7 @@ A value that JSON has no type for is stored as an object with the key `$`:
 
     {"$": "value", "class": …, "value": …}    converts back to an equal value, as a `Decimal` or an enum does
     {"$": "tuple", "value": […]}
+    {"$": "headers", "value": {…}}            HTTP headers, with null for each value that might be a secret
     {"$": "error", "value": record}           another error; without a value, the error itself
     {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept
 """
@@ -13,8 +14,8 @@ A value that JSON has no type for is stored as an object with the key `$`:
 from __future__ import annotations
 
 import math
-import sys
-from collections.abc import Callable, Iterable, Iterator
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from types import MemberDescriptorType
 from typing import Any, Final, NoReturn
@@ -22,6 +23,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 from msgspec import Struct, field
 
+from cqueue.client.model_classes import class_in_module, name_of
 from cqueue.client.values import decode_as, encode
 from cqueue.worker.outcomes import summary_of, text_of
 
@@ -30,9 +32,13 @@ VALUES_BYTES_MAX: Final = 8_192
 """The size limit of all arguments and attributes of one error. Errors count toward a job's limit for step results."""
 DEPTH_MAX: Final = 3
 """How many levels of nested errors, such as causes, are stored."""
-_MAIN: Final = frozenset(("__main__", "__mp_main__"))
-"""The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
 _NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
+_SECRET: Final = re.compile(
+    r"(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token)$", re.IGNORECASE
+)
+"""The names of attributes and keys that are never stored."""
+_PUBLIC_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|^date$|^content-(type|length)$", re.IGNORECASE)
+_RATE_LIMIT: Final = re.compile(r"\b429\b|rate.?limit|throttl|too.?many.?requests", re.IGNORECASE)
 
 OnMissing = Callable[[str], NoReturn]
 """A callback that raises when the handler reads an attribute that a stored error has lost. It gets the name."""
@@ -65,6 +71,12 @@ class ErrorRecord(Struct, omit_defaults=True):
     seconds: float | None = None
     after: str = ""
     number: int = 0
+
+    @property
+    def is_rate_limit(self) -> bool:
+        """Whether the error has the status 429, or its class or message speaks of a rate limit."""
+        has_status = re.search(rb'(status|code)":429\b', encode(self.attributes), re.IGNORECASE)
+        return bool(has_status or _RATE_LIMIT.search(f"{self.kind.partition(':')[2]} {self.message}"))
 
     def of_call(self, call: int) -> ErrorRecord:
         """The record of the error that the n-th call of the step has raised, counted from 1."""
@@ -122,19 +134,21 @@ def record_of(error: BaseException, depth: int = 0) -> ErrorRecord:
     named = [*((str(at), value) for at, value in enumerate(args)), *_attributes_of(error)]
     record = _record_of(error, named, lambda value: _attribute(value, error, depth))
     record.message = _message_of(error)
-    record.args = [record.attributes.pop(str(at), _message_of(value)) for at, value in enumerate(args)]
+    texts = [type(value).__name__ if hasattr(value, "headers") else _message_of(value) for value in args]
+    record.args = [record.attributes.pop(str(at), text) for at, text in enumerate(texts)]
     record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"]
     return record
 
 
 def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callable[[Any], Any]) -> ErrorRecord:
     """Make a record of the class of `owner`, with as many `named` values as fit the size limit, smallest first."""
-    record = ErrorRecord(_name_of(type(owner)))
+    record = ErrorRecord(name_of(type(owner)))
     encoded: dict[str, bytes] = {}
     values = dict(named)
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
-            encoded[name] = encode(to_json(value))
+            if not _SECRET.search(name):
+                encoded[name] = encode(_headers(name, value) or to_json(value))
     room_bytes = getattr(type(owner), "STORED_BYTES_MAX", VALUES_BYTES_MAX)
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
         room_bytes -= len(name) + len(data)
@@ -142,6 +156,14 @@ def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callabl
             record.attributes[name] = msgspec.json.decode(data)
     record.missing = [name for name in values if name not in record.attributes]
     return record
+
+
+def _headers(name: str, value: Any) -> dict[str, Any] | None:
+    """The JSON of an attribute or item with HTTP headers; None for any other."""
+    if not (name.lower().endswith(("headers", "hdrs")) and hasattr(value, "items")):
+        return None
+    kept = {key.lower(): str(text) if _PUBLIC_HEADER.search(key) else None for key, text in value.items()}
+    return {"$": "headers", "value": kept}
 
 
 def _attribute(value: Any, error: BaseException, depth: int) -> Any:
@@ -165,13 +187,14 @@ def _to_json(value: Any, error: BaseException, depth: int) -> Any:
         items = [_to_json(each, error, depth) for each in value]
         return items if kind is list else {"$": "tuple", "value": items}
     if kind is dict and all(type(key) is str and key != "$" for key in value):
-        return {key: _to_json(each, error, depth) for key, each in value.items()}
+        public = {key: each for key, each in value.items() if not (isinstance(each, str) and _SECRET.search(key))}
+        return {key: _headers(key, each) or _to_json(each, error, depth) for key, each in public.items()}
     if isinstance(value, Exception) and depth < DEPTH_MAX:
         return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1)}
     plain = msgspec.json.decode(encode(value))
-    if _class_in_module(_name_of(kind)) is not kind or decode_as(plain, kind) != value:
+    if hasattr(value, "headers") or class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
         raise ValueError("it would not come back equal")
-    return {"$": "value", "class": _name_of(kind), "value": plain}
+    return {"$": "value", "class": name_of(kind), "value": plain}
 
 
 def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
@@ -221,14 +244,16 @@ def _instance_of(kind: type[Exception], record: ErrorRecord, on_missing: OnMissi
     return made_by(type(kind.__name__, (kind,), members | names | {"__str__": lambda _: record.message}))
 
 
-def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> Any:
+def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> Any:  # noqa: PLR0911 - one for each kind
     """Rebuild an argument or attribute of an exception from its JSON. `error` is the exception that it belongs to."""
     match value:
         case {"$": "value", "class": name, "value": plain}:
-            kind = _class_in_module(name)
+            kind = class_in_module(name)
             if kind is None:
                 raise TypeError(f"the class {name} of one of its values is not loaded")
             return decode_as(plain, kind)
+        case {"$": "headers", "value": headers}:
+            return _StoredHeaders(headers, on_missing)
         case {"$": "error"}:
             return rebuild(read_record(value["value"]), on_missing)[0] if "value" in value else error
         case {"$": "object", "value": record, "is_true": is_true}:
@@ -239,6 +264,23 @@ def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> An
         case dict():
             return {key: _from_json(each, error, on_missing) for key, each in value.items()}
     return value
+
+
+class _StoredHeaders(Mapping[str, str]):
+    """Replaces the HTTP headers in a rebuilt error. Their names are case-insensitive."""
+
+    def __init__(self, headers: dict[str, str | None], on_missing: OnMissing) -> None:
+        self._headers, self._on_missing = headers, on_missing
+
+    def __getitem__(self, name: str) -> str:
+        text = self._headers[name.lower()]
+        return self._on_missing(f"headers[{name!r}]") if text is None else text
+
+    def __iter__(self) -> Iterator[str]:
+        return (name for name, text in self._headers.items() if text is not None)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 class _StoredObject:
@@ -266,24 +308,11 @@ def _message_of(value: object) -> str:
         return type(value).__qualname__
 
 
-def _name_of(kind: type) -> str:
-    return f"{'__main__' if kind.__module__ in _MAIN else kind.__module__}:{kind.__qualname__}"
-
-
-def _class_in_module(name: str) -> type | None:
-    """Find the loaded class named `module:qualname`, or None. Uses `vars`, because `getattr` may import modules."""
-    module, _, path = name.partition(":")
-    found: Any = sys.modules.get(module)
-    for part in path.split("."):
-        found = vars(found).get(part) if hasattr(found, "__dict__") else None
-    return found if isinstance(found, type) else None
-
-
 def _loaded_classes(name: str) -> list[type]:
     """The loaded exception classes with this name, oldest first. A class within a function exists once per call."""
-    if (found := _class_in_module(name)) is not None:
+    if (found := class_in_module(name)) is not None:
         return [found]
     kinds: list[type] = [Exception]
     for kind in kinds:
         kinds.extend(type.__subclasses__(kind))
-    return [kind for kind in dict.fromkeys(kinds) if _name_of(kind) == name and "_is_rebuilt" not in vars(kind)]
+    return [kind for kind in dict.fromkeys(kinds) if name_of(kind) == name and "_is_rebuilt" not in vars(kind)]

@@ -14,7 +14,9 @@ from typing import Any, ParamSpec, TypeVar
 
 from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.request import Seconds
-from cqueue.worker.children import CHILDREN_MAX, Child, ChildrenFailed, Gathering, encoded, gather
+from cqueue.client.round_trip import encode_checked
+from cqueue.client.values import decoder_of, encode
+from cqueue.worker.children import CHILDREN_MAX, Child, ChildrenFailed, Gathering, NewChildren, encoded, gather
 from cqueue.worker.step_callers import Returned, TaskCaller, complete
 from cqueue.worker.steps import Retries, Steps
 
@@ -52,6 +54,7 @@ class StepMethods:
         Raises:
             Dead: the result does not fit `kind`. The result stays stored, so the function does not run again.
         """
+        self._own_steps().encoders[name] = partial(_encode_as, kind)
         return self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind)
 
     async def step_async(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -62,6 +65,7 @@ class StepMethods:
         self, name: str, kind: type[T], function: Callable[P, Awaitable[T] | T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a step in an `async def` handler, and return its stored result converted to `kind`; see `step_as`."""
+        self._own_steps().encoders[name] = partial(_encode_as, kind)
         return self._own_steps().convert(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
 
     def _step(self, name: str, call: Callable[[], object]) -> Any:
@@ -127,7 +131,7 @@ class StepAndWaitMethods(StepMethods):
     def wait_for_as(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:
         """Wait for an answer, as `wait_for` does, and return it converted to `kind`, or None after `timeout`."""
         value = self.wait_for(name, timeout)
-        return None if value is None else self._own_steps().convert(name, value, kind)
+        return None if value is None else self._own_steps().convert(name, value, kind, is_answer=True)
 
     def wait_for_any(self, names: Sequence[str], timeout: Seconds | None = None) -> tuple[str, Any] | None:
         """Wait for the first answer under any of these names. Returns its name and value, or None after `timeout`."""
@@ -152,7 +156,7 @@ class StepAndWaitMethods(StepMethods):
     async def wait_for_as_async(self, name: str, kind: type[T], timeout: Seconds | None = None) -> T | None:  # noqa: ASYNC109
         """Pause the job until a client's answer, and return it converted to `kind`, or None after `timeout`."""
         value = await self.wait_for_async(name, timeout)
-        return None if value is None else self._own_steps().convert(name, value, kind)
+        return None if value is None else self._own_steps().convert(name, value, kind, is_answer=True)
 
     async def wait_for_any_async(self, names: Sequence[str], timeout: Seconds | None = None) -> tuple[str, Any] | None:  # noqa: ASYNC109
         """Await the first answer under any of these names. Returns its name and value, or None after `timeout`."""
@@ -173,8 +177,8 @@ class StepAndWaitMethods(StepMethods):
             ChildrenFailed: some children have ended without a result, and `return_errors` is false.
             Dead: the queue has refused the children, or they differ from the children stored under this name.
         """
-        steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        returned = complete(gather(steps, self._request_children, name, news, convert, timeout, steps.blocking))
+        steps, news = self._own_steps(), self._children_of(name, jobs)
+        returned = complete(gather(steps, self._request_children, name, news, timeout, steps.blocking))
         return _results_of(returned, return_errors=return_errors)
 
     async def gather_async(
@@ -186,16 +190,23 @@ class StepAndWaitMethods(StepMethods):
         timeout: Seconds | None = None,  # noqa: ASYNC109 - of the job
     ) -> list[Any]:
         """Add child jobs from an `async def` handler, wait for all, and return their results; see `gather`."""
-        steps, (news, convert) = self._own_steps(), self._children_of(name, jobs)
-        returned = await _in_branch(steps, partial(gather, steps, self._request_children, name, news, convert, timeout))
+        steps, news = self._own_steps(), self._children_of(name, jobs)
+        returned = await _in_branch(steps, partial(gather, steps, self._request_children, name, news, timeout))
         return _results_of(returned, return_errors=return_errors)
 
     @abstractmethod
     def _request_children(self, wanted: Gathering) -> Future[list[Child] | None]: ...
 
-    def _children_of(self, _name: str, jobs: Iterable[Any]) -> tuple[list[bytes], Callable[[list[Any]], list[Any]]]:
-        """Return the JSON of each child job, and the function that converts their results for the handler."""
-        return encoded(jobs, CHILDREN_MAX), list
+    def _children_of(self, _name: str, jobs: Iterable[Any]) -> NewChildren:
+        return NewChildren(encoded(jobs, CHILDREN_MAX))
+
+
+def _encode_as(kind: type, result: Any) -> bytes:
+    """Encode the result of `step_as`. The value may change, because the handler has asked for a conversion."""
+    try:
+        return encode_checked(result, decoder_of(kind), "the result", may_convert=True)
+    except ValueError:
+        return encode(result)
 
 
 async def _in_branch(steps: Steps, run: Callable[[TaskCaller], Awaitable[Returned]]) -> Returned:

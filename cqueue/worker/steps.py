@@ -21,9 +21,10 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 import msgspec
 
 from cqueue.client.job_fields import BackoffOptions
+from cqueue.client.model_classes import CLASS_KEY
 from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
-from cqueue.client.values import check_arrival, decode_as, encode, is_plain
+from cqueue.client.values import decoder_of, encode, has_classes
 from cqueue.worker import outcomes
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
@@ -83,6 +84,13 @@ class _Raised(NamedTuple):
     flaw: str | None = None
 
 
+def _unfit(name: str, why: Exception) -> Dead:
+    return Dead(
+        f"the value of the step {name} does not fit its type: {why}. Annotate the step's function with the exact type"
+        " of its result, or let it return only the parts that you need, as a dataclass or as plain JSON"
+    )
+
+
 class Steps:
     """Runs the steps of one call of a handler. `job` is None outside of a worker; `store` is for `StoredSteps`."""
 
@@ -91,8 +99,10 @@ class Steps:
         self.flow = Flow(host)
         self.waits = Waits(job, stored, self.flow)
         self._backing_off = {name for name in stored.errors if (name,) in self.waits.begun}
-        self._added: dict[str, tuple[bytes, Any]] = {}
-        """For each result that this call of the handler has stored: its JSON, and what the function has returned."""
+        self._added: dict[str, bytes] = {}
+        """The JSON of each result that this call of the handler has stored."""
+        self.encoders: dict[str, Callable[[Any], bytes]] = {}
+        """For each step with a type, the function that encodes its result, and raises if it would not come back."""
         self._failed: Counter[str] = Counter()
         """How many calls of each step have raised."""
         self._raised: list[_Raised] = []
@@ -142,7 +152,7 @@ class Steps:
     async def _replay(self, name: str, caller: Caller) -> Returned | None:
         """Return the outcome that this call of a step had in an earlier run, or None if the function has to run."""
         if name in self._added:
-            return Returned(msgspec.json.decode(self._added[name][0]))
+            return Returned(msgspec.json.decode(self._added[name]))
         record = self.stored.error_of(name)
         if record is not None and self._failed[name] < record.calls:
             return await self._replay_error(name, record.of_call(self._failed[name] + 1), caller)
@@ -216,45 +226,31 @@ class Steps:
             data = encode(result)
         except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
             raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}") from error
+        if name in self.encoders and has_classes(data):  # Once stored, such data could choose a class.
+            raise Dead(f"the result of the step {name} cannot be stored: the key {CLASS_KEY} is reserved")
+        why_unfit = None
+        try:
+            data = self.encoders[name](result) if name in self.encoders else data
+        except Exception as error:  # noqa: BLE001 - as above, so the result is stored all the same
+            why_unfit = error
         await self.stored.add_result(name, data, caller)
-        self._added[name] = data, result
+        if why_unfit is not None:
+            raise _unfit(name, why_unfit)
+        self._added[name] = data
         self.flow.outcomes += 1
         return msgspec.json.decode(data)
 
-    def convert(self, name: str, value: Any, kind: type[T]) -> T:
+    def convert(self, name: str, value: Any, kind: type[T], *, is_answer: bool = False) -> T:
         """The JSON value of a step as an instance of `kind`.
 
         Raises:
             Dead: the value does not fit. It stays stored, so the step does not run again.
         """
         try:
-            return decode_as(value, kind)
+            converted: T = decoder_of(kind, with_classes=not is_answer)(encode(value))
         except (msgspec.ValidationError, TypeError) as error:
-            raise self.flow.dead(f"the value of the step {name} does not fit its type: {error}") from error
-
-    def check_converted(self, name: str, converted: Any) -> None:
-        """Check that a newly stored result, converted back from JSON, equals what the step's function returned.
-
-        Raises:
-            Dead: the handler would go on with another value than the function has returned. The result stays stored.
-        """
-        try:
-            if name in self._added:
-                check_arrival(self._added[name][1], converted, f"the step {name}", keeps_classes=True)
-        except ValueError as error:
-            raise self.flow.dead(str(error)) from None
-
-    def check_plain(self, name: str) -> None:
-        """Check that a newly stored result has only plain JSON types, so that it comes back with the same types.
-
-        Raises:
-            Dead: the handler would get another type than it expects. The result stays stored.
-        """
-        if name in self._added and not is_plain(result := self._added[name][1]):
-            raise self.flow.dead(
-                f"the function of the step {name} has no return annotation, and its {type(result).__name__} is no plain"
-                " JSON: annotate the function, or name the type with `step_as`"
-            )
+            raise self.flow.dead(str(_unfit(name, error))) from error
+        return converted
 
     # -- errors of steps ---------------------------------------------------------------------------
 
@@ -328,9 +324,9 @@ class Steps:
             return set()
         if any(each.__cause__ or each.__context__ for each in throttles):
             return passed
-        stored = [each for each in self._raised if each.name in self.stored.errors and "#gathered" not in each.name]
-        unhandled = [each for each in stored if id(each.error) not in self.flow.dealt_with]
-        return {each.name for each in unhandled or stored}
+        # Other failed steps, such as a declined payment, must not run again.
+        limited = {name for name, record in self.stored.errors.items() if record.is_rate_limit}
+        return {each.name for each in self._raised if each.name in limited and "#gathered" not in each.name}
 
     def _passed_errors(self, ending: BaseException) -> set[str]:
         """The names of the steps whose errors have caused the exception `ending`, and which have to run again.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from cqueue.client.models import Job
 from cqueue.client.values import encode
@@ -14,6 +14,7 @@ from cqueue.worker.step_callers import POLL_S, Caller, Position
 from cqueue.worker.step_errors import ErrorRecord, read_record
 
 STEPS_MAX: Final = 1_000
+STEP_LIMITS: Final = "its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"
 NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 ASKED_S: Final = 1.0
@@ -41,7 +42,7 @@ class StoredSteps:
     """
 
     def __init__(self, job: Job | None, store: Callable[[NewStep], Future[bool]]) -> None:
-        self.store = store
+        self.store, self._job = store, job
         steps, errors = ((), ()) if job is None else (job.steps, job.step_errors)
         self.results = {step.name: step for step in steps}
         """The results, answers and children that the job had when this call began, in the order of their storing."""
@@ -73,6 +74,8 @@ class StoredSteps:
 
     async def check_new(self, names: Sequence[str], caller: Caller) -> None:
         """Raise `Dead` if a new step is one too many, or if the handler has skipped steps that version 0.5 stored."""
+        if self._job is not None and self._job.cleanup_id:
+            refuse_undone(self._job)
         self._names.update(names)
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} is one too many: a job has up to {STEPS_MAX:,}")
@@ -117,6 +120,14 @@ class StoredSteps:
         for sent in self.send_errors():
             await caller.wait(sent)
         caller.check()
+
+
+def refuse_undone(job: Job, _context: object = None) -> NoReturn:
+    """Raise `Dead` for a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds."""
+    raise Dead(
+        f"{job.type} does not continue, because job {job.cleanup_id} undoes the work of this job. To report such dead"
+        " letters, use a handler for all types that has no steps"
+    )
 
 
 def errors_name(name: str) -> str:

@@ -127,6 +127,7 @@ class Worker:
         self._middleware: list[Around] = []
         self._lifespan: Lifespan | None = None
         self._consumer_suffix = ""
+        self._idle_loops: list[asyncio.AbstractEventLoop] | None = None
         self._stop_asked = threading.Event()
         self._stop_engine: Callable[[], object] = int
         self._has_left_handlers: Callable[[], bool] = bool
@@ -336,6 +337,7 @@ class Worker:
             entries={name: _with_time_limit(entry, settings) for name, entry in self._entries.items()},
             middleware=self._middleware,
             has_token_file=self.connection.token_file is not None,
+            idle_loops=self._idle_loops if until_empty and not self.has_children else None,
         )
 
     def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:

@@ -9,7 +9,7 @@ import pytest
 
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_6, V0_7, level_of
-from cqueue.core.types.jobs import Attribute, DependsOn, Options, Unique
+from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Options, Unique
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, Driver
 from tests.simulation.compared import Compared
@@ -276,3 +276,36 @@ def test_a_child_is_not_purged_while_a_cleanup_has_to_wait_for_its_children(shop
     assert shop.purge(2) == "cleanup_pending"
     shop.conclude(*ship)
     assert shop.purge(2) == "QUEUED"
+
+
+def test_a_cleanup_takes_the_position_of_its_job_in_the_order(shop: Compared) -> None:
+    """Whether that job was the first of its key or not, and also after a restart."""
+    shop.enqueue(*["turn"] * 5, on_failure="undo", order_key="chat")
+    for job_id in (4, 1, 3):
+        shop.cancel(job_id)
+    shop.restart()
+    ran = []
+    while jobs := shop.dequeue(count=9):
+        [job] = jobs
+        ran.append((job.type, job.cleanup.failed_id or job.id))
+        shop.conclude(job.id, job.lease_token)
+    assert ran == [("undo", 1), ("turn", 2), ("undo", 3), ("undo", 4), ("turn", 5)]
+
+
+def test_a_redriven_job_takes_its_position_back_from_its_cleanup(shop: Compared) -> None:
+    """The next job of the key keeps waiting."""
+    shop.enqueue("turn", "turn", on_failure="undo", order_key="chat")
+    shop.fail(*take(shop, "turn"), retryable=False)
+    shop.redrive(1)
+    assert [shop.status(job_id) for job_id in (1, 2, 3)] == ["QUEUED", "BLOCKED", "CANCELLED"]
+
+
+@pytest.mark.parametrize(("key", "attempts", "expected"), [("", 0, (6, 20)), ("ada", 3, (7, 3))])
+def test_a_cleanup_has_the_turn_of_its_job_and_its_own_retries(
+    shop: Compared, key: str, attempts: int, expected: tuple[int, int]
+) -> None:
+    """It goes before the backlog, unless it would take the turns of other fairness keys."""
+    keys = GroupKeys(key) if key else None
+    shop.enqueue("order", on_failure="undo", priority=7, group_keys=keys, cleanup_max_attempts=attempts)
+    shop.fail(*take(shop, "order"), retryable=False)
+    assert (shop.job(2).priority, shop.job(2).max_attempts, shop.job(2).fairness_key) == (*expected, key)

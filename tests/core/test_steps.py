@@ -196,7 +196,7 @@ def test_a_sleeping_job_goes_on_sleeping_behind_others() -> None:
 def test_a_job_has_a_limited_number_of_steps(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """And of bytes in them. To wait for another one is refused, too."""
     monkeypatch.setattr(constants, "STEPS_MAX", 2)
-    monkeypatch.setattr(constants, "STEPS_BYTES_MAX", 6)
+    queue.set_queue(max_steps_bytes=6)
     assert queue.progress(1, a=b"1", b=b"1", c=b"1") == "steps_full"
     assert queue.progress(1, a=b"1234567") == "steps_full"
     assert queue.progress(1, a=b"1", b=b"1") == "IN_PROGRESS"

@@ -12,7 +12,6 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.models import Job
-from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
 from tests.handlers import trial
 from tests.harness.fixtures import StartNode
@@ -34,7 +33,6 @@ worker.job(async (job, context) => { HANDLER });
 await worker.run({ untilEmpty: true });
 """
 
-HALF: Final = constants.STEPS_BYTES_MAX // 2
 Run = Callable[[str], tuple[Job, str]]
 
 
@@ -49,6 +47,16 @@ def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
         return q.get(1), printed
 
     return run
+
+
+def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(
+    q: LocalQueue, project: Path, cleanup: ExitStack
+) -> None:
+    """With this lease, that would take hours."""
+    q.enqueue()
+    handler = "await client.cancel(job); while (!context.reason) await pause(10); console.log(context.reason);"
+    program = PROGRAM.replace("HANDLER", handler).replace("{ errors:", "{ leaseSeconds: 86_400, errors:")
+    assert start(program, q.address, project, cleanup).communicate(timeout=START_S)[0] == "cancelled\n"
 
 
 def test_a_wait_is_no_error(q: LocalQueue, run: Run) -> None:
@@ -213,10 +221,6 @@ def test_the_first_attempt_sees_what_later_ones_do(run: Run) -> None:
 @pytest.mark.parametrize(
     ("handler", "error"),
     [
-        (
-            f'for (const name of "ab") await context.step(name, () => text({HALF}));',
-            "the job has no room for the step b",
-        ),
         ('await context.sleep("night", 3000);', "TypeError: duration: expected such as { days: 3 }"),
         ('await context.sleep("night", { day: 3 });', "TypeError: duration: expected such as { days: 3 }"),
         ('await context.sleep("night", { days: null });', "TypeError: duration: expected such as { days: 3 }"),

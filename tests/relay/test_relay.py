@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import os
 import random
+import subprocess
 import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
 
 import pytest
+from click.testing import CliRunner
 
 from cqueue import Client, testing
+from cqueue.cli import main
 from cqueue.relay import QUEUE_DEFAULT, Mover, PostgreSQL, kind_of
 from cqueue.testing import LocalQueue
 from tests.harness.fixtures import StartCluster, StartCommand, StartNode
-from tests.harness.processes import Command, Ports
+from tests.harness.processes import Command, Ports, environment
 from tests.relay.databases import Outbox, Server
 from tests.support import eventually
 
@@ -243,3 +247,17 @@ def orders_in(outbox: Outbox) -> int:
         found: int = connection.execute("SELECT COUNT(*) FROM orders").fetchone()[0]
         return found
     return 0
+
+
+def test_rows_wait_while_the_token_lacks_their_queue(outbox: Outbox, start_node: StartNode, tmp_path: Path) -> None:
+    """The rows of other queues are moved meanwhile."""
+    file, tokens = str(tmp_path / "tokens.toml"), []
+    for queue in ("shop", "mail"):
+        options = ["--file", file, "--role", "operator", "--queues", queue, "--queues", QUEUE_DEFAULT]
+        tokens.append(CliRunner().invoke(main, ["token", "new", "--name", queue, *options]).stdout.strip())
+    address = f"127.0.0.1:{start_node(tokens=file).port}"
+    outbox.add({"queue": "mail"}, {"queue": "shop"}, {"queue": "mail"})
+    for token, expected in zip(tokens, ((1, [(None,)] * 2), (0, [])), strict=True):
+        variables = environment(CQUEUE_DATABASE=outbox.url, CQUEUE_NODE=address, CQUEUE_TOKEN=token)
+        code = subprocess.call([sys.executable, "-m", "cqueue", "relay", "--until-empty"], env=variables, timeout=120)
+        assert (code, outbox.rows("error")) == expected

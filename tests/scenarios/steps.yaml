@@ -322,3 +322,28 @@
     - {answer: [$parent, later, now]}
     - {work: {queues: $queue}, types: *races}
     - {get: [$parent], gives: {result: [[5], now]}}
+
+- name: A dead letter with a clean-up does not continue
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
+    - {enqueue: [1, {queue: $queue, type: order, on_failure: refund, cleanup_max_attempts: 30}]}
+    - work: {queues: $queue}
+      types: {order: [{dead: out of stock}], refund: [{return: refunded}]}
+    - work: {queues: $queue-dead}
+      types: {order: [{return: shipped}]}
+    - iter_jobs: [{queue: $queue}]
+      gives: [{result: refunded, max_attempts: 30}]
+    - iter_jobs: [{queue: $queue-dead}]
+      gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes the work of this job}}]}]
+
+- name: The queue sets the limit for the steps of a job, and the error names it
+  steps:
+    - {enqueue: [600000, {queue: $queue, type: read}]}
+    - work: {queues: $queue}
+      types: {read: [{step_of: [a, [{text: true}]]}, {step_of: [b, [{text: true}]]}, {return: read}]}
+    - {send: [PATCH, /queues/$queue, '{"max_steps_bytes": 100}']}
+    - {enqueue: [200, {queue: $queue, type: read}]}
+    - work: {queues: $queue}
+      types: {read: [{step_of: [a, [{text: true}]]}]}
+    - iter_jobs: [{queue: $queue}]
+      gives: [{result: read}, {status: DEAD, errors: [{error: {like: max_steps_bytes}}]}]

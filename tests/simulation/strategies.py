@@ -298,12 +298,16 @@ COST_RATES = st.sampled_from([0, 3_000, 30_000])
 PATTERNS = st.sampled_from(["a", "d*", "*"])
 about_costs_and_quotas = st.one_of(
     st.builds(SetQueue, NAMES, cost_milli=COST_RATES, cost_burst=COSTS, output_retention_ms=st.just(1_000)),
-    st.builds(SetQueue, NAMES, key_cost_milli=COST_RATES, key_cost_burst=COSTS),
+    st.builds(
+        SetQueue, NAMES, key_cost_milli=COST_RATES, key_cost_burst=COSTS, max_steps_bytes=st.sampled_from([None, 9])
+    ),
     st.builds(SetLimit, LIMITS, st.builds(LimitSettings, cost_milli=COST_RATES, consumers_adjust=st.booleans())),
     st.builds(SetQuota, PATTERNS, st.sampled_from([6_000, 20_000])),
     st.builds(DropQuota, PATTERNS),
 )
-costly_options = st.builds(replace, options, cost=COSTS, on_failure=st.sampled_from(["", "mail"]))
+costly_options = st.builds(
+    replace, options, cost=COSTS, on_failure=st.sampled_from(["", "mail"]), cleanup_max_attempts=st.integers(0, 2)
+)
 costly_enqueues = st.builds(
     Enqueue, st.lists(st.builds(NewJob, TYPES, PAYLOADS, NAMES, costly_options), min_size=1, max_size=3)
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from decimal import Decimal
 
 import pytest
@@ -44,15 +45,29 @@ def test_a_cleanup_gets_the_arguments_error_and_steps_of_the_failed_job(app: App
 def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App) -> None:
     """The mistake would otherwise show only when a job has failed."""
 
-    @app.task(max_attempts=9)
+    @app.task(cost=9)
     def patient(failed: FailedJob) -> None: ...
 
     @app.task
     def blind() -> None: ...
 
-    for cleanup, why in ((patient, "cannot have the option max_attempts"), (blind, "one argument"), (print, "a task")):
+    for cleanup, why in ((patient, "cannot have the option cost"), (blind, "one argument"), (print, "a task")):
         with pytest.raises(TypeError, match=why):
             app.task(on_failure=cleanup)
+
+
+def test_a_cleanup_has_the_retries_of_its_task(app: App, q: LocalQueue) -> None:
+    """A call that names another clean-up does not keep them."""
+
+    @app.task(max_attempts=30, backoff={"seconds": timedelta(hours=1), "jitter": 0})
+    def refund(failed: FailedJob) -> None:
+        raise ConnectionError(failed.id)
+
+    order = app.task(name="order", on_failure=refund)(lambda: None)
+    ids = [each.enqueue().cancel().cleanup_id for each in (order, order.using(on_failure="other"))]
+    q.run_due(app)
+    q.advance(1_800)
+    assert [(job.status, job.max_attempts) for job in map(q.get, ids)] == [("SCHEDULED", 30), ("QUEUED", 20)]
 
 
 def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQueue) -> None:

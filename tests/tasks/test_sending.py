@@ -224,6 +224,9 @@ def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *,
     assert late[0].is_sent
     sessions.connection().exec_driver_sql("WITH a AS (SELECT 1) UPDATE cqueue_outbox SET job = job")
     assert not note.enqueue(3).is_sent
+    sessions.rollback()
+    sessions.begin()
+    assert not note.enqueue(5).is_sent
     sessions.remove()
 
 
@@ -282,12 +285,12 @@ def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
         note.enqueue(1)
         session.rollback()
         handle = note.using(attributes={"tenant": "north"}).enqueue(2)
+        with pytest.raises(NotSent, match="went into the outbox"):
+            note.using(depends_on=[handle]).enqueue(3)
         session.commit()
         (row,) = session.scalars(text("SELECT job FROM cqueue_outbox"))
         with pytest.raises(ValueError, match="use unique_key"):
             note.using(key="once").enqueue(3)
-        with pytest.raises(NotSent, match="went into the outbox"):
-            note.using(depends_on=[handle]).enqueue(3)
     (added,) = q.enqueue_many([json.loads(row)])
     assert (numbers_in(q), q.get(added).attributes["tenant"].value) == ([2], "north")
 

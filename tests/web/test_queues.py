@@ -32,6 +32,7 @@ DEFAULTS = {
     "key_rate_burst": 0,
     **dict.fromkeys(("cost_per_second", "cost_burst", "key_cost_per_second", "key_cost_burst"), 0),
     "output_retention_seconds": 3_600,
+    "max_steps_bytes": 16_777_216,
     "fairness_weights": {},
     "ageing_seconds": 0,
     "push_url": "",

@@ -228,7 +228,11 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
     if options.attributes:
         job.with_details().attributes = options.attributes
     if options.on_failure:
-        job.with_details().cleanup = Cleanup(state.type_name(options.on_failure))
+        job.with_details().cleanup = Cleanup(
+            state.type_name(options.on_failure),
+            max_attempts=options.cleanup_max_attempts,
+            backoff=options.cleanup_backoff,
+        )
 
 
 def _find_duplicates(state: State, news: list[NewJob], replaced: Job | None) -> dict[int, int]:

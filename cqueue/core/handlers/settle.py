@@ -18,6 +18,7 @@ from cqueue.core.handlers.spawn import bring, with_fairness_key
 from cqueue.core.handlers.steps import (
     begin_waits,
     check_answerable,
+    check_repetition,
     check_step,
     forget_steps,
     is_repeated,
@@ -88,7 +89,7 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
         if isinstance(operation, ops.Cancel) and state.rules.cancel_counts_dependents:
             outcomes = _with_dependents(state, operation.ids, outcomes)
     job = None
-    if len(outcomes) == 1 and isinstance(outcomes[0], Done):
+    if len(outcomes) == 1 and isinstance(outcomes[0], Done) and not getattr(operation, "omits_job", False):
         job_id = _id(items[0])
         job = state.jobs.get(job_id)
         state.shown.add(job_id)
@@ -511,7 +512,7 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     if state.rules.gathers_refuse_answers and (refusal := check_answerable(job, operation.name)):
         return refusal
     if is_repeated(state, job, operation):
-        return None
+        return check_repetition(state, job, operation.name)
     may_go_on = store_answer(state, job, operation)
     if isinstance(may_go_on, Refusal):
         return may_go_on

@@ -37,7 +37,7 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
     unique = job.details and job.details.unique
     passes_key_on = item.conclusion is not None and not (unique and unique.scope == "window")
     replaced, is_child = job if passes_key_on else None, job.origin is not None
-    refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(job, item, [])
+    refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(state, job, item, [])
     enqueued = refusal or enqueue(
         state, Enqueue(item.jobs), reach, replaced, ignores_depth=is_child, share=eviction.MARGIN
     )
@@ -59,7 +59,7 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
         )
     ranges = _extended(ranges, state.next_id, state.next_id + len(item.jobs) - 1)
     value = msgspec.json.encode(ranges)
-    refusal = _check_children(item.jobs, end) or _check_steps(job, item, [value])
+    refusal = _check_children(item.jobs, end) or _check_steps(state, job, item, [value])
     origin = Origin(job.id, ranges[0][0])
     has_families = state.rules.oldest_family_finishes and state.accounts.quotas
     share_of = families.share_of_children if has_families else eviction.share_of_children
@@ -113,9 +113,11 @@ def _check_depth(state: State, news: list[NewJob]) -> Refusal | None:
     return None
 
 
-def _check_steps(job: Job, item: Spawning, values: list[bytes]) -> Refusal | None:
+def _check_steps(state: State, job: Job, item: Spawning, values: list[bytes]) -> Refusal | None:
     """Return a refusal if the job's step limits leave no room for `values` and a timeout for each wait; else None."""
     wanted = () if item.held is None else wanted_waits(item.held)
     names = [wait.names for wait in wanted] + [wait.names for wait in job.with_details().waits if wanted]
     timeouts = [NULL] * sum(map(len, names))
-    return check_room(job, {name: step for name, step in steps_of(job).items() if name != item.step}, values + timeouts)
+    return check_room(
+        state, job, {name: step for name, step in steps_of(job).items() if name != item.step}, values + timeouts
+    )

@@ -59,7 +59,10 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     has_errors = job.with_details().has_step_errors or bool(report.step_errors)
     kept = _kept_beside(stored, new, removed) if has_errors else stored
     if refusal := check_room(
-        job, {name: step for name, step in kept.items() if name not in new}, [step.value for step in new.values()]
+        state,
+        job,
+        {name: step for name, step in kept.items() if name not in new},
+        [step.value for step in new.values()],
     ):
         return refusal
     if new:
@@ -134,7 +137,7 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
         elif wait.names not in waits or waits[wait.names].number < wait.number:
             waits[wait.names] = Wait(wait.names, state.now_ms + wait.delay_ms, job.is_dead_letter, wait.number)
     if tuple(waits.values()) != details.waits:
-        if refusal := check_room(job, steps, [NULL for names in waits for _ in names]):
+        if refusal := check_room(state, job, steps, [NULL for names in waits for _ in names]):
             return refusal
         if state.rules.waits_are_stored:
             replace_steps(state, job, steps, tuple(waits.values()))
@@ -165,6 +168,17 @@ def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     return any(not step.is_timeout and _is_same(state, step.value, answer.value) for step in earlier)
 
 
+def check_repetition(state: State, job: Job, name: str) -> Refusal | None:
+    """Refuse a repeated answer if the job has asked again. Only the sender knows which question the answer is for."""
+    steps = steps_of(job)
+    if not state.rules.ambiguous_answers_are_refused or job.status == CONCLUDED:
+        return None
+    if name not in awaited_names(job) and not steps[outcomes_of(steps, name)[-1]].is_timeout:
+        return None
+    why = f"job {job.id} got this answer to an earlier wait for {name}, so the request may be a repetition"
+    return Refusal("step_exists", f"{why}: to answer the next wait, use the name {next_outcome(steps, name)}")
+
+
 def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     """Store an outside client's new answer as a step. Returns whether it ended a wait or replaced a step's error."""
     if job.status == CONCLUDED or (job.status in FINISHED and not state.rules.failed_jobs_take_answers):
@@ -176,7 +190,7 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     is_closed = earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules.timeout_is_no_answer)
     if is_closed or ranges_of(steps.get(answer.name)):
         return step_exists(job, answer.name)
-    if refusal := check_room(job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
+    if refusal := check_room(state, job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
         return refusal
     share = eviction.MARGIN if ended else eviction.FULL
     if refusal := eviction.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share):
@@ -273,11 +287,14 @@ def step_exists(job: Job, name: str) -> Refusal:
     return Refusal("step_exists", f"the step {name} of job {job.id} has another value")
 
 
-def check_room(job: Job, kept: StoredSteps, new: list[bytes]) -> Refusal | None:
+def check_room(state: State, job: Job, kept: StoredSteps, new: list[bytes]) -> Refusal | None:
     """Return a refusal if the `kept` steps and the `new` values exceed a job's limits on steps; otherwise None."""
     if new and len(kept) + len(new) > constants.STEPS_MAX:
         return Refusal("steps_full", f"job {job.id} may have {constants.STEPS_MAX} steps")
     values = [*(step.value for step in kept.values()), *new] if new else []
-    if sum(map(len, values)) > constants.STEPS_BYTES_MAX:
-        return Refusal("steps_full", f"the steps of job {job.id} may have {constants.STEPS_BYTES_MAX} bytes")
+    bytes_max, setting = constants.STEPS_BYTES_MAX, ""
+    if state.rules.queues_limit_steps:
+        bytes_max, setting = state.queues[job.queue].settings.max_steps_bytes, ", the max_steps_bytes of its queue"
+    if sum(map(len, values)) > bytes_max:
+        return Refusal("steps_full", f"the steps of job {job.id} may have {bytes_max} bytes{setting}")
     return None

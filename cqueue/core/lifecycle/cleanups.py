@@ -26,7 +26,9 @@ from cqueue.core.types.jobs import (
     NEVER,
     Cleanup,
     Details,
+    GroupKeys,
     Job,
+    OrderKey,
     Parents,
     has_failed,
 )
@@ -44,7 +46,17 @@ def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
     )
     priority = state.queues[queue].settings.priorities.get(kind, constants.PRIORITY_DEFAULT)
     payload, kind = b'{"job_id":%d}' % failed.id, state.type_name(kind)
-    return Job(state.next_id, kind, BLOCKED, queue, priority, payload, state.now_ms, state.index, 0, 0, details=details)
+    job = Job(state.next_id, kind, BLOCKED, queue, priority, payload, state.now_ms, state.index, 0, 0, details=details)
+    if state.rules.cleanups_take_place_of_job:
+        settings = state.queues[queue].settings
+        job.max_attempts = failed.cleanup.max_attempts or max(settings.max_attempts, constants.CLEANUP_ATTEMPTS_DEFAULT)
+        details.backoff = failed.cleanup.backoff
+        details.order = OrderKey(failed.order_key, BLOCKED) if failed.order_key else None
+        job.group_keys = GroupKeys(failed.fairness_key) if failed.fairness_key else None
+        # A job that has started was ahead of the backlog. But a better priority would take the turns of other keys.
+        is_ahead = failed.lease_token > 0 and not failed.fairness_key
+        job.priority = settings.priorities.get(kind, max(failed.priority - is_ahead, 0))
+    return job
 
 
 def waits_for_children(state: State, job: Job) -> bool:

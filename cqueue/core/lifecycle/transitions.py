@@ -439,6 +439,8 @@ def _add_cleanup(state: State, job: Job, queue: str) -> None:
     cleanup = new_cleanup(state, job, job.cleanup.type, queue)
     link_cleanup(state, job, cleanup.id)
     job.with_details().is_parent = True
+    if cleanup.order_key:
+        state.order_keys.enter(cleanup)
     add_jobs(state, [cleanup.id], [cleanup])
     state.dependencies.load(cleanup)
     state.children.parents_to_wake.add(job.id)
@@ -672,7 +674,7 @@ def join_line(state: State, job: Job) -> None:
         first.attempt > 0 or first.has_steps or not state.rules.older_job_overtakes_unbegun
     )
     gives_way = first is not None and (first.status == BLOCKED or not has_begun)
-    if first is not None and job.id < first.id and gives_way:
+    if first is not None and job.order_position < first.order_position and gives_way:
         state.order_keys.overtake(job)
         job = state.writable(first)
     if job.status != BLOCKED:

@@ -5,6 +5,7 @@ These are indexes: `cqueue.core.handlers.blocking` decides what follows for jobs
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Iterator
 
@@ -156,21 +157,25 @@ class _Line(Struct, gc=False):
 class OrderKeys:
     """For each queue and order key, the line of unfinished jobs: the first may run, and the others are BLOCKED.
 
-    A line is ordered by job id, also when a redriven job returns to it.
+    A line is ordered by `Job.order_position`, also when a redriven job returns to it.
 
+    _cleanups: the sorted positions of the clean-ups in each line that has any.
     ended: names of the lines whose first job has ended, in order; empty between two operations.
     """
 
-    __slots__ = ("_accounts", "_lines", "ended")
+    __slots__ = ("_accounts", "_cleanups", "_lines", "ended")
 
     def __init__(self, accounts: Accounts) -> None:
         self._accounts = accounts
         self._lines: Sharded[str, _Line] = Sharded()
+        self._cleanups: dict[str, list[tuple[int, int]]] = {}
         self.ended: list[str] = []
 
     def enter(self, job: Job) -> bool:
         """Add an unfinished job to the line of its order key. Returns whether the job is first, and so may run."""
         name = name_of(job.queue, job.order_key)
+        if job.cleanup.failed_id:
+            insort(self._cleanups.setdefault(name, []), job.order_position)
         line = self._lines.get(name)
         if line is None:
             self._lines.put(name, _Line(job.id))
@@ -189,6 +194,10 @@ class OrderKeys:
         """Remove a job that has ended."""
         name = name_of(job.queue, job.order_key)
         line = self._lines[name]
+        if job.cleanup.failed_id:
+            del self._cleanups[name][bisect_left(self._cleanups[name], job.order_position)]
+            if not self._cleanups[name]:
+                del self._cleanups[name]
         if line.first == job.id:
             line.first = 0
             self.ended.append(name)
@@ -203,6 +212,8 @@ class OrderKeys:
             self._lines.remove(name)
             self._accounts.grow(name.partition("\0")[0], -ORDER_KEY_BYTES)
         else:
+            if name in self._cleanups:
+                _, job_id = min((job_id, job_id), self._cleanups[name][0])
             line.others = without_id(line.others, job_id)
             line.first = job_id
         return job_id

@@ -29,7 +29,12 @@ STEPS_MAX = 1_000
 STEP_CHARS_MAX = 128
 """The name of a step."""
 STEPS_BYTES_MAX = 1024 * 1024
-"""The values of all steps of a job."""
+"""The values of all steps of a job, up to feature level 7. Since then, the queue's `max_steps_bytes` applies."""
+STEPS_BYTES_DEFAULT = 16 * 1024 * 1024
+STEPS_BYTES_HIGHEST = 24 * 1024 * 1024
+"""The highest `max_steps_bytes`. A job and the next job have to fit into one frame between the processes of a node."""
+CLEANUP_ATTEMPTS_DEFAULT = 20
+"""With the default backoff, these attempts of a clean-up outlast an outage of seven hours."""
 SPAWN_JOBS_MAX = 1_000
 """New jobs in one report on a job."""
 CHILDREN_MAX = 10_000

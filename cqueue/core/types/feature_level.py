@@ -95,6 +95,9 @@ ADDITIONS: Final = (
     Added(V0_7, ops.SetQueue, "cost_milli cost_burst key_cost_milli key_cost_burst output_retention_ms"),
     Added(V0_7, LimitSettings, "cost_milli cost_burst consumers_adjust"),
     Added(V0_8, ops.ResumeLimit),
+    Added(V0_8, ops.SetQueue, "max_steps_bytes"),
+    *(Added(V0_8, kind, "omits_job", "dropped", is_hashed=False) for kind in (ops.Extend, ops.Progress)),
+    Added(V0_8, Options, "cleanup_max_attempts cleanup_backoff"),
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),
 )
 """What each level has added to the log. A field without a row is as old as its struct."""

@@ -308,12 +308,15 @@ class Cleanup(Struct, array_like=True, frozen=True, gc=False):
     failed_id: in a clean-up, the job that has failed.
     is_undone: the job was a part of work with a clean-up, and was given up: as a child, by a parent that was deleted or
     has replaced it, or as a dependent, because of a failed parent.
+    max_attempts, backoff: the retries that the job's clean-up gets; 0 and None mean the defaults.
     """
 
     type: str = ""
     job_id: int = 0
     failed_id: int = 0
     is_undone: bool = False
+    max_attempts: int = 0
+    backoff: Backoff | None = None
 
     @property
     def is_reserved(self) -> bool:
@@ -371,6 +374,8 @@ class Options(Struct, array_like=True, frozen=True, gc=False):
     attributes: dict[str, Attribute] | None = None
     on_failure: str = ""
     cost: Cost = 0
+    cleanup_max_attempts: Amount = 0
+    cleanup_backoff: Backoff | None = None
 
     @property
     def is_ready_at_once(self) -> bool:
@@ -546,6 +551,11 @@ class Job(Struct, array_like=True, gc=False):
     def order_key(self) -> str:
         """The job's order key, or "" if it has none. Jobs with the same order key run one at a time."""
         return "" if self.details is None or self.details.order is None else self.details.order.key
+
+    @property
+    def order_position(self) -> tuple[int, int]:
+        """Sorts the jobs of an order key: by id, but with each clean-up directly after the job that has failed."""
+        return self.cleanup.failed_id or self.id, self.id
 
     @property
     def ready_ms(self) -> int:

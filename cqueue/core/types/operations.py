@@ -358,9 +358,10 @@ class Extension(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Extend(Struct, array_like=True, frozen=True, tag=7):
-    """Extend the lease of each job."""
+    """Extend the lease of each job. omits_job: the result has no copy of the job, whose steps may be large."""
 
     jobs: list[Extension]
+    omits_job: bool = False
 
 
 class StepError(Struct, array_like=True, frozen=True, gc=False):
@@ -417,6 +418,7 @@ class Progress(Struct, array_like=True, frozen=True, tag=8):
     """Store the progress of each job; leases are not extended. Refusals: `step_exists`, `steps_full`."""
 
     jobs: list[Report]
+    omits_job: bool = False
 
 
 class Spawning(Struct, array_like=True, frozen=True, gc=False):

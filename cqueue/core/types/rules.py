@@ -210,6 +210,12 @@ class Rules(Struct, frozen=True):
     """Before, `used` in a progress report was ignored."""
     oldest_family_finishes: Annotated[bool, V0_8]
     """Before, any family could fill a quota, and after a minute some extra room, so that none might finish."""
+    queues_limit_steps: Annotated[bool, V0_8]
+    """Before, the steps of every job were limited to `constants.STEPS_BYTES_MAX`."""
+    ambiguous_answers_are_refused: Annotated[bool, V0_8]
+    """Before, an answer that equalled an earlier answer was ignored, even if the job had asked again."""
+    cleanups_take_place_of_job: Annotated[bool, V0_8]
+    """Before, a clean-up had no keys, and had the priority and the attempts of its queue."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
 

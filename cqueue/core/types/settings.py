@@ -111,6 +111,9 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     output_retention_ms: Annotated[
         Amount, about("How long the output of a job stays after its end.", constants.RETENTION_MS_MAX // 1000, low=1)
     ] = constants.OUTPUT_RETENTION_MS_DEFAULT
+    max_steps_bytes: Annotated[
+        Amount, about("How many bytes all steps of one job may store.", constants.STEPS_BYTES_HIGHEST, low=1)
+    ] = constants.STEPS_BYTES_DEFAULT
 
 
 KEY_LIMITS: Final = ("key_max_in_progress", "key_rate_milli", "key_rate_burst", "key_cost_milli", "key_cost_burst")

@@ -225,7 +225,11 @@ def properties(state: State, new: NewJob) -> Record:
         "order": options.order_key,
         "attributes": options.attributes or None,
         "cost": options.cost,
-        "cleanup": Cleanup(options.on_failure) if options.on_failure else None,
+        "cleanup": Cleanup(
+            options.on_failure, max_attempts=options.cleanup_max_attempts, backoff=options.cleanup_backoff
+        )
+        if options.on_failure
+        else None,
     }
 
 

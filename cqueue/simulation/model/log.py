@@ -12,8 +12,8 @@ from cqueue.core.handlers import receipts
 from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, without_ignorable
-from cqueue.core.types.jobs import NEVER, Cleanup, Options, Parents
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, without_ignorable
+from cqueue.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
 from cqueue.core.types.operations import (
     Dequeue,
     DropLimit,
@@ -116,6 +116,18 @@ class Model(State):
         """Add the clean-up of a job that has failed in `queue`, if the job asks for one and has none."""
         if cleanup_of(job).is_reserved:
             options = Options(expires_in_ms=NEVER, attributes=job["attributes"])
+            if self.rules >= V0_8:
+                settings, key = self.settings(queue), (job["group_keys"] or GroupKeys()).fairness
+                priority = job["priority"] if key or not job["lease_token"] else max(job["priority"] - 1, 0)
+                attempts = max(settings["max_attempts"], constants.CLEANUP_ATTEMPTS_DEFAULT)
+                options = replace(
+                    options,
+                    priority=settings["priorities"].get(job["cleanup"].type, priority),
+                    max_attempts=job["cleanup"].max_attempts or attempts,
+                    backoff=job["cleanup"].backoff,
+                    group_keys=GroupKeys(key) if key else None,
+                    order_key=job["order"],
+                )
             new = ops.NewJob(job["cleanup"].type, b'{"job_id":%d}' % job["id"], queue, options)
             cleanup = add(self, new, [job["id"]], None, is_late=False)
             cleanup.update(parents=Parents((job["id"],), "run", ()), cleanup=Cleanup(failed_id=job["id"]))

@@ -73,6 +73,7 @@ def settle(state: State, operation: PerJob, reach: Reach | None) -> Record:
             if result.get("status") == "CANCELLED":
                 result["dependents"] = cancelled_with(state, job_id, counted)
     job = state.find(items[0][0]) if len(results) == 1 and "code" not in results[0] else None
+    job = None if getattr(operation, "omits_job", False) else job
     return {"results": results, "job": job and own_values.show_now(state, job)}
 
 
@@ -304,7 +305,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
             waits = [new if each.names == new.names and each.number < new.number else each for each in waits]
             waits += [] if new.names in [each.names for each in waits] else [new]
         values = [*(step.value for _, step in job["steps"]), *(b"null" for wait in waits for _ in wait.names)]
-        if waits != [*job["waits"]] and steps.are_too_many(values):
+        if waits != [*job["waits"]] and steps.are_too_many(values, state.steps_bytes(job)):
             return "steps_full"
         job["waits"], wait_ms = tuple(waits) if state.rules >= V0_6 else (), 0
         if unanswered == wanted:
@@ -364,7 +365,7 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
     names = [] if job["origin"] else [new.queue for new in item.jobs]
     if any(0 < state.settings(name)["max_depth"] < names.count(name) for name in names):
         return {"code": "invalid_field"}
-    if has_no_room(job, item, []):
+    if has_no_room(state, job, item, []):
         return {"code": "steps_full"}
     passes_key_on = item.conclusion and not (job["unique"] and job["unique"].scope == "window")
     return enqueue(
@@ -389,7 +390,7 @@ def add_children(state: State, job: Record, item: Spawning, reach: Reach | None)
     named = [parent for each in options if each.depends_on for parent in each.depends_on.parents if parent > 0]
     if end <= constants.CHILDREN_MAX and (named or any(each.unique or each.order_key for each in options)):
         return {"code": "invalid_field"}
-    if end > constants.CHILDREN_MAX or has_no_room(job, item, [children.value_of(ids)]):
+    if end > constants.CHILDREN_MAX or has_no_room(state, job, item, [children.value_of(ids)]):
         return {"code": "steps_full"}
     return store_children(state, job, item, reach, ids)
 
@@ -416,12 +417,12 @@ def store_children(state: State, job: Record, item: Spawning, reach: Reach | Non
     return added
 
 
-def has_no_room(job: Record, item: Spawning, values: list[bytes]) -> bool:
+def has_no_room(state: State, job: Record, item: Spawning, values: list[bytes]) -> bool:
     """Whether the job would exceed its step limits by storing `values` and a timeout for each of its waits."""
     wanted = waits_of(item.held) if item.held else []
     values = values + [b"null" for wait in ([*job["waits"], *wanted] if wanted else []) for _ in wait.names]
     kept = [step.value for name, step in job["steps"] if name != item.step]
-    return bool(values) and steps.are_too_many(kept + values)
+    return bool(values) and steps.are_too_many(kept + values, state.steps_bytes(job))
 
 
 def sweep_children(state: State) -> None:
@@ -550,7 +551,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
         elif not steps.is_same(known.value, value, state.rules):
             return "step_exists"
     added = [step for step in new.values() if step]
-    if added and steps.are_too_many([step.value for _, step in trial["steps"]]):
+    if added and steps.are_too_many([step.value for _, step in trial["steps"]], state.steps_bytes(job)):
         return "steps_full"
     if added:
         room.make_room(state, sum(len(step.value) for step in added))
@@ -598,13 +599,16 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
     is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
     answers = [step.value for (_, step), is_timeout in zip(earlier, is_open, strict=True) if not is_timeout]
     if any(steps.is_same(value, operation.value, state.rules) for value in answers):
-        return None
+        has_asked_again = job["status"] != "CONCLUDED" and (is_open[-1] or operation.name in steps.awaited(job))
+        return "step_exists" if has_asked_again and state.rules >= V0_8 else None
     if job["status"] == "CONCLUDED" or (job["status"] in FINISHED and state.rules < V0_6):
         return "already_finished"
     awaited = {each for each in steps.awaited(job) if steps.outcomes(job, each)[1] == name}
     if (earlier and not is_open[-1] and not awaited) or operation.name in children.groups_of(job):
         return "step_exists"
-    if steps.are_too_many([*(step.value for known, step in job["steps"] if known != name), operation.value]):
+    if steps.are_too_many(
+        [*(step.value for known, step in job["steps"] if known != name), operation.value], state.steps_bytes(job)
+    ):
         return "steps_full"
     share = MARGIN if awaited else FULL
     if state.full_quota([(job["queue"], STEP_BYTES + len(operation.value))], share) or not (

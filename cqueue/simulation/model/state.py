@@ -12,7 +12,7 @@ from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.structures.waiting_lines import Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
 from cqueue.core.types.settings import QueueSettings
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
 from cqueue.simulation.model.costs import Balance
@@ -368,6 +368,10 @@ class State:
         """Add the clean-up of a job that has failed in `queue`, if it asks for one. `Model` knows how to add jobs."""
         raise NotImplementedError
 
+    def steps_bytes(self, job: Record) -> int:
+        """How many bytes the steps of a job may store."""
+        return int(self.settings(job["queue"])["max_steps_bytes"]) if self.rules >= V0_8 else constants.STEPS_BYTES_MAX
+
     def way_of_dead(self, name: str) -> list[str]:
         """The chain of queues that a job passes if it keeps failing: `name`, its dead-letter queue, and so on."""
         names = [name]
@@ -482,7 +486,8 @@ class State:
         if job["order"] and self.is_order_taken(job["queue"], job["order"], job["id"]):
             alike = [other for other in self.ordered_jobs() if other["queue"] == job["queue"] and other is not job]
             first = [other for other in alike if other["order"] == job["order"] and not other["is_held_back"]]
-            yields = [other for other in first if other["id"] > job["id"] and not self.has_begun(other)]
+            later = self.ordered_jobs()[self.ordered_jobs().index(job) :]
+            yields = [other for other in first if other in later and not self.has_begun(other)]
             for other in yields or [job]:
                 other["is_held_back"] = True
                 if other["status"] != "BLOCKED":
@@ -567,8 +572,9 @@ class State:
     # -- order keys ----------------------------------------------------------------------------
 
     def ordered_jobs(self) -> list[Record]:
-        """The unfinished jobs with an order key."""
-        return [job for job in self.jobs if job["order"] and job["status"] in UNFINISHED]
+        """The unfinished jobs with an order key, in the order in which they run."""
+        ordered = [job for job in self.jobs if job["order"] and job["status"] in UNFINISHED]
+        return sorted(ordered, key=lambda job: jobs.cleanup_of(job).failed_id or job["id"])
 
     def is_order_taken(self, queue: str, key: str, job_id: int) -> bool:
         """Whether a job other than `job_id` occupies this order key in the queue, so that job `job_id` has to wait."""

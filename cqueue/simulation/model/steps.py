@@ -43,9 +43,9 @@ def put_in_place(job: Record, name: str, new_name: str, step: Step) -> None:
     job["steps"] = [*dict([*steps, (new_name, step)]).items()]
 
 
-def are_too_many(values: list[bytes]) -> bool:
+def are_too_many(values: list[bytes], bytes_max: int) -> bool:
     """Whether these step values exceed a job's limit on the number or the total size of steps."""
-    return len(values) > constants.STEPS_MAX or sum(map(len, values)) > constants.STEPS_BYTES_MAX
+    return len(values) > constants.STEPS_MAX or sum(map(len, values)) > bytes_max
 
 
 def is_same(one: bytes, other: bytes, rules: int) -> bool:

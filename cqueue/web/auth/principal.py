@@ -22,7 +22,7 @@ from cqueue.web.http import Environ
 
 audit_log: Final = logs.of(logs.AUDIT)
 
-Role = Literal["producer", "consumer", "viewer", "scheduler", "operator", "backup", "admin"]
+Role = Literal["producer", "consumer", "viewer", "canceller", "scheduler", "operator", "backup", "admin"]
 ROLES: Final[tuple[Role, ...]] = get_args(Role)
 
 Roles = frozenset[Role]
@@ -31,12 +31,13 @@ EVERYONE: Final[Roles] = frozenset(ROLES) - {"backup"}
 PRODUCERS: Final[Roles] = frozenset(("producer", "operator", "admin"))
 CONSUMERS: Final[Roles] = frozenset(("consumer", "operator", "admin"))
 VIEWERS: Final[Roles] = frozenset(("viewer", "operator", "admin"))
+CANCELLERS: Final[Roles] = frozenset(("canceller", "operator", "admin"))
 SCHEDULERS: Final[Roles] = frozenset(("scheduler", "operator", "admin"))
 OPERATORS: Final[Roles] = frozenset(("operator", "admin"))
 BACKUP_MAKERS: Final[Roles] = frozenset(("backup", "admin"))
 ADMINS: Final[Roles] = frozenset(("admin",))
 """Each of these sets has the roles that may call one kind of route. The role `backup` may do nothing but backups."""
-AUDITED_ROLES: Final[Roles] = SCHEDULERS | BACKUP_MAKERS
+AUDITED_ROLES: Final[Roles] = CANCELLERS | SCHEDULERS | BACKUP_MAKERS
 """A request is written to the audit log if it needs one of these roles."""
 NAME_CHARS_MAX: Final = 128
 """Longer names from JWTs are truncated."""

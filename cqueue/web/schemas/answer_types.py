@@ -50,6 +50,7 @@ _TYPES: Final[dict[str, Any]] = {
     "unique_scope": enqueue.kind_of("unique_scope"),
     **dict.fromkeys(("expires_in_seconds", "lease_seconds", "unique_seconds"), fields.ShownSeconds),
     "backoff": fields.BackoffAnswer,
+    "cleanup_backoff": fields.BackoffAnswer,
     "cluster": _like(str, "the name of a cluster, if there are several", "south"),
     "code": _like(str, "the stable name of an error", "lease_lost"),
     "consumer": fields.Consumer,

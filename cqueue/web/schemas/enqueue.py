@@ -49,6 +49,8 @@ class PositionBody(Struct, forbid_unknown_fields=True, gc=False):
 TYPES: Final[dict[str, Any]] = {
     "priority": fields.Priority,
     "on_failure": fields.TypeName,
+    "cleanup_max_attempts": fields.Attempts,
+    "cleanup_backoff": fields.BackoffBody,
     "cost": fields.Cost,
     "expires_in_seconds": fields.SecondsAboveZero,
     "lease_seconds": fields.LeaseSeconds,
@@ -116,7 +118,7 @@ def _body(name: str, base: type[Struct], options: Iterable[str], doc: str) -> An
 TemplateBody: Final = _body(
     "TemplateBody",
     PlainBody,
-    ("priority", "on_failure", *RunOptions.__annotations__),
+    ("priority", "on_failure", "cleanup_max_attempts", "cleanup_backoff", *RunOptions.__annotations__),
     "The job that a schedule enqueues. The schedule determines when it runs.",
 )
 EnqueueBody: Final = _body(
@@ -281,6 +283,8 @@ def _options(
         attributes_of(new.attributes, f"{pointer}/attributes"),
         "" if new.on_failure is UNSET else fields.check_printable(new.on_failure, f"{pointer}/on_failure"),
         0 if new.cost is UNSET else new.cost,
+        0 if new.cleanup_max_attempts is UNSET else new.cleanup_max_attempts,
+        None if new.cleanup_backoff is UNSET else fields.backoff_of(new.cleanup_backoff, f"{pointer}/cleanup_backoff"),
     )
     return None if options == _NO_OPTIONS else options
 
@@ -412,5 +416,7 @@ def template_fields(job: NewJob) -> dict[str, Any]:
         "order_key": options.order_key or None,
         "attributes": shown_attributes(options.attributes),
         "on_failure": options.on_failure or None,
+        "cleanup_max_attempts": options.cleanup_max_attempts or None,
+        "cleanup_backoff": options.cleanup_backoff and fields.backoff_answer(options.cleanup_backoff),
         "cost": options.cost or None,
     }

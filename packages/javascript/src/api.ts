@@ -412,6 +412,9 @@ export interface EnqueueBody {
   priority?: number;
   /** printable */
   on_failure?: string;
+  /** how often a job may be handed out */
+  cleanup_max_attempts?: number;
+  cleanup_backoff?: BackoffBody;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;
@@ -1364,6 +1367,8 @@ export interface QueueBody {
   key_cost_burst?: number;
   /** How long the output of a job stays after its end. */
   output_retention_seconds?: number;
+  /** How many bytes all steps of one job may store. */
+  max_steps_bytes?: number;
 }
 
 /** One page of queues by name. `next` is the cursor of the next page, or null on the last page. */
@@ -1662,6 +1667,8 @@ export interface SettingsAnswer {
   key_cost_burst: number;
   /** How long the output of a job stays after its end. */
   output_retention_seconds: number;
+  /** How many bytes all steps of one job may store. */
+  max_steps_bytes: number;
 }
 
 /**
@@ -1825,6 +1832,9 @@ export interface TemplateAnswer {
   attributes?: Record<string, Attribute>;
   /** printable */
   on_failure?: string;
+  /** how often a job may be handed out */
+  cleanup_max_attempts?: number;
+  cleanup_backoff?: BackoffAnswer;
   /** in the unit of the limits on cost, such as tokens */
   cost?: number;
 }
@@ -1843,6 +1853,9 @@ export interface TemplateBody {
   priority?: number;
   /** printable */
   on_failure?: string;
+  /** how often a job may be handed out */
+  cleanup_max_attempts?: number;
+  cleanup_backoff?: BackoffBody;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;
@@ -1941,7 +1954,7 @@ export interface WaitBody {
 /** The caller. queues: patterns of the queues it may use; null: all queues. routes: the routes it may call. */
 export interface WhoAnswer {
   name: string;
-  roles: ("admin" | "backup" | "consumer" | "operator" | "producer" | "scheduler" | "viewer")[];
+  roles: ("admin" | "backup" | "canceller" | "consumer" | "operator" | "producer" | "scheduler" | "viewer")[];
   queues: string[] | null;
   routes: string[];
 }
@@ -1976,6 +1989,8 @@ export const NEW_JOB_FIELDS = [
   "queue",
   "priority",
   "on_failure",
+  "cleanup_max_attempts",
+  "cleanup_backoff",
   "expires_in_seconds",
   "lease_seconds",
   "max_attempts",

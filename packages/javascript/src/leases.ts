@@ -7,6 +7,8 @@ import { PAUSE_MS, type Reports } from "./reports.js";
 
 /** The output of all jobs is sent together, this often. */
 const OUTPUT_EVERY_MS = 190;
+/** The leases of all running jobs are extended together, this often, because the response tells of a cancel. */
+const RUNNING_EVERY_MS = 1_000;
 
 export class Leases {
   readonly #plan: Plan;
@@ -15,6 +17,7 @@ export class Leases {
   readonly #leaseMs: number;
   readonly #doubted = new WeakSet<Attempt>();
   #outputMs = 0;
+  #runningMs = 0;
 
   constructor(plan: Plan, held: Held, reports: Reports) {
     this.#plan = plan;
@@ -35,8 +38,12 @@ export class Leases {
     const nowMs = now();
     const isOutputDue = nowMs - this.#outputMs >= OUTPUT_EVERY_MS;
     if (isOutputDue) this.#outputMs = nowMs;
+    const areRunningDue = nowMs - this.#runningMs >= RUNNING_EVERY_MS;
+    if (areRunningDue) this.#runningMs = nowMs;
     for (const attempt of this.#held.attempts.values()) {
-      const isDue = nowMs - attempt.extendedMs >= this.#leaseMs / 4;
+      const ageMs = nowMs - attempt.extendedMs;
+      const asksForCancel = areRunningDue && attempt.phase === "running" && ageMs >= RUNNING_EVERY_MS / 2;
+      const isDue = asksForCancel || ageMs >= this.#leaseMs / 4;
       if (isDue && nowMs >= attempt.extendableMs) void this.#extend(attempt, nowMs);
       if (attempt.phase === "reporting") continue;
       if (!attempt.sending) void this.sendProgress(attempt);

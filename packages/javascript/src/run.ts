@@ -3,7 +3,7 @@ import { AsyncResource } from "node:async_hooks";
 import { Attempt, hasExpired, leavable } from "./attempts.js";
 import { clearInterval, now, setInterval, setTimeout, sharedController } from "./clock.js";
 import { Context, type Host } from "./context.js";
-import { Cancelled } from "./errors.js";
+import { Cancelled, Dead } from "./errors.js";
 import { Held, type Plan } from "./held.js";
 import { Intake } from "./intake.js";
 import type { Job } from "./jobs.js";
@@ -12,6 +12,7 @@ import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import { Reports, waiting } from "./reports.js";
 import { Settler } from "./settler.js";
+import { whyUndone } from "./steps.js";
 
 const WATCH_MS = 100;
 /** When stopping: time to return the jobs whose handlers did not end. */
@@ -192,7 +193,8 @@ export class Run {
     attempt.beganMs = nowMs;
     if (timeoutSeconds !== undefined) this.#limitTime(attempt, timeoutSeconds);
     const { middleware } = this.#plan;
-    const call = () => handler(job, context);
+    const isUndone = job.cleanup_id !== undefined && this.#plan.handlers.has(job.type);
+    const call = () => (isUndone ? Promise.reject(new Dead(whyUndone(job))) : handler(job, context));
     const act =
       middleware.length === 0 ? call : () => throughMiddleware(middleware, job, context, leavable(attempt, call));
     // With a resource of its own, not even `enterWith` of an `AsyncLocalStorage` reaches another job.

@@ -90,6 +90,13 @@ function* gotten(error: Error): Generator<[string, unknown]> {
   }
 }
 
+/** Whether an error has the status 429, or its class or message speaks of a rate limit. */
+export function isRateLimit(record: ErrorRecord | undefined): boolean {
+  if (!record || record.class === "FailedPositions") return false;
+  const isNamed = /\b429\b|rate.?limit|throttl|too.?many.?requests/i.test(`${record.class} ${record.message}`);
+  return isNamed || /(status|code)":429\b/i.test(JSON.stringify([record.attributes, record.cause]));
+}
+
 /** The record of a call of the step, counted from 1. */
 export function ofCall(record: ErrorRecord, call: number): ErrorRecord {
   return record.before && call <= (record.before.calls ?? 1) ? ofCall(record.before, call) : record;

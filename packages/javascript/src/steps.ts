@@ -27,6 +27,7 @@ import { decode, encode, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
+  isRateLimit,
   ofCall,
   causesOf,
   type ErrorClass,
@@ -506,6 +507,7 @@ export class Steps {
 
   /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
   async #checkNew(names: readonly string[]): Promise<void> {
+    if (this.#job.cleanup_id) this.die(whyUndone(this.#job));
     for (const name of names) this.#names.add(name);
     if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} is one too many: a job has up to ${STEPS_MAX}`);
     // Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
@@ -562,9 +564,9 @@ export class Steps {
           " the job. To run the step again, redrive the job from this step",
       );
     }
-    // If no step has run, any stored error may be the 429 behind a `Throttled` that names no cause.
+    // If no step has run, a stored error may be the 429 behind a `Throttled` that names no cause.
     const mayBeReplayed = ending instanceof Throttled && !this.#hasRunAStep;
-    const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => !name.includes("#gathered")) : passed;
+    const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => isRateLimit(this.#errors.get(name))) : passed;
     const names = new Set(causing.map(({ name }) => name).filter((name) => this.#errors.has(name)));
     if (mayBeReplayed && names.size > 0) {
       this.#owner.log(`throttled by a stored error, so these steps run again: ${listed([...names].sort())}`);
@@ -582,6 +584,14 @@ function backoffSeconds({ maxAttempts = 1, backoff = {}, retryIf }: Retries, err
   const factor = kind === "fixed" ? 1 : kind === "linear" ? tries : 2 ** Math.min(tries - 1, 62);
   const usual = Math.min(seconds * factor, cap_seconds, SECONDS_MAX) * (1 - (Math.random() * jitter) / 100);
   return (error instanceof Retry ? error.inSeconds : undefined) ?? usual;
+}
+
+/** The error of a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds. */
+export function whyUndone(job: Job): string {
+  return (
+    `${job.type} does not continue, because job ${job.cleanup_id} undoes the work of this job. To report such dead` +
+    " letters, use a handler for all types that has no steps"
+  );
 }
 
 /** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */

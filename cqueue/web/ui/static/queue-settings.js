@@ -40,6 +40,7 @@ const NUMBERS = [
     "Consumers and finished jobs",
     [
       ["wait_seconds", "Consumers wait", decimal(60), "seconds, if they set no time"],
+      ["max_steps_bytes", "Steps of a job", whole(1, 25_165_824), "bytes at most"],
       ["retention_jobs", "Finished jobs kept", whole(1, COUNT_MAX), "at most"],
       ["retention_seconds", "Finished jobs stay", decimal(316_224_000), "seconds"],
       ["output_retention_seconds", "Their output stays", decimal(316_224_000), "seconds"],

@@ -1,0 +1,117 @@
+"""Stores pydantic models with the names of their classes, for models that their annotation would not bring back.
+
+The libraries `openai` and `anthropic` return subclasses of what they declare, accept values that their own types do not
+list, and send only those fields of a model to their API that a response has set. The dataclasses of `pydantic_ai` hold
+times and the results of tools in fields without a type, so they count as models here.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from importlib import import_module
+from typing import Any, Final
+
+import msgspec
+
+CLASS_KEY: Final = "$cqueue_class"
+"""The key of the class's name in the JSON of such a model. The key `fields` has the model itself."""
+API_LIBRARIES: Final = frozenset(("openai", "anthropic"))
+_MAIN: Final = frozenset(("__main__", "__mp_main__"))
+"""The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
+
+
+def name_of(kind: type) -> str:
+    """The name under which a class is stored."""
+    return f"{'__main__' if kind.__module__ in _MAIN else kind.__module__}:{kind.__qualname__}"
+
+
+def class_in_module(name: str) -> type | None:
+    """Find the loaded class named `module:qualname`, or None. Uses `vars`, because `getattr` may import modules."""
+    module, _, path = name.partition(":")
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = vars(found).get(part) if hasattr(found, "__dict__") else None
+    return found if isinstance(found, type) else None
+
+
+def without_parameters(kind: type) -> type:
+    """`Page` for the generic model `Page[Order]`. Any other class is returned as it is."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def is_api_model(kind: type) -> bool:
+    """Whether a class is a model of one of the `API_LIBRARIES`."""
+    return hasattr(kind, "model_dump") and without_parameters(kind).__module__.partition(".")[0] in API_LIBRARIES
+
+
+def _is_agent_record(kind: type) -> bool:
+    return is_dataclass(kind) and kind.__module__.startswith("pydantic_ai.")
+
+
+def is_model(value: Any) -> bool:
+    """Whether a value may be stored with its class."""
+    return hasattr(value, "model_dump") or _is_agent_record(type(value))
+
+
+def with_class(value: Any) -> Any:
+    """What is encoded in the place of a model. In a model of a library, all that is no plain JSON gets its class."""
+    kind = type(value)
+    if value is None or kind in {str, int, float, bool}:
+        return value
+    if kind in {list, dict}:
+        return [*map(with_class, value)] if kind is list else {key: with_class(each) for key, each in value.items()}
+    if is_api_model(kind):
+        declared = kind.model_fields
+        given = {name: each for name, each in value if name in value.model_fields_set or name not in declared}
+        value = with_class({getattr(declared.get(name), "alias", None) or name: each for name, each in given.items()})
+    elif _is_agent_record(kind):
+        public = [name for name in getattr(value, "__dict__", ()) if not name.startswith("_")]
+        value = with_class({name: getattr(value, name) for name in [*(each.name for each in fields(kind)), *public]})
+    elif hasattr(value, "model_dump"):
+        value = value.model_dump(mode="json", by_alias=True)
+    return {CLASS_KEY: name_of(without_parameters(kind)), "fields": value}
+
+
+def with_models(plain: Any) -> Any:  # noqa: PLR0911 - one for each kind of value
+    """Copy a JSON value, with a model in the place of each result of `with_class`. Raises `ValueError`."""
+    if isinstance(plain, list):
+        return list(map(with_models, plain))
+    if not isinstance(plain, dict):
+        return plain
+    if CLASS_KEY not in plain:
+        return {key: with_models(each) for key, each in plain.items()}
+    kind, given = _class_named(str(plain[CLASS_KEY])), plain.get("fields")
+    if is_api_model(kind):
+        return kind.model_construct(**with_models(given))
+    if _is_agent_record(kind):
+        record = object.__new__(kind)
+        defaults = {each.name: each.default_factory() for each in fields(kind) if callable(each.default_factory)}
+        for name, each in (defaults | with_models(given)).items():
+            object.__setattr__(record, name, each)
+        return record
+    if issubclass(kind, list) and kind.__module__.startswith("pydantic_ai."):
+        return kind(given)
+    data = msgspec.json.encode(given)
+    return kind.model_validate_json(data) if hasattr(kind, "model_dump") else msgspec.json.decode(data, type=kind)
+
+
+def without_classes(plain: Any) -> Any:
+    """Copy a JSON value, with only the fields of each result of `with_class`."""
+    if not isinstance(plain, dict):
+        return list(map(without_classes, plain)) if isinstance(plain, list) else plain
+    copy = {key: without_classes(each) for key, each in plain.items()}
+    return copy.get("fields") if CLASS_KEY in copy else copy
+
+
+def _class_named(name: str) -> Any:
+    """Find a stored class. Stored data runs no `__init__`, and imports only the types of a loaded API library."""
+    module = name.partition(":")[0]
+    if module.startswith(tuple(f"{library}.types." for library in API_LIBRARIES if library in sys.modules)):
+        with suppress(ImportError):
+            import_module(module)
+    kind = class_in_module(name)
+    if kind is None or getattr(kind, "__pydantic_custom_init__", False):
+        raise ValueError(f"{name} has to be a class without an `__init__` of its own, at the top of an imported module")
+    return kind

@@ -1,0 +1,155 @@
+"""The one rule for arguments, results and steps: a value is stored as JSON from which an equal value comes back."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from itertools import chain, compress, repeat
+from operator import attrgetter, is_
+from typing import Any, Final
+from uuid import UUID
+
+import msgspec
+
+from cqueue.client.model_classes import CLASS_KEY, is_api_model, is_model, without_parameters
+from cqueue.client.values import Decode, encode, encode_with_classes, has_classes, is_text, rewritten
+
+_SCALARS: Final = frozenset((str, int, float, bool, type(None)))
+_LEAVES: Final = _SCALARS | {bytes, date, datetime, Decimal, UUID}
+
+
+class Changed(ValueError):
+    """A value would come back as another value."""
+
+
+def encode_checked(value: Any, decode: Decode, path: str, **leeway: bool) -> bytes:
+    """Encode a value so that `decode` brings it back. Only if that needs it, models are stored with their classes.
+
+    Sets are sorted, so that every process makes the same bytes. `path` and `leeway` are as for `_check_arrival`.
+
+    Raises:
+        Changed: another value would come back.
+        TypeError, msgspec.MsgspecError: the value cannot be encoded, or does not fit the type of `decode`.
+    """
+    data = encode(value)
+    if has_classes(data):  # Data of strangers must not choose a class.
+        raise Changed(f"{path} has the key {CLASS_KEY}, which is reserved")
+    try:
+        arrived = decode(data)
+        if _are_identical([value], [arrived]):
+            return data
+        _check_arrival(value, arrived, path, **leeway)
+    except (Changed, NameError, msgspec.ValidationError):  # a library may import its annotations only for checkers
+        with suppress(TypeError, ValueError, msgspec.ValidationError):
+            if has_classes(data := encode_with_classes(value)):
+                _check_arrival(value, decode(data), path, **leeway)
+                return data
+        raise
+    return encode(rewritten(value, msgspec.json.decode(data), _sorted_if_set)) if b"[" in data else data
+
+
+def _sorted_if_set(value: Any, plain: Any) -> Any:
+    return sorted(plain, key=encode) if isinstance(value, set | frozenset) and isinstance(plain, list) else plain
+
+
+def _are_identical(sent: list[Any], arrived: list[Any]) -> bool:
+    """Whether two lists have equal values of the same classes at every depth. Sets and unusual classes give False.
+
+    This compares all values of one class and depth at once, so that the loops over many records run in C.
+    """
+    kinds = list(map(type, sent))
+    if kinds != list(map(type, arrived)):
+        return False
+    for kind in set(kinds) - _LEAVES:
+        chosen = list(map(is_, kinds, repeat(kind)))
+        both = list(compress(sent, chosen)), list(compress(arrived, chosen))
+        parts: list[Iterable[Any]]
+        if kind in {dict, list, tuple}:
+            parts = [chain.from_iterable(map(dict.values, each) if kind is dict else each) for each in both]
+        elif issubclass(kind, Enum):
+            continue
+        elif names := _field_names(both[0][0]):
+            parts = [chain(*[map(attrgetter(name), each) for name in names]) for each in both]
+        else:
+            return False
+        try:
+            if not _are_identical(*map(list, parts)):
+                return False
+        except AttributeError:  # a field was never set
+            return False
+    return sent == arrived
+
+
+def _check_arrival(
+    sent: Any, arrived: Any, path: str, *, may_convert: bool = False, keeps_classes: bool = False
+) -> None:
+    """Raise `Changed` if `arrived`, the value after a round trip through JSON, differs from `sent`.
+
+    A tuple may become a list, and a subclass its base class unless `keeps_classes` is set. With `may_convert`, a part
+    may also arrive as any other type but None, as a `UUID` arrives as a string. `path` names the value in the message.
+    """
+    if type(sent) is type(arrived) and type(sent) in _SCALARS and sent == arrived:
+        return
+    sent = sent.tolist() if hasattr(sent, "tolist") else sent
+    check = partial(_check_arrival, may_convert=may_convert, keeps_classes=keeps_classes)
+    kind = without_parameters(type(arrived))
+    if isinstance(sent, kind) and (names := _field_names(arrived)):
+        if (keeps_classes or is_api_model(kind)) and without_parameters(type(sent)) is not kind:
+            raise Changed(f"{path} would arrive as a {type(arrived).__name__} instead of a {type(sent).__name__}")
+        for name in names:
+            check(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
+    elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
+        for key, each in sent.items():
+            check(each, arrived[key], f"{path}[{key!r}]")
+    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
+        for at, each in enumerate(sent):
+            check(each, arrived[at], f"{path}[{at}]")
+    elif not _may_differ(sent, arrived, may_convert=may_convert) and sent != arrived:
+        raise Changed(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
+
+
+def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
+    if isinstance(sent, datetime) and isinstance(arrived, datetime):
+        return True  # JSON keeps the instant. When the clocks go back, Python may compare the two as unequal.
+    is_converted = not isinstance(sent, type(arrived)) or isinstance(sent, Mapping)  # its keys have become texts
+    return may_convert and is_converted and arrived is not None
+
+
+def _field_names(record: Any) -> Iterable[str]:
+    """The fields of a dataclass, a struct or a pydantic model; none for other values."""
+    if is_dataclass(record):
+        return [field.name for field in fields(record)]
+    return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
+
+
+def needs_no_type(value: Any) -> bool:
+    """Whether a value consists of plain JSON and pydantic models. A tuple counts, although it becomes a list."""
+    if isinstance(value, dict):
+        return all(is_text(name) and needs_no_type(each) for name, each in value.items())
+    if isinstance(value, list) or type(value) is tuple:
+        return all(map(needs_no_type, value))
+    return type(value) in _SCALARS or is_text(value) or is_model(value)
+
+
+def without_defaults(value: Any, plain: Any) -> Any:
+    """Copy `plain`, the decoded JSON of `value`, without the fields of records that have their default values."""
+    return rewritten(value, plain, _without_own_defaults)
+
+
+def _without_own_defaults(record: Any, plain: Any) -> Any:
+    declared: dict[str, Any] = getattr(type(record), "model_fields", {})
+    if is_dataclass(record):
+        declared = {field.name: field for field in fields(record)}
+    elif isinstance(record, msgspec.Struct):
+        declared = {field.name: field for field in msgspec.structs.fields(record)}
+    for name, field in declared.items() if isinstance(plain, dict) else ():
+        with suppress(TypeError, ValueError):  # a factory of pydantic may need the other fields
+            if getattr(record, name) == (field.default_factory() if callable(field.default_factory) else field.default):
+                plain.pop(getattr(field, "encode_name", name), None)
+    return plain

@@ -1,0 +1,221 @@
+"""Tasks with the sessions, connections, errors and values of other libraries."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, make_dataclass
+from pathlib import Path
+from typing import Any
+
+import pydantic
+import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from cqueue import App, Dead, NotSent, Throttled, context, relay
+from cqueue.client.model_classes import CLASS_KEY
+from cqueue.testing import LocalQueue
+from tests.relay.databases import File
+from tests.tasks.test_sending import numbers_in, task_of
+from tests.tasks.test_signatures import signature_for
+
+
+def test_no_job_commits_the_work_of_another(q: LocalQueue) -> None:
+    """Neither after it in the same thread, nor beside it in the event loop."""
+    session = scoped_session(sessionmaker())
+    note, both = task_of(app := App(on_commit=session)), asyncio.Barrier(2)
+
+    @app.task
+    def order(number: int) -> None:
+        note.using(on_commit=session).enqueue(number)
+        if number % 2:
+            raise Dead("declined")
+        session.commit()
+
+    @app.task
+    async def order_async(number: int) -> None:
+        note.using(on_commit=session).enqueue(number)
+        await both.wait()
+        if not number % 2:
+            session.commit()
+
+    app.enqueue_many(map(order.call, (1, 2)))
+    q.run_due(app.worker(concurrency=1))
+    app.enqueue_many(map(order_async.call, (3, 4)))
+    q.run_due(app)
+    assert numbers_in(q) == [2, 4]
+
+
+def test_an_async_step_has_the_session_of_its_caller(q: LocalQueue) -> None:
+    """A parallel step has its own. The end of the job closes both."""
+    session, seen = async_scoped_session(async_sessionmaker(), asyncio.current_task), []
+    app = App(on_commit=session)
+
+    async def load() -> None:
+        seen.append(session())
+        await session.begin()
+
+    @app.task
+    async def reply() -> list[bool]:
+        await context().step_async("alone", load)
+        await asyncio.gather(context().step_async("beside", load))
+        return [each is session() for each in seen]
+
+    handle = reply.enqueue()
+    q.run_due(app)
+    assert (handle.result(0), [each.in_transaction() for each in seen]) == ([True, False], [False, False])
+
+
+def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_path: Path) -> None:
+    """A duplicate finds the job that had its key, and not an earlier job with that key."""
+    url, note = File(tmp_path).url, task_of(app := App(outbox=True))
+    note.using(unique_key="a").enqueue(0).cancel()
+    with Session(engine := create_engine(url)) as session, session.begin():
+        keys = enumerate((None, None, "a", "a"))
+        handles = [note.using(on_commit=session, unique_key=key).enqueue(number) for number, key in keys]
+        assert not session.new
+    engine.dispose()
+    with pytest.raises(NotSent, match="outbox"):
+        handles[2].result(0)
+    with closing(relay.SQLite(url)) as database:
+        mover = relay.Mover(database, q)
+        while mover.move():
+            pass
+    assert asyncio.run(handles[0].cancel_async()).status == "CANCELLED"
+    q.run_due(app)
+    assert [(each.result(), each.duplicate) for each in handles[1:]] == [(1, False), (2, False), (2, True)]
+
+
+def test_run_due_keeps_its_event_loop(app: App, q: LocalQueue) -> None:
+    """The pool of an async engine belongs to the loop of its first use."""
+    loops = []
+
+    @app.task
+    async def query() -> None:
+        loops.append(asyncio.get_running_loop())
+
+    for _ in range(2):
+        query.enqueue()
+        q.run_due(app)
+    assert loops[0] is loops[1]
+
+
+class Limited(Exception):
+    """The error of an HTTP client."""
+
+    def __init__(self) -> None:
+        self.status_code, self.api_key = 429, "hidden"
+        self.headers = {"Retry-After": "7", "Set-Cookie": "hidden", "X-Own-Credential": "hidden"}
+
+
+def test_a_bare_throttled_repeats_only_the_step_that_was_limited(app: App, q: LocalQueue) -> None:
+    """The stored error has Retry-After, and no secret."""
+    ran, pauses = [], []
+
+    def fail_once(kind: type[Exception]) -> None:
+        ran.append(kind)
+        if ran.count(kind) == 1:
+            raise kind
+
+    @app.task
+    def agent() -> None:
+        with suppress(LookupError):
+            context().step("charge", fail_once, LookupError)
+        try:
+            return context().step("ask", fail_once, Limited)
+        except Limited as error:
+            pauses.append(error.headers["Retry-After"])
+        context().wait_for("go")
+        raise Throttled(0)
+
+    handle = agent.enqueue()
+    q.run_due(app)
+    assert "hidden" not in json.dumps([each.error for each in handle.job().step_errors])
+    q.answer(handle.id, "go", 1)
+    q.run_due(app)
+    assert (handle.status(), ran, pauses) == ("CONCLUDED", [LookupError, Limited, Limited], ["7", "7"])
+
+
+def test_half_an_emoji_in_the_output_is_replaced(app: App, q: LocalQueue) -> None:
+    """Also within an object."""
+    handle = app.task(name="reply")(lambda: [*map(context().write, ("a\ud83d", {"text": "\ude00"}))]).enqueue()
+    q.run_due(app)
+    assert handle.status() == "CONCLUDED"
+    assert [each.value for each in handle.output() if each.kind == "chunk"] == ["a\ufffd", {"text": "\ufffd"}]
+
+
+class Reply(pydantic.BaseModel):
+    """A model that no annotation names."""
+
+    text: str
+
+
+def test_a_model_comes_back_in_its_class_without_an_annotation(app: App, q: LocalQueue) -> None:
+    """As an argument and from a step. Neither plain data nor an answer can name a class."""
+    named = {CLASS_KEY: f"{__name__}:Reply", "fields": {"text": "a"}}
+
+    @app.task
+    def chat(history: list) -> bool:
+        stored = context().step("ask", lambda: history)
+        return (context().wait_for_as("go", dict), stored) == (named, [1, Reply(text="a")])
+
+    handle = chat.enqueue([1, Reply(text="a")])
+    q.run_due(app)
+    q.answer(handle.id, "go", named)
+    q.run_due(app)
+    assert handle.result(0) is True
+    with pytest.raises(TypeError, match="reserved"):
+        chat.enqueue([named])
+
+
+@dataclass
+class Noted:
+    """Its `==` ignores a field."""
+
+    note: Any = field(compare=False)
+
+
+def test_a_change_is_found_in_one_record_of_many() -> None:
+    """Even in a field that the record's own comparison ignores."""
+    with pytest.raises(TypeError, match=r"value\[99\].note would arrive as 'YQ=='"):
+        signature_for(list[Noted]).payload_of([[*[Noted("a")] * 99, Noted(b"a")]], {})
+
+
+@pytest.mark.parametrize(("given", "status"), [({}, "CONCLUDED"), ({"model": "other"}, "DEAD")])
+@pytest.mark.parametrize("library", ["dataclasses", "pydantic"])
+def test_a_changed_default_kills_no_parent(q: LocalQueue, library: str, given: dict[str, str], status: str) -> None:
+    """A parent that asks for another value still dies."""
+
+    def deploy(default: str, **fields: str) -> App:
+        app, kind = App(), make_dataclass("Request", [("model", str, default)])
+        kind = pydantic.create_model("Request", model=(str, default)) if library == "pydantic" else kind
+
+        def summarize(requests) -> None: ...
+
+        summarize.__annotations__["requests"] = list[kind]
+        call = app.task(summarize).call([kind(**fields)])
+        app.task(name="report")(lambda: [context().gather("parts", [call]), context().wait_for("go")])
+        return app
+
+    added = q.enqueue(type="report")
+    q.run_due(deploy("small"))
+    q.answer(added, "go", 1)
+    q.run_due(deploy("large", **given))
+    assert q.get(added).status == status
+
+
+def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(app: App, q: LocalQueue) -> None:
+    """With this lease, that would take hours."""
+
+    @app.task
+    def silent() -> str | None:
+        q.cancel(context().job)
+        context().cancelled.wait(60)
+        return context().reason
+
+    handle = silent.enqueue()
+    q.run_due(app.worker(lease_seconds=86_400))
+    assert handle.job().result == "cancelled"
