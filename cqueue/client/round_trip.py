@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import reprlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -10,8 +11,8 @@ from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from functools import partial
-from itertools import chain, compress, repeat
-from operator import attrgetter, is_
+from itertools import chain, compress, repeat, starmap
+from operator import is_
 from typing import Any, Final
 from uuid import UUID
 
@@ -21,7 +22,8 @@ from cqueue.client.model_classes import CLASS_KEY, is_api_model, is_model, witho
 from cqueue.client.values import Decode, encode, encode_with_classes, has_classes, is_text, rewritten
 
 _SCALARS: Final = frozenset((str, int, float, bool, type(None)))
-_LEAVES: Final = _SCALARS | {bytes, date, datetime, Decimal, UUID}
+_PLAIN: Final = _SCALARS | {bytes, date, datetime, dict, list}
+"""The types for which `==` finds every change."""
 
 
 class Changed(ValueError):
@@ -42,7 +44,7 @@ def encode_checked(value: Any, decode: Decode, path: str, **leeway: bool) -> byt
         raise Changed(f"{path} has the key {CLASS_KEY}, which is reserved")
     try:
         arrived = decode(data)
-        if _are_identical([value], [arrived]):
+        if _are_unchanged([value], [arrived]):
             return data
         _check_arrival(value, arrived, path, **leeway)
     except (Changed, NameError, msgspec.ValidationError):  # a library may import its annotations only for checkers
@@ -58,32 +60,39 @@ def _sorted_if_set(value: Any, plain: Any) -> Any:
     return sorted(plain, key=encode) if isinstance(value, set | frozenset) and isinstance(plain, list) else plain
 
 
-def _are_identical(sent: list[Any], arrived: list[Any]) -> bool:
-    """Whether two lists have equal values of the same classes at every depth. Sets and unusual classes give False.
+def _are_unchanged(sent: list[Any], arrived: list[Any]) -> bool:
+    """Whether `_check_arrival` would accept each pair of two lists. Sets and unusual classes give False.
 
     This compares all values of one class and depth at once, so that the loops over many records run in C.
     """
+    if _has_only_plain_types(sent):
+        return sent == arrived
     kinds = list(map(type, sent))
-    if kinds != list(map(type, arrived)):
-        return False
-    for kind in set(kinds) - _LEAVES:
+    for kind in set(kinds):
         chosen = list(map(is_, kinds, repeat(kind)))
-        both = list(compress(sent, chosen)), list(compress(arrived, chosen))
-        parts: list[Iterable[Any]]
-        if kind in {dict, list, tuple}:
-            parts = [chain.from_iterable(map(dict.values, each) if kind is dict else each) for each in both]
-        elif issubclass(kind, Enum):
-            continue
-        elif names := _field_names(both[0][0]):
-            parts = [chain(*[map(attrgetter(name), each) for name in names]) for each in both]
-        else:
+        if not _are_unchanged_of(kind, list(compress(sent, chosen)), list(compress(arrived, chosen))):
             return False
-        try:
-            if not _are_identical(*map(list, parts)):
-                return False
-        except AttributeError:  # a field was never set
-            return False
-    return sent == arrived
+    return True
+
+
+def _are_unchanged_of(kind: type, sent: list[Any], arrived: list[Any]) -> bool:
+    if kind in _PLAIN - {dict, list} or issubclass(kind, Enum | Decimal | UUID):
+        return sent == arrived
+    if not set(map(type, arrived)) <= ({list, tuple} if kind in {list, tuple} else {kind}):
+        return False
+    if kind in {dict, list, tuple}:
+        views: list[Any] = [iter, dict.values] if kind is dict else [iter]
+        parts = ([list(chain.from_iterable(map(view, side))) for side in (sent, arrived)] for view in views)
+        return list(map(len, sent)) == list(map(len, arrived)) and all(starmap(_are_unchanged, parts))
+    names = _field_names(sent[0])
+    parts = ([list(map(getattr, side, repeat(name), repeat(None))) for side in (sent, arrived)] for name in names)
+    return bool(names) and all(starmap(_are_unchanged, parts))
+
+
+def _has_only_plain_types(values: list[Any]) -> bool:
+    while values and _PLAIN.issuperset(map(type, values)):
+        values = gc.get_referents(*values)  # the items of all lists and dicts
+    return not values
 
 
 def _check_arrival(

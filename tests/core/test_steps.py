@@ -241,10 +241,10 @@ def test_a_timeout_does_not_use_up_the_name(queue: Driver) -> None:
 
 
 def test_a_job_that_waits_again_takes_another_answer(queue: Driver) -> None:
-    """An equal one is a repetition, unless it has the number of the wait."""
+    """An equal answer may be a repetition, so it is refused, unless it has the number of the wait."""
     queue.answer(1, "part", b"50")
     assert wait(queue, NewWait(("part",), DAY_MS, answers_seen=1)) == "SCHEDULED"
-    assert queue.answer(1, "part", b"50") == "SCHEDULED"
+    assert queue.answer(1, "part", b"50") == "step_exists"
     assert queue.answer(1, "part", b"20") == "QUEUED"
     queue.dequeue()
     wait(queue, NewWait(("part",), DAY_MS, answers_seen=2))

@@ -91,6 +91,7 @@ def test_another_value_is_refused(web: Web) -> None:
 def test_a_job_has_a_limited_number_of_steps(web: Web) -> None:
     """And of bytes in their values."""
     _given_held_job(web)
+    web.send("PATCH", "/queues/default", {"max_steps_bytes": constants.STEPS_BYTES_MAX})
     text = "x" * (constants.STEPS_BYTES_MAX // 4 - 4_000)
     assert [_say(web, "answer", name=f"large {at}", value=text).status for at in range(5)] == [200] * 4 + [409]
     named = [{"name": str(at), "value": at} for at in range(4, constants.STEPS_MAX)]

@@ -293,6 +293,7 @@ def test_a_job_that_could_not_be_ended_still_uses_credit(web: Web, verb: str) ->
 def test_a_job_whose_steps_were_refused_still_uses_credit(web: Web) -> None:
     """The client still holds it. One that waits for a step makes room."""
     web.given_jobs(2)
+    web.send("PATCH", "/queues/default", {"max_steps_bytes": constants.STEPS_BYTES_MAX})
     parts = [200_000] * 5 + [constants.STEPS_BYTES_MAX - 1_000_000]
     with StreamClient(web.port) as client:
         client.ask("subscribe", {"credit": 1})
