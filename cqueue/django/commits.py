@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from importlib import import_module
-from itertools import count
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
@@ -14,13 +14,11 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections, transaction
 
 from cqueue.client.sync_client import Client
-from cqueue.errors import CqueueError
 from cqueue.tasks.unsent import Unsent, send
 from cqueue.worker.databases import open_transactions
 
 _ROLLBACK: Final = re.compile(r"ROLLBACK TO SAVEPOINT \W?s\d+_x(\d+)")
 """Django's statement for `savepoint_rollback`. It numbers the savepoints of a connection in turn."""
-_numbers: Final = count()
 _waiting: Final[WeakKeyDictionary[Any, WeakKeyDictionary[_Call, None]]] = WeakKeyDictionary()
 """For each connection, its waiting calls in order.
 
@@ -33,29 +31,34 @@ class _Call:
     """The function of `on_commit` for a call. It also sends the calls that follow it with no other function between.
 
     savepoint: the number of the last savepoint before the call.
-    error: why earlier calls have failed. The last call raises it, because Django drops all functions after an error.
     """
 
     def __init__(self, unsent: Unsent, connection: Any) -> None:
         self.unsent, self.savepoint = unsent, connection.savepoint_state
-        self.error: CqueueError | None = None
         self._waiting = _waiting.setdefault(connection, WeakKeyDictionary())
         before = connection.run_on_commit[-1][1] if connection.run_on_commit else None
         self._group: list[ref[_Call]] = before._group if isinstance(before, _Call) else []
         self._group.append(ref(self))
-        self._number = next(_numbers)
 
     def __call__(self) -> None:
+        send(self.take_group())
+
+    def take_group(self) -> list[Unsent]:
+        """Remove and return the calls that are sent together with this call, unless they were sent or dropped."""
         calls = [call for each in self._group if (call := each()) is not None and call in self._waiting]
         self._group.clear()
         for call in calls:
             del self._waiting[call]
-        try:
-            send([call.unsent for call in calls])
-        except CqueueError as error:
-            max([self, *self._waiting], key=lambda call: call._number).error = error
-        if self.error is not None:
-            raise self.error
+        return [call.unsent for call in calls]
+
+
+def _run_commit_hooks(connection: Any) -> None:
+    """Run the functions of `on_commit`. If one raises, Django drops the rest, but their calls have been committed."""
+    calls = [function for _, function, *_ in connection.run_on_commit if isinstance(function, _Call)]
+    try:
+        type(connection).run_and_clear_commit_hooks(connection)
+    finally:
+        send([unsent for call in calls for unsent in call.take_group()])
 
 
 def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
@@ -87,6 +90,7 @@ def send_after_commit(unsent: Unsent, alias: str) -> None:
     _waiting[connection][call] = None
     if _drop_at_rollback not in connection.execute_wrappers:
         connection.execute_wrappers.insert(0, _drop_at_rollback)  # programs add and remove theirs at the end
+        connection.run_and_clear_commit_hooks = partial(_run_commit_hooks, connection)
 
 
 def _drop_at_rollback(execute: Callable[..., Any], sql: Any, parameters: Any, many: object, context: Any) -> Any:

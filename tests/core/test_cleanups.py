@@ -309,3 +309,11 @@ def test_a_cleanup_has_the_turn_of_its_job_and_its_own_retries(
     shop.enqueue("order", on_failure="undo", priority=7, group_keys=keys, cleanup_max_attempts=attempts)
     shop.fail(*take(shop, "order"), retryable=False)
     assert (shop.job(2).priority, shop.job(2).max_attempts, shop.job(2).fairness_key) == (*expected, key)
+
+
+def test_a_cleanup_has_no_keys_and_no_retries_of_its_own_at_level_7() -> None:
+    """A member of version 0.7 has to compute the same job."""
+    queue = Driver(V0_7)
+    queue.enqueue("turn", on_failure="undo", order_key="chat")
+    queue.cancel(1)
+    assert (queue.job(2).order_key, queue.job(2).max_attempts) == ("", 0)

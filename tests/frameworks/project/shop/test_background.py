@@ -22,11 +22,11 @@ def work(of=app):
 class TransactionTests(TransactionTestCase):
     """Commits and rolls back."""
 
-    def test_the_calls_of_a_transaction_are_sent_in_one_request(self):
+    def test_the_calls_of_a_transaction_are_sent_before_and_after_a_hook(self):
         """Without those of a savepoint that was rolled back, and although a function of `on_commit` fails."""
         with patch.object(app.client, "run", wraps=app.client.run) as run:
             with self.assertRaises(ZeroDivisionError), transaction.atomic():
-                first = count.enqueue()
+                first, _ = count.enqueue(), count.enqueue()
                 transaction.on_commit(lambda: 1 / 0)
                 with suppress(LookupError), transaction.atomic():
                     dropped = count.enqueue()
@@ -34,7 +34,7 @@ class TransactionTests(TransactionTestCase):
                 last = async_to_sync(background.count_async.enqueue_async)()
                 Order.objects.create(number=1)
                 run.assert_not_called()
-            run.assert_called_once()
+            assert run.call_count == 2
         work()
         assert (first.result(), last.result(), dropped.is_sent) == (1, 1, False)
 
