@@ -53,10 +53,11 @@ class Leases:
         self._next_s = now_s + min(self._lease_s / 6, PAUSE_S)
         extended_s = self._held.slots.taken_s
         late_s = now_s - self._lease_s / 3
-        running_s = max(late_s, now_s - RUNNING_S)
-        late = [
-            each for each in self._held if extended_s[each.slot] < (running_s if each.phase == "running" else late_s)
-        ]
+        recent_s = late_s
+        if any(each.phase == "running" and extended_s[each.slot] < now_s - RUNNING_S for each in self._held):
+            recent_s = max(late_s, now_s - RUNNING_S)  # also for waiting jobs, which would start in its place
+        limits_s = {"running": recent_s, "waiting": recent_s}
+        late = [each for each in self._held if extended_s[each.slot] < limits_s.get(each.phase, late_s)]
         in_doubt = {each for each in late if extended_s[each.slot] < now_s - self._lease_s}
         for attempt in self._in_doubt - in_doubt:
             attempt.watched.doubt_lease(is_in_doubt=False)

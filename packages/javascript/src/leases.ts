@@ -7,7 +7,7 @@ import { PAUSE_MS, type Reports } from "./reports.js";
 
 /** The output of all jobs is sent together, this often. */
 const OUTPUT_EVERY_MS = 190;
-/** The leases of all running jobs are extended together, this often, because the response tells of a cancel. */
+/** The leases of running and waiting jobs are extended together, this often, because the response tells of a cancel. */
 const RUNNING_EVERY_MS = 1_000;
 
 export class Leases {
@@ -42,7 +42,7 @@ export class Leases {
     if (areRunningDue) this.#runningMs = nowMs;
     for (const attempt of this.#held.attempts.values()) {
       const ageMs = nowMs - attempt.extendedMs;
-      const asksForCancel = areRunningDue && attempt.phase === "running" && ageMs >= RUNNING_EVERY_MS / 2;
+      const asksForCancel = areRunningDue && !attempt.hasEnded && ageMs >= RUNNING_EVERY_MS / 2;
       const isDue = asksForCancel || ageMs >= this.#leaseMs / 4;
       if (isDue && nowMs >= attempt.extendableMs) void this.#extend(attempt, nowMs);
       if (attempt.phase === "reporting") continue;
