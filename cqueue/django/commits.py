@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from importlib import import_module
 from typing import Any, Final
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
@@ -18,13 +19,46 @@ from cqueue.worker.databases import open_transactions
 
 _ROLLBACK: Final = re.compile(r"ROLLBACK TO SAVEPOINT \W?s\d+_x(\d+)")
 """Django's statement for `savepoint_rollback`. It numbers the savepoints of a connection in turn."""
-_Calls = WeakKeyDictionary[Callable[[], None], tuple[Unsent, int]]
-_waiting: Final[WeakKeyDictionary[Any, _Calls]] = WeakKeyDictionary()
-"""For each connection, its waiting calls in order, each under the function that Django calls for it after the commit.
+_waiting: Final[WeakKeyDictionary[Any, WeakKeyDictionary[_Call, None]]] = WeakKeyDictionary()
+"""For each connection, its waiting calls in order.
 
-Django holds the only strong reference to such a function, and drops it when an `atomic` is rolled back. So the calls
-that are left at the commit are those to send. Each call has the number of the last savepoint before it.
+Django holds the only strong reference to a call, and drops it when an `atomic` is rolled back. So the calls that are
+left at the commit are those to send.
 """
+
+
+class _Call:
+    """The function of `on_commit` for a call. It also sends the calls that follow it with no other function between.
+
+    savepoint: the number of the last savepoint before the call.
+    """
+
+    def __init__(self, unsent: Unsent, connection: Any) -> None:
+        self.unsent, self.savepoint = unsent, connection.savepoint_state
+        self._waiting = _waiting.setdefault(connection, WeakKeyDictionary())
+        before = connection.run_on_commit[-1][1] if connection.run_on_commit else None
+        self._group: list[ref[_Call]] = before._group if isinstance(before, _Call) else []
+        self._group.append(ref(self))
+
+    def __call__(self) -> None:
+        send(self.take_group())
+
+    def take_group(self) -> list[Unsent]:
+        """Remove and return the calls that are sent together with this call, unless they were sent or dropped."""
+        calls = [call for each in self._group if (call := each()) is not None and call in self._waiting]
+        self._group.clear()
+        for call in calls:
+            del self._waiting[call]
+        return [call.unsent for call in calls]
+
+
+def _run_commit_hooks(connection: Any) -> None:
+    """Run the functions of `on_commit`. If one raises, Django drops the rest, but their calls have been committed."""
+    calls = [function for _, function, *_ in connection.run_on_commit if isinstance(function, _Call)]
+    try:
+        type(connection).run_and_clear_commit_hooks(connection)
+    finally:
+        send([unsent for call in calls for unsent in call.take_group()])
 
 
 def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
@@ -39,6 +73,8 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
             _outbox().store(rows, alias, None)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation("the outbox is a table: in a coroutine, await enqueue_async") from None
+        blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
+        unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
     elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
     else:
@@ -47,35 +83,30 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
 
 
 def send_after_commit(unsent: Unsent, alias: str) -> None:
-    """Send calls when the open transaction of a database has committed, together with its other calls.
-
-    All are sent in the place of the first among the functions of `on_commit`, since Django drops the later functions
-    when one raises.
-    """
+    """Send calls when the open transaction has committed, and the earlier functions of `on_commit` have run."""
     connection = connections[alias]
-
-    def send_all() -> None:
-        _send_waiting(connection)
-
-    transaction.on_commit(send_all, using=alias)
-    _waiting.setdefault(connection, WeakKeyDictionary())[send_all] = unsent, connection.savepoint_state
+    call = _Call(unsent, connection)
+    transaction.on_commit(call, using=alias)
+    _waiting[connection][call] = None
     if _drop_at_rollback not in connection.execute_wrappers:
         connection.execute_wrappers.insert(0, _drop_at_rollback)  # programs add and remove theirs at the end
+        connection.run_and_clear_commit_hooks = partial(_run_commit_hooks, connection)
 
 
 def _drop_at_rollback(execute: Callable[..., Any], sql: Any, parameters: Any, many: object, context: Any) -> Any:
     """Run a statement. After that of `savepoint_rollback`, drop the calls since the savepoint; Django would not."""
     result = execute(sql, parameters, many, context)
     if isinstance(sql, str) and (rollback := _ROLLBACK.match(sql)):
-        calls = _waiting.get(context["connection"]) or _Calls()
-        for function, (_, savepoint) in list(calls.items()):
-            if savepoint >= int(rollback[1]):
-                del calls[function]
+        for call in list(_waiting.get(context["connection"], ())):
+            if call.savepoint >= int(rollback[1]):
+                del _waiting[context["connection"]][call]
     return result
 
 
 def _send_waiting(connection: Any) -> bool:
-    calls = [unsent for unsent, _ in _waiting.pop(connection, _Calls()).values()]
+    waiting = _waiting.get(connection, WeakKeyDictionary())
+    calls = [call.unsent for call in waiting]
+    waiting.clear()
     send(calls)
     return bool(calls)
 

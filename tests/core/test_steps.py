@@ -196,7 +196,7 @@ def test_a_sleeping_job_goes_on_sleeping_behind_others() -> None:
 def test_a_job_has_a_limited_number_of_steps(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """And of bytes in them. To wait for another one is refused, too."""
     monkeypatch.setattr(constants, "STEPS_MAX", 2)
-    monkeypatch.setattr(constants, "STEPS_BYTES_MAX", 6)
+    queue.set_queue(max_steps_bytes=6)
     assert queue.progress(1, a=b"1", b=b"1", c=b"1") == "steps_full"
     assert queue.progress(1, a=b"1234567") == "steps_full"
     assert queue.progress(1, a=b"1", b=b"1") == "IN_PROGRESS"
@@ -241,10 +241,10 @@ def test_a_timeout_does_not_use_up_the_name(queue: Driver) -> None:
 
 
 def test_a_job_that_waits_again_takes_another_answer(queue: Driver) -> None:
-    """An equal one is a repetition, unless it has the number of the wait."""
+    """An equal answer may be a repetition, so it is refused, unless it has the number of the wait."""
     queue.answer(1, "part", b"50")
     assert wait(queue, NewWait(("part",), DAY_MS, answers_seen=1)) == "SCHEDULED"
-    assert queue.answer(1, "part", b"50") == "SCHEDULED"
+    assert queue.answer(1, "part", b"50") == "step_exists"
     assert queue.answer(1, "part", b"20") == "QUEUED"
     queue.dequeue()
     wait(queue, NewWait(("part",), DAY_MS, answers_seen=2))
