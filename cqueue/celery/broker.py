@@ -6,22 +6,25 @@ import re
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import unquote
 from uuid import uuid4
 
 import msgspec
+from celery import signals, states
 from celery._state import get_current_worker_task
 from kombu.exceptions import OperationalError
 from msgspec import Meta, Raw, Struct
 
 from cqueue import logs
 from cqueue.celery import messages
-from cqueue.celery.frames import REVOKED
+from cqueue.celery.frames import RETRY, REVOKED
 from cqueue.celery.messages import TASK_ID
 from cqueue.client import jobs, queries
 from cqueue.client.job_fields import NewJob, Status
 from cqueue.client.job_reader import read_page
+from cqueue.client.models import Job
 from cqueue.client.request import Request, query
 from cqueue.client.retry import TIMEOUT_S_MAX
 from cqueue.client.streams import EventFilter, EventReader
@@ -42,7 +45,10 @@ LEASE: Final = "cqueue"
 """The property of a delivered message with its job's `id` and `lease_token`, and the `nodes` of its broker."""
 CHILDREN_MAX: Final = 10_000
 """The most children under one step. Source: docs/reference/api/jobs.md#children."""
+STEPS_MAX: Final = 50
+"""The retry of a job with so many steps is a new job, so that endless retries do not make a job grow."""
 FULL: Final = "queue_full"
+_KEPT_BY_RETRY: Final = ("queue", "type", "priority", "max_attempts")
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
 _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
 
@@ -117,16 +123,39 @@ class Broker(Client):
         options = messages.options_of(message, is_high_first=self.settings.high_priority_first)
         options["queue"] = self.prefix + queue
         running = self._running()
-        if running is not None and running.id == message["headers"].get("id"):  # a retry
-            with suppress(OperationalError):  # The job may have been purged.
-                steps = self.call(queries.get(running.properties[LEASE]["id"])).steps
-                message[REVOKED] = any(step.name == REVOKED and step.value == self.prefix for step in steps)
-        payload = Raw(messages.payload_of(message))
-        request = jobs.enqueue(payload, **options)
+        if running is not None and running.id == message["headers"].get("id"):  # a retry, or a replacement
+            with suppress(OperationalError):  # The job may have been purged, or have lost its lease.
+                job = self.call(queries.get(running.properties[LEASE]["id"]))
+                message[REVOKED] = any(step.name == REVOKED and step.value == self.prefix for step in job.steps)
+                is_alike = all(getattr(job, name) == options.get(name) for name in _KEPT_BY_RETRY)
+                if is_alike and self._retry_in_place(running, job, message):
+                    running.cqueue_send_retry = partial(self.send_task, queue, message)
+                    return
+        self.add({"payload": Raw(messages.payload_of(message)), **options})
+
+    def _retry_in_place(self, running: Any, job: Job, message: messages.Message) -> bool:
+        """Store a retry as a step of the running job, if the retry changes only headers. Returns whether it did."""
+        before, headers = messages.message_of(job.payload_json), message["headers"]
+        is_retry = headers.get("retries") == running.retries + 1 and not hasattr(running, "cqueue_send_retry")
+        if not is_retry or len(job.steps) >= STEPS_MAX:
+            return False
+        after = msgspec.json.decode(messages.payload_of(message))
+        if after["body"] != before["body"]:
+            return False
+        changed = {name: value for name, value in after["headers"].items() if before["headers"].get(name) != value}
+        token = running.properties[LEASE]["lease_token"]
+        if headers.get("eta"):
+            changed["eta"] = messages.time_of(headers["eta"]).isoformat()
+        self.call(jobs.progress(job.id, steps={f"{RETRY}{token}": changed}, lease_token=token))
+        return True
+
+    def add(self, job: NewJob) -> None:
+        """Add a job. A running task can do that even in a full queue."""
+        request, running = jobs.enqueue(**job), self._running()
         if running is None:
             self.call(request)
         elif not self._call_unless_full(request):
-            self._add_to_full_queue(running, {"payload": payload, **options})
+            self._add_to_full_queue(running, job)
 
     def _running(self) -> Any:
         """Celery's context of the task that is the caller, if that task is a job of this broker."""
@@ -200,6 +229,13 @@ class Broker(Client):
                     if reader.place is not None:
                         return reader.place
             time.sleep(reader.pause_s())
+
+
+@signals.task_postrun.connect(weak=False)  # type: ignore[untyped-decorator]
+def _send_swallowed_retry(task: Any, state: str | None = None, **_: Any) -> None:
+    """Add the retry as a new job if a task has called `retry` without raising `Retry`, because the old job ends."""
+    if state != states.RETRY and hasattr(task.request, "cqueue_send_retry"):
+        task.request.cqueue_send_retry()
 
 
 def is_in_task() -> bool:

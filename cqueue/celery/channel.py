@@ -26,7 +26,7 @@ from cqueue import logs
 from cqueue.celery import messages, outcomes
 from cqueue.celery.broker import LEASE
 from cqueue.celery.deliveries import HELD_MAX, Deliveries, Delivery
-from cqueue.celery.frames import REQUEUED, REVOKED, Start, Want
+from cqueue.celery.frames import REVOKED, Start, Want
 from cqueue.celery.messages import Message
 from cqueue.celery.transient import KEPT_S, RESULT_S, Reply
 from cqueue.client import jobs
@@ -202,9 +202,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return
         try:
             fields = messages.message_of(bytes(job.payload))
+            fields["headers"].update(job.headers)
             revokes = [int(job_id) for job_id in fields.get(AFTER, ())]
             message = self.Message(fields, channel=self)
-            message.delivery_info["redelivered"] = job.attempt > 1 or REQUEUED in job.steps
+            message.delivery_info["redelivered"] = job.is_redelivered
         except messages.MALFORMED:
             delivery.end(outcomes.dead("this job is no Celery task, but a Celery worker takes the jobs of its queue"))
             return
@@ -218,7 +219,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             "id": job.id,
             "lease_token": job.lease_token,
         }
-        if job.steps.get(REVOKED) == prefix or fields.get(REVOKED):
+        if job.revoked_by == prefix or fields.get(REVOKED):
             worker_state.revoked.add(delivery.task_id)
         if subscription.no_ack:
             delivery.end(CONCLUDED)

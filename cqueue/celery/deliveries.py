@@ -24,7 +24,7 @@ from kombu.exceptions import OperationalError
 import cqueue
 from cqueue import system
 from cqueue.celery import frames
-from cqueue.celery.frames import Begun, Ended, Frame, Leased, Start
+from cqueue.celery.frames import Begun, Ended, Frame, Leased, Retried, Start
 from cqueue.worker import lease_keeper
 from cqueue.worker.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
@@ -66,6 +66,10 @@ class Delivery:
     def end(self, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
         """Have the outcome reported, unless the job has one already."""
         self._deliveries.send_if_held(Ended(self.job.number, ending.verb, dict(ending.fields), is_requeued))
+
+    def retry(self, error: str | None) -> None:
+        """Have a retry reported, unless the job has an outcome already."""
+        self._deliveries.send_if_held(Retried(self.job.number, error))
 
     def give_back(self) -> None:
         """Return the job to its queue, unless its task has begun."""
@@ -109,12 +113,12 @@ class Deliveries:
         with self.lock, suppress(OSError):
             self.socket.sendall(frames.line_of(frame))
 
-    def send_if_held(self, frame: Begun | Ended) -> bool:
+    def send_if_held(self, frame: Begun | Ended | Retried) -> bool:
         """Send a frame about a job unless the job has an outcome, and return whether it was sent."""
         with self.lock:
             if frame.number not in self.held:
                 return False
-            if isinstance(frame, Ended):
+            if not isinstance(frame, Begun):
                 del self.held[frame.number]
             self.send(frame)
         if self._is_closed and not self.held:

@@ -13,6 +13,10 @@ REVOKED: Final = "revoked"
 """The step that `revoke` stores in a job. Its value is the application's prefix of queues."""
 REQUEUED: Final = "requeued"
 """The step of a job whose task has asked to be delivered again."""
+RETRY: Final = "retry-"
+"""With a lease token, the step of a task that has called `retry`. Its value has the headers that the retry changes."""
+REPLACED: Final = "replaced"
+"""The step of a job whose retry is another job. The next lease holder concludes the job, and does not deliver it."""
 
 
 class Frame(Struct, tag=True, array_like=True):
@@ -49,10 +53,18 @@ class Ended(Frame):
     is_requeued: bool = False
 
 
+class Retried(Frame):
+    """From the worker: a task has ended with `Retry`. error: the traceback of the retry's cause, if it has one."""
+
+    number: int
+    error: str | None
+
+
 class Leased(Frame):
     """From the holder: a job, and its `slot` in the shared `HeldJobs`.
 
-    steps: the values of the job's steps `REVOKED` and `REQUEUED`, as far as it has them.
+    revoked_by: the value of the job's step `REVOKED`, or None.
+    headers: the headers of the message that retries have changed.
     lost: why the task must not run again, or None.
     """
 
@@ -61,8 +73,9 @@ class Leased(Frame):
     id: int
     lease_token: int
     queue: str
-    attempt: int
-    steps: dict[str, Any]
+    is_redelivered: bool
+    revoked_by: Any
+    headers: dict[str, Any]
     lost: str | None
     payload: Raw
 
@@ -76,7 +89,7 @@ class Logged(Frame):
 
 
 _encode: Final = msgspec.json.Encoder().encode
-from_worker: Final = msgspec.json.Decoder(Start | Want | Begun | Ended).decode
+from_worker: Final = msgspec.json.Decoder(Start | Want | Begun | Ended | Retried).decode
 from_holder: Final = msgspec.json.Decoder(Leased | Logged).decode
 
 

@@ -15,8 +15,10 @@ import logging
 import os
 import signal
 import socket
+import time
 from collections import deque
 from contextlib import suppress
+from datetime import datetime
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -24,14 +26,28 @@ from msgspec import Raw
 
 from cqueue import logs
 from cqueue.celery import frames
-from cqueue.celery.frames import REQUEUED, REVOKED, Begun, Ended, Frame, Leased, Logged, Start, Want
+from cqueue.celery.frames import (
+    REPLACED,
+    REQUEUED,
+    RETRY,
+    REVOKED,
+    Begun,
+    Ended,
+    Frame,
+    Leased,
+    Logged,
+    Retried,
+    Start,
+    Want,
+)
+from cqueue.client import queries
 from cqueue.client.models import Job
 from cqueue.errors import CqueueError, Refused
 from cqueue.system.signals import ENDING_SIGNALS
 from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Entry, Plan, Reason
-from cqueue.worker.courier import Courier
+from cqueue.worker.courier import Courier, Undelivered
 from cqueue.worker.intake import Intake, Prefetch
 from cqueue.worker.keeper_process import answer_s_of
 from cqueue.worker.lease_keeper import HeldJobs, KeeperNotice
@@ -61,6 +77,7 @@ STRANDED_S: Final = 0.25
 WATCH_S: Final = 0.1
 LINE_BYTES_MAX: Final = 2**24
 
+RETRIED: Final = AttemptOutcome("conclude", {"result": {"state": "RETRY"}})
 DIED: Final = outcomes.failed("the worker's process ended while this task ran", retry_in_seconds=0)
 
 
@@ -158,6 +175,9 @@ class Holder:
                 self._loop.call_later(MARK_AFTER_S, self._mark_if_running, attempt)
         elif isinstance(frame, Ended):
             self._end(frame.number, AttemptOutcome(frame.verb, frame.fields), is_requeued=frame.is_requeued)
+        elif isinstance(frame, Retried):
+            self._courier.start(self._retry(self._take_back(frame.number), frame.error))
+            self._note_room()
         elif isinstance(frame, Want):
             is_same, self._want = frame.queues == self._want.queues, frame
             self._deliver()
@@ -212,10 +232,16 @@ class Holder:
         while self._ahead and self._want.queues and len(self._delivered) < self._want.jobs_max:
             attempt = self._ahead.popleft()
             job, number = attempt.job, next(self._numbers)
+            steps = {step.name: step.value for step in job.steps}
+            if REPLACED in steps:
+                self._reporter.end(attempt, RETRIED)
+                continue
             self._delivered[number] = attempt
-            steps = {step.name: step.value for step in job.steps if step.name in {REVOKED, REQUEUED}}
-            lease = number, attempt.slot, job.id, job.lease_token or 0
-            leased.append(Leased(*lease, job.queue, job.attempt, steps, _why_lost(job), Raw(job.payload_json)))
+            retry = next((step for step in reversed(job.steps) if step.name.startswith(RETRY)), None)
+            is_redelivered = job.attempt > 1 + ((retry and retry.attempt) or 0) or REQUEUED in steps
+            lease = number, attempt.slot, job.id, job.lease_token or 0, job.queue
+            history = is_redelivered, steps.get(REVOKED), retry.value if retry else {}, _why_lost(job)
+            leased.append(Leased(*lease, *history, Raw(job.payload_json)))
         self.send(*leased)
 
     def _give_back_ahead(self) -> None:
@@ -230,13 +256,35 @@ class Holder:
                 self.interrupt(attempt, "stopping")
                 self._reporter.end(attempt, UNBEGUN)
 
-    def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
+    def _take_back(self, number: int) -> Attempt:
         attempt = self._delivered.pop(number)
         attempt.ended_s = self._loop.time()
-        is_once = attempt in self._once
         self._once.discard(attempt)
         self._rate.ended(1)
         self._deliver()
+        return attempt
+
+    async def _retry(self, attempt: Attempt, error: str | None) -> None:
+        """Let a job wait for the retry that its task has stored in it. Without that step, the retry is another job."""
+        try:
+            job = await self._courier.deliver(attempt, queries.get(attempt.job), "steps")
+        except (Undelivered, Cancelled):
+            self._reporter.end(attempt, outcomes.failed(error or "Retry", retry_in_seconds=0))
+            return
+        headers = next((step.value for step in job.steps if step.name == f"{RETRY}{attempt.job.lease_token}"), None)
+        if headers is not None:
+            due_s = datetime.fromisoformat(headers["eta"]).timestamp() if headers.get("eta") else 0
+            wait_s = round(min(max(due_s - time.time(), 0), outcomes.RETRY_S_MAX), 3)
+            released = AttemptOutcome("release", {"delay_seconds": wait_s})
+            self._reporter.end(attempt, outcomes.failed(error, retry_in_seconds=wait_s) if error else released)
+        elif error:
+            await self._store(attempt, REPLACED, outcomes.failed(error, retry_in_seconds=0))
+        else:
+            self._reporter.end(attempt, RETRIED)
+
+    def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
+        is_once = self._delivered[number] in self._once
+        attempt = self._take_back(number)
         if is_requeued or (is_once and "retry_in_seconds" in ending.fields):
             self._courier.start(self._store(attempt, REQUEUED if is_requeued else _begun_step(attempt.job), ending))
             self._note_room()
@@ -271,12 +319,14 @@ class Holder:
 
 
 def _begun_step(job: Job) -> str:
-    """The name of the step which says that a task has begun. Steps outlast a redrive, so the name then changes."""
-    return f"begun-{1 + sum(error.event == 'give_up' for error in job.errors)}"
+    """The name of the step which says that a task has begun. The name changes with each redrive and each retry."""
+    name = f"begun-{1 + sum(error.event == 'give_up' for error in job.errors)}"
+    retries = sum(step.name.startswith(RETRY) for step in job.steps)
+    return f"{name}-{retries}" if retries else name
 
 
 def _why_lost(job: Job) -> str | None:
-    if job.attempt > LOST_MAX:
+    if job.attempt - sum(step.name.startswith(RETRY) for step in job.steps) > LOST_MAX:
         last = (job.errors[-1].error or "") if job.errors else ""
         how = last.strip().rpartition("\n")[2] or "its worker was lost"
         return f"{LOST_MAX} attempts were cut short, the last because: {how}"

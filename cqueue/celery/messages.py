@@ -59,8 +59,14 @@ def options_of(message: Message, *, is_high_first: bool) -> JobOptions:
         options["type"] = headers["task"][-NAME_CHARS_MAX:]
         options["tags"] = {TASK_ID: tag_of(headers.get("id"))}
     if headers.get("eta"):
-        options["run_at"] = maybe_make_aware(datetime.fromisoformat(headers["eta"]), current_app.timezone)
+        options["run_at"] = time_of(headers["eta"])
     return {**options, "max_attempts": ATTEMPTS_MAX}
+
+
+def time_of(header: str) -> datetime:
+    """The time in a header. Without a time zone, it has that of the application."""
+    time: datetime = maybe_make_aware(datetime.fromisoformat(header), current_app.timezone)
+    return time
 
 
 def tag_of(task_id: object) -> str:

@@ -4,7 +4,8 @@ A broker learns only of acknowledgements, which come before the task has run, or
 `Request` of each task gets a subclass whose methods also tell the task's `Delivery`.
 
     the task                                        its job
-    succeeded, was ignored, revoked or retried      CONCLUDED, with that state as its result. A retry is a new job
+    succeeded, was ignored or revoked               CONCLUDED, with that state as its result
+    is retried                                      fails the attempt; without an exception, it is released
     failed, or was rejected                         DEAD, with the traceback
     asked to be requeued                            released
     lost its process, and Celery requeues it        fails the attempt, so that a task cannot crash workers for ever
@@ -12,13 +13,14 @@ A broker learns only of acknowledgements, which come before the task has run, or
 
 from __future__ import annotations
 
+import re
 import traceback
 from functools import cache
 from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import signals, states
-from celery.exceptions import Ignore, Reject, TaskRevokedError, WorkerLostError
+from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker.state import task_ready
 
 from cqueue import logs
@@ -30,7 +32,8 @@ log = logs.of(__package__)
 
 BACKEND_DOWN_S: Final = 5
 """How long a lost task waits for the next try, if its failure could not be written to the result backend."""
-_STATES: Final = {"task-succeeded": states.SUCCESS, "task-retried": states.RETRY, "task-revoked": states.REVOKED}
+_CHAINED: Final = re.compile(r"\n(?:During handling of the|The) above exception.*:\n\n")
+_STATES: Final = {"task-succeeded": states.SUCCESS, "task-revoked": states.REVOKED}
 
 
 def concluded(state: str) -> AttemptOutcome:
@@ -151,6 +154,15 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
                 self._delivery.end(dead(getattr(result, "traceback", None) or traceback.format_exc()))
                 raise
             self._delivery.end(concluded(states.SUCCESS))
+
+        def on_retry(self, info: Any) -> None:
+            retry = info.exception if isinstance(info.exception, Retry) else info.exception.exc
+            # The traceback ends with `Retry`, but failures are grouped by their last exception.
+            error = _CHAINED.split(info.traceback)[:-1]
+            if retry.exc is not None and not (error and type(retry.exc).__name__ in error[-1]):
+                error = traceback.format_exception_only(retry.exc)
+            self._delivery.retry(dead("\n".join(error)).fields["error"] if error else None)
+            super().on_retry(info)
 
         def on_failure(self, info: Any, *arguments: Any, **options: Any) -> None:
             self._error, self._error_text = info.type, info.traceback

@@ -55,7 +55,7 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
     assert shop(f"outcome({expired!r})").startswith("REVOKED")
     job = job_of(client, added)
     assert (job.type, job.payload["args"], job.result) == ("add", "(2, 3)", {"state": "SUCCESS"})
-    assert [job_of(client, each).result["state"] for each in (retried, expired)] == ["RETRY", "REVOKED"]
+    assert [job_of(client, each).result["state"] for each in (retried, expired)] == ["SUCCESS", "REVOKED"]
     assert "'unknown'" in job_of(client, unknown, ["DEAD"]).errors[-1].error
     job = job_of(client, failed, ["DEAD"])
     assert "in needs" in job.errors[-1].error
@@ -64,6 +64,10 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
     client.redrive(job)
     job_of(client, failed, ["CONCLUDED"])
     assert shop(f"outcome({failed!r})") == "SUCCESS 'there'"
+
+    waiting = job_of(client, shop("needs_later.delay('other').id"), ["SCHEDULED"])
+    assert "in needs" in waiting.errors[-1].error
+    assert waiting.errors[-1].error.splitlines()[-1].startswith("FileNotFoundError")
 
     assert [*shop(f"app.control.ping(timeout={START_S}, limit=1)")[0].values()] == [{"ok": "pong"}]
     assert shop("first_event('worker-heartbeat')['pid']") == worker.pid
@@ -166,6 +170,20 @@ def test_a_stopping_worker_finishes_its_task_and_gives_back_the_others(
     shop.let_go()
     assert worker.wait() == 0
     assert (job_of(client, running).result, shop.ran) == ({"state": "SUCCESS"}, ["first"])
+
+
+def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Also if it has other arguments, or follows very many. A retry that is not raised still runs, once."""
+    shop = open_shop(url_of(node))
+    shop.worker()
+    for call, retries in (("7", 7), ("60", 60), ("9, args=[0]", 1), ("1, throw=False", 1)):
+        (shop.folder / "ran").write_text("")
+        shop(f"mails.delay({call})")
+        eventually(lambda: not client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]), within_s=START_S)
+        assert shop.ran == [*map(str, range(retries + 1))]
+    first = client.list_jobs(queue="celery").jobs[0]
+    assert [each.error for each in first.errors] == ["ConnectionError: the server is down"] * 7
+    assert [(each.type, each.attempts, each.dead) for each in client.failures()] == [("mails", 68, 0)]
 
 
 def test_a_retry_inherits_the_revoke_of_its_task(node: Node, client: Client, open_shop: OpenShop) -> None:

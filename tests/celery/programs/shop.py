@@ -46,6 +46,18 @@ def twice(self):
     return self.request.retries
 
 
+@app.task(name="mails", bind=True, max_retries=None)
+def mails(self, failures, **options):
+    """Fail so many times, and retry with these options."""
+    note(self.request.retries)
+    if self.request.retries < failures:
+        self.retry(exc=ConnectionError("the server is down"), **{"countdown": 0, **options})
+    return self.request.retries
+
+
+needs_later = app.task(name="needs_later", autoretry_for=(OSError,), default_retry_delay=3600)(needs.run)
+
+
 @app.task(name="requeues", bind=True, acks_late=True)
 def requeues(self):
     """Succeed when delivered again."""
