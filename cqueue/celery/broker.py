@@ -143,6 +143,7 @@ class Broker(Client):
         if after["body"] != before["body"]:
             return False
         changed = {name: value for name, value in after["headers"].items() if before["headers"].get(name) != value}
+        changed.pop("argsrepr", None)  # The same arguments, as a list instead of a tuple.
         token = running.properties[LEASE]["lease_token"]
         if headers.get("eta"):
             changed["eta"] = messages.time_of(headers["eta"]).isoformat()

@@ -202,6 +202,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return
         try:
             fields = messages.message_of(bytes(job.payload))
+            try:
+                messages.apply_corrections(fields)
+            except ValueError as error:
+                delivery.refusal = error
             fields["headers"].update(job.headers)
             revokes = [int(job_id) for job_id in fields.get(AFTER, ())]
             message = self.Message(fields, channel=self)

@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from celery.exceptions import WorkerLostError
 from kombu.exceptions import OperationalError
 
 import cqueue
@@ -44,6 +45,7 @@ main(*numbers)
 class Delivery:
     """A job that Celery has got. Its first outcome counts.
 
+    refusal: the error with which the task fails instead of running, or None.
     is_followed: whether `outcomes` reports the end of the task. Otherwise the message's acknowledgement ends the job.
     has_reached_pool: says whether a thread or process of Celery's pool has got the task.
     """
@@ -51,6 +53,7 @@ class Delivery:
     def __init__(self, deliveries: Deliveries, job: Leased) -> None:
         self._deliveries, self.job = deliveries, job
         self.task_id: str | None = None
+        self.refusal: Exception | None = WorkerLostError(job.lost) if job.lost else None
         self.has_reached_pool: Callable[[], bool] = bool
         self.is_followed = self._has_begun = False
 

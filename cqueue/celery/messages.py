@@ -1,11 +1,13 @@
 """Turns a message of kombu into the payload and options of a job, and back.
 
 The payload is the message, as kombu's transports for Redis and SQS store it. Two differences make it readable: a body
-of text stays text, and the payload begins with Celery's short descriptions of the task's arguments.
+of text stays text, and the payload begins with Celery's short descriptions of the task's arguments. An operator
+may correct those, which a worker notices because the headers have the original descriptions.
 """
 
 from __future__ import annotations
 
+import ast
 import base64
 from datetime import datetime
 from hashlib import sha256
@@ -35,20 +37,49 @@ _SHOWN: Final = {"argsrepr": "args", "kwargsrepr": "kwargs"}
 
 def payload_of(message: Message) -> str:
     """Encode a message as JSON."""
-    headers, body, encoding = dict(message["headers"]), message["body"], "utf-8"
-    shown = {name: text_of(str(headers.pop(header))) for header, name in _SHOWN.items() if header in headers}
+    headers, body, encoding = message["headers"], message["body"], "utf-8"
+    shown = {name: text_of(str(headers[header])) for header, name in _SHOWN.items() if header in headers}
     if not isinstance(body, str):
         body, encoding = base64.b64encode(body).decode(), "base64"
     properties = {**message["properties"], "body_encoding": encoding}
-    return str(dumps({**shown, **message, "body": body, "headers": headers, "properties": properties}))
+    return str(dumps({**shown, **message, "body": body, "properties": properties}))
 
 
 def message_of(payload: Message | bytes) -> Message:
     """Decode a message. Raises one of `MALFORMED` for any other payload."""
     message: Message = loads(payload) if isinstance(payload, bytes) else payload
-    message["headers"].update({header: message.pop(name) for header, name in _SHOWN.items() if name in message})
+    shown = {header: message[name] for header, name in _SHOWN.items() if name in message}
+    message["headers"] = shown | message["headers"]  # Version 0.7 has stored the descriptions only once.
     message["properties"]["delivery_tag"] = None
     return message
+
+
+def apply_corrections(message: Message) -> None:
+    """Copy the arguments that an operator has changed at the beginning of the payload into the message's body.
+
+    Raises:
+        ValueError: the description is no literal, or Celery has shortened or hidden a part of the arguments in it.
+    """
+    headers = message["headers"]
+    for position, (header, name) in enumerate(_SHOWN.items()):
+        if name not in message or message[name] == text_of(str(headers[header])):
+            continue
+        try:
+            body, wanted = loads(message["body"]), _value_of(message[name])
+            is_whole = body[position] == wanted or body[position] == _value_of(headers[header])
+        except (SyntaxError, *MALFORMED):
+            is_whole = False
+        if not is_whole or type(wanted) is not type(body[position]):
+            raise ValueError(
+                f"`{name}` was changed in the payload, but is no complete Python literal of arguments in JSON."
+                f" Remove `{name}` from the payload, and change the arguments in `body`"
+            )
+        body[position] = wanted
+        message["body"], headers[header] = dumps(body), str(message[name])
+
+
+def _value_of(description: object) -> Any:
+    return loads(dumps(ast.literal_eval(description) if isinstance(description, str) else description))
 
 
 def options_of(message: Message, *, is_high_first: bool) -> JobOptions:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import signals, states
-from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, WorkerLostError
+from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError
 from celery.worker.state import task_ready
 
 from cqueue import logs
@@ -56,30 +56,30 @@ def _follow(request: Any, **_: Any) -> None:
     request._delivery = delivery
     if request.message.headers.get("eta"):
         request._eta = None  # The job has waited on the node, whose clock counts, and where it can be changed.
-    if delivery.job.lost is not None:
+    if delivery.refusal is not None:
         try:
-            delivery.end(_record_loss(request, delivery.job.lost))
+            delivery.end(_record_loss(request, delivery.refusal))
         except Exception:
             log.exception("lost_task_not_recorded", task_id=request.id, again_in_seconds=BACKEND_DOWN_S)
             delivery.end(AttemptOutcome("release", {"delay_seconds": BACKEND_DOWN_S}))
 
 
-def _record_loss(request: Any, why: str) -> AttemptOutcome:
-    """Do for a task whose worker has died what Celery does if only a process of its pool dies."""
+def _record_loss(request: Any, error: Exception) -> AttemptOutcome:
+    """Do for a task that must not run what Celery does if only a process of its pool dies."""
     task = request.task
     has_states = hasattr(task.backend, "_get_task_meta_for")  # unlike `rpc://`, and the lack of a backend
     if has_states and task.backend.get_state(request.id) == states.SUCCESS:
         return concluded(states.SUCCESS)  # The worker has died between the task's end and its report.
-    log.error("task_lost", task=request.name, task_id=request.id, why=why)
+    log.error("task_lost", task=request.name, task_id=request.id, why=str(error))
     try:
-        raise WorkerLostError(why)  # noqa: TRY301 - `ExceptionInfo` needs a traceback
-    except WorkerLostError as error:
+        raise error  # noqa: TRY301 - `ExceptionInfo` needs a traceback
+    except type(error):
         info = ExceptionInfo()
         task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)
         arguments = {"args": request.args, "kwargs": request.kwargs, "traceback": info.tb, "einfo": info}
         signals.task_failure.send(sender=task, task_id=request.id, exception=error, **arguments)
         request.send_event("task-failed", exception=repr(error), traceback=info.traceback)
-    return dead(f"WorkerLostError: {why}")
+    return dead(f"{type(error).__name__}: {error}")
 
 
 @cache

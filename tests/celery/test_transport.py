@@ -186,6 +186,24 @@ def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: Open
     assert [(each.type, each.attempts, each.dead) for each in client.failures()] == [("mails", 68, 0)]
 
 
+def test_corrected_arguments_are_those_that_run(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """A description that is shortened, hidden or invalid cannot replace the arguments, so its task does not run."""
+    shop = open_shop(url_of(node))
+    cases = [
+        ("add.delay(1, y=2)", {"args": "(10,)", "kwargs": {"y": 20}}, "SUCCESS 30"),
+        ("add.delay(1, 2)", {"body": "[[3, 4], {}, {}]"}, "SUCCESS 7"),
+        ("add.delay(1, 2)", {"args": "(1, "}, "FAILURE ValueError"),
+        ("add.delay('a', 'x' * 2000)", {"args": "('b', 'xxx...')"}, "FAILURE ValueError"),
+        ("add.apply_async((1, 2), argsrepr='(1, 0)')", {"args": "(5, 0)"}, "FAILURE ValueError"),
+    ]
+    task_ids = [shop(f"{call}.id") for call, _, _ in cases]
+    for job, (_, changes, _) in zip(client.list_jobs(queue="celery").jobs, cases, strict=True):
+        client.update(job, payload=job.payload | changes)
+    shop.worker()
+    assert [shop(f"outcome({each!r})").partition("(")[0] for each in task_ids] == [end for _, _, end in cases]
+    assert shop.ran == ["10", "3"]
+
+
 def test_a_retry_inherits_the_revoke_of_its_task(node: Node, client: Client, open_shop: OpenShop) -> None:
     """Even if the worker that has heard the revoke is gone by then."""
     shop = open_shop(url_of(node))
