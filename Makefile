@@ -56,6 +56,7 @@ LABELS = --build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HE
 	$(if $(SOURCE),--label org.opencontainers.image.source=$(SOURCE))
 DOCS := $(VENV)/.docs
 SDKS := .sdks
+CELERY_VERSIONS := 5.2 5.3 5.4 5.5 5.6 5.7
 LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
 
 # Tests and benchmarks start nodes by the hundreds. Each would compile all of its modules where the environment, as that of
@@ -163,10 +164,10 @@ browser: $(DEV) ## tests with pages in a real browser
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
 	$(PYTEST) -m sqs tests/sqs
 
-celery: $(DEV) $(foreach version,5.5 5.6 5.7,$(SDKS)/celery-$(version)/.ready) ## tests of cqueue as the broker of each version of Celery
+celery: $(DEV) $(foreach version,$(CELERY_VERSIONS),$(SDKS)/celery-$(version)/.client) ## tests of cqueue as the broker and backend of each version of Celery
 	$(PYTEST) -n 2 --dist worksteal -m celery tests/celery
 
-celery-suite: $(DEV) $(SDKS)/celery-suite/.ready redis ## Celery's own integration tests, with Redis and with cqueue as the broker; as root, for half an hour
+celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integration tests, with Redis and with cqueue; as root, for half an hour
 	$(BIN)/python -m tests.celery.suite
 
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
@@ -198,7 +199,7 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 	$(BIN)/python -m benchmarks.task_queues
 	$(BIN)/python -m benchmarks.cluster.slow_disks
 
-bench-celery: $(DEV) $(SDKS)/celery-suite/.ready redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json
+bench-celery: $(DEV) $(SDKS)/celery-suite/.client redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json
 	$(BIN)/python -m benchmarks.celery_broker
 
 faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
@@ -248,7 +249,7 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) requirements/sqs-query.in -o requirements/sqs-query.txt
 	$(subst 3.11,3.12,$(LOCK)) requirements/django.in -c requirements/run.txt -o requirements/django.txt
 	$(LOCK) requirements/django-backport.in -c requirements/run.txt -o requirements/django-backport.txt
-	for name in 5.5 5.6 5.7 suite; do \
+	for name in $(CELERY_VERSIONS) suite; do \
 		$(LOCK) requirements/celery-$$name.in -c requirements/run.txt -o requirements/celery-$$name.txt || exit; done
 	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
 	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
@@ -349,6 +350,13 @@ $(SDKS)/%/.ready: requirements/%.txt $(READY)
 	@$(BIN)/uv venv -q --clear --no-python-downloads --python $(SDK_PYTHON) $(@D)
 	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --require-hashes -r $< \
 		|| $(BIN)/python -m pip --python $(@D)/bin/python install -q --no-deps --require-hashes -r $<
+	@touch $@
+
+# Celery finds cqueue through the entry points and the `.pth` file of an installed client. The modules stay in this folder.
+.PRECIOUS: $(SDKS)/%/.ready
+$(SDKS)/%/.client: $(SDKS)/%/.ready $(wildcard packages/client/*.*) cqueue/celery/kombu_hook.py
+	@cd packages/client && $(abspath $(BIN))/python -B -m hatchling build -t wheel:editable -d $(abspath $(@D))/dist >/dev/null
+	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --reinstall $(@D)/dist/cqueue_client-$(VERSION)-*.whl
 	@touch $@
 
 # The newest Python that cqueue supports, where the machine has none: from conda-forge, or from where uv finds it.

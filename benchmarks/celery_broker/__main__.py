@@ -29,16 +29,18 @@ ROOT: Final = Path(__file__).parents[2]
 PYTHON: Final = ROOT / ".sdks" / "celery-suite" / "bin" / "python"
 PROGRAM: Final = "benchmarks.celery_broker.program"
 PEERS: Final = {"cqueue": Cqueue(), "redis": RedisList()}
+RESULTS: Final = f"{FSYNC} with results"
 WORK_S_MAX: Final = 300
 
 
-def measure(broker: str, keeps: str, jobs: int, directory: Path) -> dict[str, float]:
+def measure(broker: str, keeps: str, jobs: int, directory: Path, *, stores_results: bool) -> dict[str, float]:
     """The figures of one round. CPU times are for one task."""
     with tempfile.TemporaryDirectory(dir=directory.absolute()) as folder:
         (server,) = PEERS[broker].start(Stage(1, keeps), Path(folder, "data") if broker == "cqueue" else Path(folder))
         times = Path(folder, "times")
         times.touch()
         settings = {"URL": f"{broker}://127.0.0.1:{server.address[1]}", "JOBS": jobs, "TIMES": times}
+        settings["BACKEND"] = settings["URL"] if stores_results else ""
         variables = os.environ | {f"CELERY_BENCH_{name}": str(value) for name, value in settings.items()}
         try:
             server.wait_until_ready()
@@ -77,15 +79,20 @@ def _when_run(times: Path, count: int, *pids: int) -> list[float]:
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--jobs", default=4_000, show_default=True, type=click.IntRange(2), help="Tasks in each round.")
 @click.option("--rounds", default=3, show_default=True, type=click.IntRange(1), help="How often to measure each.")
+@click.option("--only-results", is_flag=True, help="Measure only with the broker as the result backend.")
 @scale.data_dir_option
 @scale.options
-def main(*, jobs: int, rounds: int, directory: Path, file: Path, check: bool) -> None:
-    """Measure with brokers that keep their tasks in memory, and with brokers that sync them to disk."""
+def main(*, jobs: int, rounds: int, only_results: bool, directory: Path, file: Path, check: bool) -> None:
+    """Measure with brokers that keep their tasks in memory, that sync them to disk, and that also store results."""
 
     def figures() -> list[Figure]:
         found = []
-        for keeps in (MEMORY, FSYNC):
-            runs = [{name: measure(name, keeps, jobs, directory) for name in PEERS} for _ in range(rounds)]
+        for keeps in (MEMORY, FSYNC, RESULTS) if not only_results else (RESULTS,):
+            mode = MEMORY if keeps == MEMORY else FSYNC
+            runs = [
+                {name: measure(name, mode, jobs, directory, stores_results=keeps == RESULTS) for name in PEERS}
+                for _ in range(rounds)
+            ]
             for what in runs[0]["cqueue"]:
                 found += [Figure(f"{keeps}, {name}: {what}", median(run[name][what] for run in runs)) for name in PEERS]
             for what, bar, check_bar in (

@@ -9,9 +9,7 @@ from celery import Celery
 
 JOBS = int(os.environ["CELERY_BENCH_JOBS"])
 URL = os.environ["CELERY_BENCH_URL"]
-app = Celery(broker=URL)
-if URL.startswith("cqueue"):
-    app.conf.broker_transport = "cqueue.celery:Transport"
+app = Celery(broker=URL, backend=os.environ["CELERY_BENCH_BACKEND"] or None)
 
 
 @app.task(name="count")

@@ -1,4 +1,4 @@
-"""The transport that makes cqueue the broker of Celery: `cqueue.celery:Transport`.
+"""Makes cqueue the broker of Celery, with `cqueue.celery:Transport`, and its result backend.
 
 docs/how-to/switch-celery.md is the guide.
 
@@ -9,6 +9,8 @@ transient    broadcasts and replies: control commands, events, and the results o
 holder       a child process of each Celery worker, which takes jobs, extends their leases and reports on them
 deliveries   the worker's side of that process; `frames` is what the two send each other
 outcomes     follows a task through Celery's worker, to learn when it begins and how it ends
+backend      results, groups and chords; `store` keeps them as jobs, and `cancellations` finds tasks that never run
+kombu_hook   tells kombu the schemes of URLs
 """
 
 from __future__ import annotations

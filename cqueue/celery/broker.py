@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
+from itertools import count
 from typing import Annotated, Any, Final, Literal, TypeVar
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote, urlencode
 from uuid import uuid4
 
 import msgspec
@@ -22,7 +24,7 @@ from cqueue.celery import messages
 from cqueue.celery.frames import RETRY, REVOKED
 from cqueue.celery.messages import TASK_ID
 from cqueue.client import jobs, queries
-from cqueue.client.job_fields import NewJob, Status
+from cqueue.client.job_fields import JobOptions, NewJob, Status
 from cqueue.client.job_reader import read_page
 from cqueue.client.models import Job
 from cqueue.client.request import Request, query
@@ -47,10 +49,14 @@ CHILDREN_MAX: Final = 10_000
 """The most children under one step. Source: docs/reference/api/jobs.md#children."""
 STEPS_MAX: Final = 50
 """The retry of a job with so many steps is a new job, so that endless retries do not make a job grow."""
+ONCE_S: Final = 86_400
+"""How long a task from `sending_once` holds its unique key."""
 FULL: Final = "queue_full"
+TOO_LARGE: Final = "body_too_large"
 _KEPT_BY_RETRY: Final = ("queue", "type", "priority", "max_attempts")
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
-_URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?(.*?)/*")
+_URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?([^/?]*)/*([^/?]*)/*(?:\?(.*))?")
+_unique_keys: ContextVar[Iterator[str] | None] = ContextVar("unique_keys", default=None)
 
 
 class Settings(Struct, frozen=True):
@@ -79,18 +85,25 @@ def settings_of(connection: Any) -> tuple[tuple[str, ...], Settings]:
     """
     url = _URL.fullmatch(connection.hostname or "")
     if url is None or connection.alt:
-        raise ValueError("broker_url: expected cqueue://HOST:PORT,HOST:PORT, or cqueues:// for TLS")
-    scheme, token, nodes = url.groups()
+        raise ValueError("expected the URL cqueue://HOST:PORT,HOST:PORT/NAME?OPTION=VALUE, or cqueues:// for TLS")
+    scheme, token, nodes, path, parameters = url.groups()
+    in_url = dict(parse_qsl(parameters or ""))
+    if unknown := sorted(in_url.keys() - Settings.__struct_fields__):
+        raise ValueError(f"the URL has the option {unknown[0]}; expected {', '.join(Settings.__struct_fields__)}")
+    token = in_url.pop("token", None) or unquote(token or "")
     if connection.ssl and scheme == "cqueue":
         raise ValueError("broker_use_ssl: for TLS, begin broker_url with cqueues://, and set the option ca_file")
     options = dict(connection.transport_options)
-    connection.password = options.pop("token", None) or unquote(token or "") or connection.password
-    connection.hostname, connection.transport_options = f"{scheme}://{nodes}", options
+    connection.password = options.pop("token", None) or token or connection.password
+    connection.hostname = f"{scheme}://{nodes}" + (path and f"/{path}") + (f"?{urlencode(in_url)}" if in_url else "")
+    connection.transport_options, options = options, options | in_url
+    if path not in {"", "0"}:  # As with Redis, /0 is the same as no path.
+        options["queue_name_prefix"] = f"{unquote(path)}-{options.get('queue_name_prefix', '')}"
     files = {name: absolute(path) for name, path in options.items() if name.endswith("_file")}
     try:
-        settings = msgspec.convert({**options, **files, "token": connection.password}, Settings)
+        settings = msgspec.convert({**options, **files, "token": connection.password}, Settings, strict=False)
     except msgspec.ValidationError as error:
-        raise ValueError(f"broker_transport_options: {error}") from None
+        raise ValueError(f"an option in the URL or in the transport options is invalid: {error}") from None
     protocol = "https" if scheme == "cqueues" else "http"
     return tuple(f"{protocol}://{node.strip()}" for node in nodes.split(",") if node), settings
 
@@ -116,12 +129,15 @@ class Broker(Client):
         try:
             return client.run(request._replace(timeout_s=TIMEOUT_S_MAX) if is_in_task() else request)
         except CqueueError as error:
-            raise OperationalError(f"{error.detail} ({error.code})") from error
+            advice = "; raise --body-bytes-max on the nodes, or pass less data" if error.code == TOO_LARGE else ""
+            raise OperationalError(f"{error.detail}{advice} ({error.code})") from error
 
     def send_task(self, queue: str, message: messages.Message) -> None:
         """Add the job for a task to the queue that Celery calls `queue`. A retry inherits a revoke."""
         options = messages.options_of(message, is_high_first=self.settings.high_priority_first)
         options["queue"] = self.prefix + queue
+        if len(message["body"]) > messages.COMPRESS_BYTES:
+            message = messages.compressed(message)
         running = self._running()
         if running is not None and running.id == message["headers"].get("id"):  # a retry, or a replacement
             with suppress(OperationalError):  # The job may have been purged, or have lost its lease.
@@ -131,7 +147,14 @@ class Broker(Client):
                 if is_alike and self._retry_in_place(running, job, message):
                     running.cqueue_send_retry = partial(self.send_task, queue, message)
                     return
-        self.add({"payload": Raw(messages.payload_of(message)), **options})
+        payload = Raw(messages.payload_of(message))
+        keys = _unique_keys.get()
+        once: JobOptions = {"unique_key": next(keys), "unique_seconds": ONCE_S} if keys else {}
+        request = jobs.enqueue(payload, **options | once)
+        if running is None:
+            self.call(request)
+        elif not self._call_unless_full(request):
+            self._add_to_full_queue(running, {"payload": payload, **options}, once.get("unique_key"))
 
     def _retry_in_place(self, running: Any, job: Job, message: messages.Message) -> bool:
         """Store a retry as a step of the running job, if the retry changes only headers. Returns whether it did."""
@@ -150,14 +173,6 @@ class Broker(Client):
         self.call(jobs.progress(job.id, steps={f"{RETRY}{token}": changed}, lease_token=token))
         return True
 
-    def add(self, job: NewJob) -> None:
-        """Add a job. A running task can do that even in a full queue."""
-        request, running = jobs.enqueue(**job), self._running()
-        if running is None:
-            self.call(request)
-        elif not self._call_unless_full(request):
-            self._add_to_full_queue(running, job)
-
     def _running(self) -> Any:
         """Celery's context of the task that is the caller, if that task is a job of this broker."""
         task = get_current_worker_task()
@@ -168,26 +183,27 @@ class Broker(Client):
         try:
             self.call(request._replace(final_code=FULL))
         except OperationalError as error:
-            if getattr(error.__cause__, "code", None) != FULL:
+            if code_of(error) != FULL:
                 raise
             return False
         return True
 
-    def _add_to_full_queue(self, running: Any, job: NewJob) -> None:
+    def _add_to_full_queue(self, running: Any, job: NewJob, key: str | None) -> None:
         """Add a job as a child of a running task's job. Otherwise the workers, which alone can make room, all wait.
 
-        A child may exceed `max_depth` at once, and a quota when its parent is a minute old.
+        A child may exceed `max_depth` at once, and a quota when its parent is a minute old. A child cannot have a
+        unique key, so `key` names its step instead, to which a repeated request adds nothing.
         """
         lease = running.properties[LEASE]
         # After an error the step's length is unknown, so the next child begins a new step.
-        step, offset = lease.pop("children", None) or (f"added-{uuid4()}", 0)
+        step, offset = (not key and lease.pop("children", None)) or (f"added-{key or uuid4()}", 0)
         request = jobs.progress(
             lease["id"], enqueue=[job], children=step, offset=offset, lease_token=lease["lease_token"]
         )
         if not self._call_unless_full(request):
             log.warning("task_waits_for_room", task_id=running.id, queue=job["queue"])
             self.call(request)
-        if offset + 1 < CHILDREN_MAX:
+        if not key and offset + 1 < CHILDREN_MAX:
             lease["children"] = step, offset + 1
 
     def revoke(self, task_ids: Collection[object]) -> None:
@@ -237,6 +253,21 @@ def _send_swallowed_retry(task: Any, state: str | None = None, **_: Any) -> None
     """Add the retry as a new job if a task has called `retry` without raising `Retry`, because the old job ends."""
     if state != states.RETRY and hasattr(task.request, "cqueue_send_retry"):
         task.request.cqueue_send_retry()
+
+
+@contextmanager
+def sending_once(key: str) -> Iterator[None]:
+    """Give unique keys to the tasks that a block sends, so that a repetition of the block with `key` adds nothing."""
+    token = _unique_keys.set(f"{key}.{number}" for number in count())
+    try:
+        yield
+    finally:
+        _unique_keys.reset(token)
+
+
+def code_of(error: OperationalError) -> str | None:
+    """The error code with which a request of a `Broker` has failed."""
+    return getattr(error.__cause__, "code", None)
 
 
 def is_in_task() -> bool:

@@ -1,9 +1,10 @@
 """A channel of kombu: sorts messages into tasks, replies and broadcasts, to publish and to consume them.
 
 a message to                        is           and its consumer
-a direct exchange, or a queue       a task       has a lease holder
 a queue that is named by a UUID     a reply      dequeues it in `drain_events`
-a fanout or topic exchange          a broadcast  gets it from a thread; it cannot be a task
+a fanout exchange                   a broadcast  gets it from a thread; it cannot be a task
+a topic exchange without tasks      a broadcast  gets it from a thread
+any other exchange or queue         a task       has a lease holder
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ log = logs.of(__package__)
 AFTER: Final = "after_broadcasts"
 """The field of a task's payload with the ids of the revokes that its caller has sent just before."""
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.reply\..+\.pidbox)?")
-_ONLY_DIRECT: Final = (
-    "cqueue routes tasks only through direct exchanges, but {!r} is a {} exchange: a job is in one queue, and the nodes"
-    " keep no bindings. Name the queues in task_routes"
+_NOT_ROUTED: Final = (
+    "cqueue routes tasks only through direct and topic exchanges, but {!r} is a {} exchange, and the nodes keep no"
+    " bindings. Name the queues in task_routes"
 )
 
 Callback = Callable[[Any], object]
@@ -54,6 +55,12 @@ class _Subscription(NamedTuple):
     callback: Callback
     no_ack: bool
     cancel: Callable[[], None] = lambda: None
+
+
+def _task_bindings(exchange: str) -> list[tuple[str, Any]]:
+    """The bindings of an exchange in the setting `task_queues`, each with the name of its queue."""
+    bound = [(queue.name, each) for queue in [*current_app.amqp.queues.values()] for each in queue.bindings or [queue]]
+    return [(name, each) for name, each in bound if each.exchange and each.exchange.name == exchange]
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -72,7 +79,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def exchange_declare(self, exchange: str | None = None, type: str = "direct", **options: Any) -> None:  # noqa: A002 - kombu's name
         """Remember an exchange in this connection."""
         if (type or "direct") not in self.exchange_types:
-            raise ValueError(_ONLY_DIRECT.format(exchange, type))
+            raise ValueError(_NOT_ROUTED.format(exchange, type))
         super().exchange_declare(exchange, type, **options)
 
     def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:  # noqa: FBT001, FBT002 - kombu's signature
@@ -87,7 +94,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return self._broker.call(waiting, is_search=True).matched
 
     def _broadcast_bindings(self, queue: str) -> list[Any]:
-        return [each for each in self.state.queue_bindings(queue) if self.typeof(each.exchange).type != "direct"]
+        return [each for each in self.state.queue_bindings(queue) if self._is_for_broadcasts(each.exchange)]
+
+    def _is_for_broadcasts(self, exchange: str) -> bool:
+        kind = self.typeof(exchange).type
+        return bool(kind == "fanout" or (kind == "topic" and not _task_bindings(exchange)))
 
     # -- publishing ----------------------------------------------------------------------------------
 
@@ -95,9 +106,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         """Send a message. Raises `OperationalError` if no node accepts it, and `ValueError` if it cannot be routed."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         transient, kind, is_task = self._transport.transient, self.typeof(exchange).type, "task" in message["headers"]
-        if kind != "direct" and is_task:
-            raise ValueError(_ONLY_DIRECT.format(exchange, kind))
-        if kind == "topic":
+        if kind == "fanout" and is_task:
+            raise ValueError(_NOT_ROUTED.format(exchange, kind))
+        if kind == "topic" and not is_task and self._is_for_broadcasts(exchange):
             transient.broadcast_soon(exchange, messages.payload_of(message))
         elif kind == "fanout":
             job_id = transient.broadcast(exchange, messages.payload_of(message))
@@ -113,11 +124,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def _queues_of(self, exchange: str, routing_key: str) -> set[str]:
         queues = set(self._lookup(exchange, routing_key))
-        if exchange:  # The nodes keep no bindings, and Celery declares only one queue for a task.
-            for queue in current_app.amqp.queues.values():
-                bound = [(each.exchange and each.exchange.name, each.routing_key) for each in queue.bindings or [queue]]
-                if (exchange, routing_key) in bound:
-                    queues.add(queue.name)
+        # The nodes keep no bindings, and Celery declares only one queue for a task.
+        for queue, binding in _task_bindings(exchange) if exchange else ():
+            kind = self.exchange_types[binding.exchange.type]
+            table = [kind.prepare_bind(queue, exchange, binding.routing_key, None)]
+            queues.update(kind.lookup(table, exchange, routing_key, None))
         if not queues:
             raise ValueError(f"no queue in task_queues has the exchange {exchange!r} and routing key {routing_key!r}")
         return queues
@@ -135,10 +146,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_consume(self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **_: Any) -> None:  # noqa: FBT001 - kombu's signature
         """Add a consumer. Raises `ValueError` if it acknowledges messages, as workers do, but would get broadcasts."""
         subscription = _Subscription(queue, callback, no_ack)
-        if bindings := self._broadcast_bindings(queue):
+        bindings = self._broadcast_bindings(queue)
+        if bindings and (no_ack or self.typeof(bindings[0].exchange).type == "fanout"):
             exchange = bindings[0].exchange
             if not no_ack:
-                raise ValueError(_ONLY_DIRECT.format(exchange, self.typeof(exchange).type))
+                raise ValueError(_NOT_ROUTED.format(exchange, self.typeof(exchange).type))
             self._broadcasts[consumer_tag] = self._subscribe(exchange, subscription, consumer_tag)
         elif no_ack and _REPLY_QUEUE.fullmatch(queue):
             self.replies[consumer_tag] = subscription
@@ -221,6 +233,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         message.properties[LEASE] = {
             "nodes": self._broker.connection["nodes"],
             "id": job.id,
+            "slot": job.slot,
             "lease_token": job.lease_token,
         }
         if job.revoked_by == prefix or fields.get(REVOKED):

@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -32,14 +33,26 @@ from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
 
 HELD_MAX: Final = 10_000
 """The most tasks that a worker holds, whatever its concurrency and prefetch multiplier."""
+_SLOTS: Final = HELD_MAX + 2 * JOBS_MAX
 READ_BYTES: Final = 2**18
 
 _BOOT: Final = """
 import sys
-numbers, sys.path[:] = map(int, sys.argv[1:4]), sys.argv[4:]
+numbers, sys.path[:] = map(int, sys.argv[1:5]), sys.argv[5:]
 from cqueue.celery.holder import main
 main(*numbers)
 """
+
+
+@cache
+def started_tasks() -> tuple[int, HeldJobs]:
+    """Memory that a worker shares with its pool and its holder, and the descriptor of that memory.
+
+    A task can wait long inside the pool `prefork`. So the process that really starts the task writes the lease token
+    into the job's slot here, where the holder finds it even if the worker is killed in that moment.
+    """
+    memory = lease_keeper.create(_SLOTS)
+    return memory, HeldJobs(memory)
 
 
 class Delivery:
@@ -58,13 +71,19 @@ class Delivery:
         self.is_followed = self._has_begun = False
 
     def begin(self, *, may_repeat: bool) -> bool:
-        """Record that the task begins. Returns False, and gives the job back, if the lease is not certain any more."""
+        """Pass the task to the pool. Returns False, and gives the job back, if the lease is not certain any more."""
         deliveries = self._deliveries
         with deliveries.lock:
             if not self._has_begun and deliveries.is_certain(self.job):
                 self._has_begun = deliveries.send_if_held(Begun(self.job.number, may_repeat))
             self.give_back()
         return self._has_begun
+
+    def withdraw_if_uncertain(self) -> bool:
+        """Give back a job that waits in the pool, if its lease is not certain any more. Returns whether it did."""
+        if is_uncertain := not self._deliveries.is_certain(self.job):
+            self.end(UNBEGUN)
+        return is_uncertain
 
     def end(self, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
         """Have the outcome reported, unless the job has one already."""
@@ -94,15 +113,15 @@ class Deliveries:
         self.lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(None)
-        memory = lease_keeper.create(HELD_MAX + 2 * JOBS_MAX)
+        memory = lease_keeper.create(_SLOTS)
         try:
             self._slots = HeldJobs(memory)
-            numbers = theirs.fileno(), memory, self._pid
+            numbers = theirs.fileno(), memory, started_tasks()[0], self._pid
             path = [*map(str, sys.path), str(Path(cqueue.__file__).parents[1])]
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, with the program above
                 [sys.executable, "-I", "-S", "-c", _BOOT, *map(str, numbers), *path],
                 stdin=subprocess.DEVNULL,
-                pass_fds=numbers[:2],
+                pass_fds=numbers[:3],
                 start_new_session=True,  # so that it outlives a worker whose process group is killed
             )
         finally:

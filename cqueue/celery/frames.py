@@ -38,7 +38,7 @@ class Want(Frame):
 
 
 class Begun(Frame):
-    """From the worker: a task begins. Without `may_repeat`, the task must not run again if the worker dies."""
+    """From the worker: the pool gets a task. Without `may_repeat`, the task must not start twice."""
 
     number: int
     may_repeat: bool

@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 log = logs.of(__package__)
 
 LOST_MAX: Final = 5
-"""A task is not run again after this many of its attempts were cut short, usually by the death of a process."""
+"""A task is not run again after this many of its attempts have started and were cut short."""
 MARK_AFTER_S: Final = 0.02
 """When a running task without `acks_late` gets its step. A shorter task needs none, which saves a request."""
 GATHER_S: Final = 0.02
@@ -84,8 +84,11 @@ DIED: Final = outcomes.failed("the worker's process ended while this task ran", 
 class Holder:
     """Holds the jobs of one channel of a Celery worker, until the worker has closed the channel, or has died."""
 
-    def __init__(self, start: Start, slots: HeldJobs, client: WatchedClient, link: socket.socket) -> None:
+    def __init__(
+        self, start: Start, slots: HeldJobs, started: HeldJobs, client: WatchedClient, link: socket.socket
+    ) -> None:
         self._client, self._link, self._lease_s = client, link, start.lease_seconds
+        self._started = started
         self._unsent: asyncio.Queue[bytes] = asyncio.Queue()
         plan = Plan(
             {"lease_seconds": start.lease_seconds},
@@ -112,8 +115,8 @@ class Holder:
         self._ahead: deque[Attempt] = deque()
         """The jobs that wait here until Celery has room, so that short tasks need few requests."""
         self._rate, self._jobs_max = Prefetch(self._loop.time()), 0
-        self._once: set[Attempt] = set()
-        """The running tasks that must not be repeated."""
+        self._marks: dict[Attempt, str] = {}
+        """For each task in the pool, the name of the step which says that it has started."""
         self._ended: list[tuple[Attempt, AttemptOutcome]] = []
 
     async def run(self, reader: asyncio.StreamReader, worker_pid: int) -> None:
@@ -125,7 +128,7 @@ class Holder:
                     self._obey(frames.from_worker(line))
             self._obey(Want([], 0))
             for number, attempt in list(self._delivered.items()):
-                self._end(number, DIED if attempt.begun_s else UNBEGUN)
+                self._end(number, DIED if self._has_started(attempt) else UNBEGUN)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._lease_s):
                     await self._held.until_none()
@@ -170,8 +173,9 @@ class Holder:
         if isinstance(frame, Begun):
             attempt = self._delivered[frame.number]
             attempt.begun_s = self._loop.time()
-            if not frame.may_repeat:
-                self._once.add(attempt)
+            job = attempt.job
+            self._marks[attempt] = _begun_step(job) + (f".{job.lease_token}" if frame.may_repeat else "")
+            if not frame.may_repeat or job.attempt > 1:  # To save a request, a first attempt with `acks_late` has none.
                 self._loop.call_later(MARK_AFTER_S, self._mark_if_running, attempt)
         elif isinstance(frame, Ended):
             self._end(frame.number, AttemptOutcome(frame.verb, frame.fields), is_requeued=frame.is_requeued)
@@ -259,7 +263,7 @@ class Holder:
     def _take_back(self, number: int) -> Attempt:
         attempt = self._delivered.pop(number)
         attempt.ended_s = self._loop.time()
-        self._once.discard(attempt)
+        self._marks.pop(attempt, None)
         self._rate.ended(1)
         self._deliver()
         return attempt
@@ -268,7 +272,7 @@ class Holder:
         """Let a job wait for the retry that its task has stored in it. Without that step, the retry is another job."""
         try:
             job = await self._courier.deliver(attempt, queries.get(attempt.job), "steps")
-        except (Undelivered, Cancelled):
+        except Undelivered:
             self._reporter.end(attempt, outcomes.failed(error or "Retry", retry_in_seconds=0))
             return
         headers = next((step.value for step in job.steps if step.name == f"{RETRY}{attempt.job.lease_token}"), None)
@@ -283,10 +287,10 @@ class Holder:
             self._reporter.end(attempt, RETRIED)
 
     def _end(self, number: int, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
-        is_once = self._delivered[number] in self._once
+        mark = self._marks.get(self._delivered[number], "")
         attempt = self._take_back(number)
-        if is_requeued or (is_once and "retry_in_seconds" in ending.fields):
-            self._courier.start(self._store(attempt, REQUEUED if is_requeued else _begun_step(attempt.job), ending))
+        if is_requeued or (mark and "retry_in_seconds" in ending.fields):
+            self._courier.start(self._store(attempt, REQUEUED if is_requeued else mark, ending))
             self._note_room()
             return
         self._ended.append((attempt, ending._replace(weight_bytes=len(ending.fields.get("error", "").encode()))))
@@ -301,9 +305,14 @@ class Holder:
         self._ended.clear()
         self._note_room()
 
+    def _has_started(self, attempt: Attempt) -> bool:
+        return bool(attempt.begun_s) and self._started.tokens[attempt.slot] == attempt.job.lease_token
+
     def _mark_if_running(self, attempt: Attempt) -> None:
-        if attempt in self._once:
-            self._courier.start(self._store(attempt, _begun_step(attempt.job)))
+        if attempt in self._marks and self._has_started(attempt):
+            self._courier.start(self._store(attempt, self._marks[attempt]))
+        elif attempt in self._marks:
+            self._loop.call_later(MARK_AFTER_S, self._mark_if_running, attempt)
 
     async def _store(self, attempt: Attempt, name: str, ending: AttemptOutcome | None = None) -> None:
         """Store a step in a job, and then report `ending`, if there is one."""
@@ -326,11 +335,14 @@ def _begun_step(job: Job) -> str:
 
 
 def _why_lost(job: Job) -> str | None:
-    if job.attempt - sum(step.name.startswith(RETRY) for step in job.steps) > LOST_MAX:
+    if job.attempt == 1:
+        return None
+    begun = _begun_step(job)
+    if sum(step.name.startswith(f"{begun}.") for step in job.steps) >= LOST_MAX:
         last = (job.errors[-1].error or "") if job.errors else ""
         how = last.strip().rpartition("\n")[2] or "its worker was lost"
         return f"{LOST_MAX} attempts were cut short, the last because: {how}"
-    if job.attempt > 1 and any(step.name == _begun_step(job) for step in job.steps):
+    if any(step.name == begun for step in job.steps):
         return "the worker was lost while this task ran, and the task does not have acks_late"
     return None
 
@@ -346,8 +358,8 @@ class _ToWorker(logging.Handler):
         self._holder.send(Logged(record.levelno, outcomes.text_of(self.format(record))))
 
 
-def main(link: int, memory: int, worker_pid: int) -> None:
-    """Run the holder. link, memory: the descriptors of the socket to the worker, and of the shared `HeldJobs`."""
+def main(link: int, memory: int, started: int, worker_pid: int) -> None:
+    """Run the holder. The descriptors are of the socket to the worker, the held jobs, and `started_tasks`."""
     for number in ENDING_SIGNALS:  # They reach all processes of a service, whose tasks still have to finish.
         signal.signal(number, signal.SIG_IGN)
 
@@ -359,7 +371,7 @@ def main(link: int, memory: int, worker_pid: int) -> None:
         settings: dict[str, Any] = {**start.connection, "answer_s": answer_s_of(start.lease_seconds)}
         name = f"{socket.gethostname()}:{worker_pid}"
         async with WatchedClient(*settings.pop("nodes"), **settings, consumer=name) as client:
-            holder = Holder(start, HeldJobs(memory), client, to_worker)
+            holder = Holder(start, HeldJobs(memory), HeldJobs(started), client, to_worker)
             logging.getLogger("cqueue").addHandler(_ToWorker(holder))
             await holder.run(reader, worker_pid)
 

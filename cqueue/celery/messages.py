@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from celery import current_app
 from celery.utils.time import maybe_make_aware
+from kombu import compression, serialization
 from kombu.utils.json import dumps, loads
 
 from cqueue.client.job_fields import JobOptions
@@ -30,6 +31,8 @@ PRIORITY: Final = 500
 """The priority of a job whose task has the priority 0. It is also the default of queues."""
 ATTEMPTS_MAX: Final = 100
 """Far more than `holder.LOST_MAX`: a worker has to give a task up, because a node cannot reach the result backend."""
+COMPRESS_BYTES: Final = 2**19
+"""Larger tasks and results are compressed. It is half of the default `--body-bytes-max`, as JSON adds escapes."""
 MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError)
 """What decoding raises for a payload that is no message."""
 _SHOWN: Final = {"argsrepr": "args", "kwargsrepr": "kwargs"}
@@ -39,6 +42,8 @@ def payload_of(message: Message) -> str:
     """Encode a message as JSON."""
     headers, body, encoding = message["headers"], message["body"], "utf-8"
     shown = {name: text_of(str(headers[header])) for header, name in _SHOWN.items() if header in headers}
+    if isinstance(body, bytes) and message["content-type"] == "application/json" and not headers.get("compression"):
+        body = body.decode()  # from `celery migrate`
     if not isinstance(body, str):
         body, encoding = base64.b64encode(body).decode(), "base64"
     properties = {**message["properties"], "body_encoding": encoding}
@@ -51,7 +56,26 @@ def message_of(payload: Message | bytes) -> Message:
     shown = {header: message[name] for header, name in _SHOWN.items() if name in message}
     message["headers"] = shown | message["headers"]  # Version 0.7 has stored the descriptions only once.
     message["properties"]["delivery_tag"] = None
+    if message["properties"].get("body_encoding") == "utf-8":  # kombu before 5.4 does not know this name.
+        del message["properties"]["body_encoding"]
     return message
+
+
+def compressed(message: Message) -> Message:
+    """The message with the compression that the setting `task_compression` would give it, unless it has one."""
+    if message["headers"].get("compression"):
+        return message
+    body, method = compression.compress(message["body"], "zlib")
+    return {**message, "body": body, "headers": {**message["headers"], "compression": method}}
+
+
+def body_of(message: Message, accept: list[str]) -> Any:
+    """Decode the body of a stored message, if it has one of the accepted formats."""
+    body = base64.b64decode(message["body"]) if message["properties"].get("body_encoding") else message["body"]
+    if method := message["headers"].get("compression"):
+        body = compression.decompress(body, method)
+    accepted = serialization.prepare_accept_content(accept)
+    return serialization.loads(body, message["content-type"], message["content-encoding"], accept=accepted)
 
 
 def apply_corrections(message: Message) -> None:

@@ -20,11 +20,13 @@ from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import signals, states
-from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError
+from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker.state import task_ready
+from kombu.asynchronous import get_event_loop
 
 from cqueue import logs
-from cqueue.celery.deliveries import Delivery
+from cqueue.celery.broker import LEASE
+from cqueue.celery.deliveries import Delivery, started_tasks
 from cqueue.worker import outcomes
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome
 
@@ -46,16 +48,52 @@ def dead(error: str) -> AttemptOutcome:
     return outcomes.failed(error.rstrip(), retryable=False)
 
 
+@signals.worker_init.connect(weak=False)  # type: ignore[untyped-decorator]
+def _share_before_fork(**_: Any) -> None:
+    started_tasks()
+
+
+@signals.task_prerun.connect(weak=False)  # type: ignore[untyped-decorator]
+def _note_start(task: Any, **_: Any) -> None:
+    if lease := (task.request.properties or {}).get(LEASE):
+        started_tasks()[1].tokens[lease["slot"]] = lease["lease_token"]
+
+
+@cache
+def _watch_pool(pool: Any) -> None:
+    """Check the leases of the tasks that wait inside the pool `prefork`, just before it writes tasks to its processes.
+
+    Tasks wait there because billiard releases its semaphore once more for each process that exits.
+    """
+
+    def withdraw() -> None:
+        for result in [*pool.outbound_buffer]:
+            if hasattr(result, "request") and result.request._delivery.withdraw_if_uncertain():
+                pool.outbound_buffer.remove(result)
+                result.discard()
+                task_ready(result.request)
+                pool._putlock.release()
+
+    if hasattr(pool, "outbound_buffer"):
+        get_event_loop().on_tick.add(withdraw)
+
+
+def _resume_chord(request: Any) -> None:
+    if hasattr(request.task.backend, "resume_chord"):
+        request.task.backend.resume_chord(request._context)
+
+
 @signals.task_received.connect(weak=False)  # type: ignore[untyped-decorator]
 def _follow(request: Any, **_: Any) -> None:
     delivery = request.message.delivery_tag
     if not isinstance(delivery, Delivery):  # from another broker
         return
-    delivery.is_followed = True
     request.__class__ = _followed(request.__class__)
     request._delivery = delivery
     if request.message.headers.get("eta"):
         request._eta = None  # The job has waited on the node, whose clock counts, and where it can be changed.
+    if hasattr(request.task, "flush_every"):  # celery-batches runs its calls itself, so a stop must not give them back.
+        delivery.begin(may_repeat=True)
     if delivery.refusal is not None:
         try:
             delivery.end(_record_loss(request, delivery.refusal))
@@ -69,10 +107,11 @@ def _record_loss(request: Any, error: Exception) -> AttemptOutcome:
     task = request.task
     has_states = hasattr(task.backend, "_get_task_meta_for")  # unlike `rpc://`, and the lack of a backend
     if has_states and task.backend.get_state(request.id) == states.SUCCESS:
+        _resume_chord(request)
         return concluded(states.SUCCESS)  # The worker has died between the task's end and its report.
     log.error("task_lost", task=request.name, task_id=request.id, why=str(error))
     try:
-        raise error  # noqa: TRY301 - `ExceptionInfo` needs a traceback
+        raise error
     except type(error):
         info = ExceptionInfo()
         task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)
@@ -90,11 +129,15 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
         _error_text = "the worker has rejected this task"
 
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
+            self._delivery.is_followed = True
             # A process of the pool begins without asking. The other pools call `on_accepted` before they begin.
             if not pool.uses_semaphore or self.revoked():
                 return self._execute_here(pool, options)
             self._begin()
             result = super().execute_using_pool(pool, **options)
+            if result is not None:
+                result.request = self
+                _watch_pool(pool._pool)
             # A stopping pool may run a task that it has written to a process, without ever calling `on_accepted`.
             self._delivery.has_reached_pool = lambda: getattr(result, "_write_to", None) is not None
             return result
@@ -124,7 +167,14 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
         def on_accepted(self, *arguments: Any) -> None:
             self._begin()
             self._delivery.has_reached_pool = lambda: True
+            job = self._delivery.job  # A process that was not forked does not share the memory.
+            started_tasks()[1].tokens[job.slot] = job.lease_token
             super().on_accepted(*arguments)
+
+        def acknowledge(self) -> None:
+            if not self._delivery.is_followed:  # At once, because a stopping worker drops its acknowledgements.
+                self._delivery.end(outcomes.CONCLUDED)
+            super().acknowledge()
 
         def _begin(self) -> None:
             if not self._delivery.begin(may_repeat=bool(self.task.acks_late)):
@@ -167,6 +217,8 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
         def on_failure(self, info: Any, *arguments: Any, **options: Any) -> None:
             self._error, self._error_text = info.type, info.traceback
             try:
+                if issubclass(info.type, WorkerLostError):
+                    _resume_chord(self)
                 super().on_failure(info, *arguments, **options)
             finally:
                 is_ignored = issubclass(info.type, Ignore)

@@ -47,7 +47,7 @@ EVENTS_EVERY_S: Final = 0.1
 REVOKES_MAX: Final = 10
 REVOKES_S: Final = 10
 """A task names the last `REVOKES_MAX` revokes of its process, until none was sent for this long."""
-_AT_ONCE_S: Final = 0.001
+AT_ONCE_S: Final = 0.001
 _RETENTION_S_DEFAULT: Final = 604_800
 
 Subscriber = Callable[[Message], None]
@@ -86,7 +86,7 @@ class Transient:
     def broadcast(self, exchange: str, *payloads: str) -> int:
         """Send messages to all processes that have subscribed to an exchange. Returns the id of their job."""
         payload = Raw(f"[{','.join(payloads)}]")
-        request = jobs.enqueue(payload, queue=self._broadcasts, type=exchange, expires_in_seconds=_AT_ONCE_S)
+        request = jobs.enqueue(payload, queue=self._broadcasts, type=exchange, expires_in_seconds=AT_ONCE_S)
         return self._broker.call(request).id
 
     def note_revoke(self, job_id: int) -> None:
@@ -134,7 +134,7 @@ class Transient:
             if exchange not in self._subscribers:
                 wanted: EventFilter = {"queue": self._broadcasts, "type": exchange, "status": "QUEUED"}
                 wanted["after"] = self._broker.place_now(wanted)
-                self._shorten_retention()
+                self.shorten_retention(self._broadcasts, self._replies)
                 self._subscribers[exchange] = []
                 threading.Thread(
                     target=self._follow, args=(exchange, wanted), name="cqueue-follow", daemon=True
@@ -174,9 +174,9 @@ class Transient:
                         subscriber(messages.message_of(message))
             self._passed.append((job_id, at))
 
-    def _shorten_retention(self) -> None:
-        """Have the node delete broadcasts and replies soon, unless an operator has chosen how long they are kept."""
-        for queue in (self._broadcasts, self._replies):
+    def shorten_retention(self, *queues: str) -> None:
+        """Have the node delete finished jobs soon, unless an operator has chosen how long they are kept."""
+        for queue in queues:
             with suppress(Refused):
                 if self._broker.get_queue(queue).settings.retention_seconds != _RETENTION_S_DEFAULT:
                     continue

@@ -15,6 +15,8 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
 
+import celery
+import kombu
 from kombu.exceptions import OperationalError
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
@@ -26,9 +28,10 @@ from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused
 
-# Celery also makes connections from the URL alone, such as to hide its password.
+# For `broker_transport` without the `.pth` file: Celery also makes connections from the URL alone.
 TRANSPORT_ALIASES.update(dict.fromkeys(("cqueue", "cqueues"), "cqueue.celery:Transport"))
 
+VERSION_MIN: Final = (5, 2)
 REPLY_WAIT_S: Final = 1.0
 """The longest wait for a reply in one request."""
 PROBE_S: Final = 1.0
@@ -48,10 +51,15 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     can_parse_url = True
     driver_type = driver_name = "cqueue"
     connection_errors = (*virtual.Transport.connection_errors, ConnectionError)
-    implements = virtual.Transport.implements.extend(asynchronous=True, exchange_type=frozenset(["direct", "fanout"]))
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset(["direct", "fanout", "topic"])
+    )
     """Without `fanout`, Celery would switch off its control commands."""
 
     def __init__(self, client: Any, **options: Any) -> None:
+        for library in (celery, kombu):
+            if library.VERSION[:2] < VERSION_MIN:
+                raise RuntimeError(f"cqueue needs {library.__name__} 5.2 or newer, but found {library.__version__}")
         super().__init__(client, **options)
         self.broker, self._transient = _shared(*settings_of(client))
         self._urgent: deque[Callable[[], None]] = deque()

@@ -6,7 +6,7 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -15,13 +15,13 @@ import pytest
 
 from cqueue import Client, Job
 from tests.frameworks.environments import ROOT, SDKS
-from tests.harness.fixtures import StartCommand, cleanup, ports, start_command, start_node
+from tests.harness.fixtures import StartCommand, StartNode, cleanup, ports, start_command, start_node
 from tests.harness.processes import START_S, Command, Node, environment
 from tests.support import do_without, eventually
 
 __all__ = ["cleanup", "ports", "start_command", "start_node"]
 
-VERSIONS: Final = ("5.5", "5.6", "5.7")
+VERSIONS: Final = ("5.2", "5.3", "5.4", "5.5", "5.6", "5.7")
 
 
 class Shop:
@@ -96,6 +96,19 @@ def job_of(client: Client, task_id: str, statuses: Sequence[str] = ("CONCLUDED",
 def url_of(node: Node) -> str:
     """The URL of a node as a broker."""
     return f"cqueue://{node.host}:{node.port}"
+
+
+@pytest.fixture
+def node(start_node: StartNode, tmp_path: Path) -> Node:
+    """A node that keeps its jobs through a restart."""
+    return start_node(data_dir=str(tmp_path / "data"), fsync="never")
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    """A client of the node."""
+    with Client(node.url) as client:
+        yield client
 
 
 OpenShop = Callable[..., Shop]

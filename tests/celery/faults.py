@@ -1,7 +1,8 @@
-"""`python -m tests.celery.faults [TASKS]`: Celery on three synced nodes, while leaders and workers are killed.
+"""`python -m tests.celery.faults [TASKS] [--chords]`: Celery on three synced nodes, with kills of leaders and workers.
 
 Half of the tasks have `acks_late`. Every second worker is killed with its lease holder, as if its machine had died.
 Once, all nodes are down for two leases. No task may be lost, and only tasks of killed workers may run twice.
+With `--chords`, the tasks have `acks_late`, and are in chords of 50. Each body has to be added once, with its results.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -28,6 +30,7 @@ from tests.support import eventually
 LEASE_S: Final = 10
 POOLS: Final = ("prefork", "threads", "gevent")
 BETWEEN_FAULTS_S: Final = 6
+CHORD_TASKS: Final = 50
 OUTAGE_AFTER_FAULTS: Final = 3
 
 
@@ -42,7 +45,28 @@ def add_tasks(shop: Shop, tasks: int) -> list[int]:
     return accepted
 
 
-def run(tasks: int, folder: Path, stack: ExitStack) -> dict[str, int]:
+def add_chords(shop: Shop, tasks: int) -> list[int]:
+    """Add chords, whose bodies have the number of their first task as their id. Returns these numbers."""
+    firsts = [*range(0, tasks, CHORD_TASKS)]
+    for first in firsts:
+        header = f"[part.s(number) for number in range({first}, {first + CHORD_TASKS})]"
+        assert shop(f"chord({header}, part.s()).apply_async(task_id='{first}').id") == str(first)
+    return firsts
+
+
+def check_chords(firsts: list[int], shop: Shop, client: Client) -> dict[str, int]:
+    """Count what has happened to the chords."""
+    jobs = list(client.iter_jobs(queue="celery", payload=False))
+    added = Counter(job.tags["task_id"] for job in jobs)
+    counts = Counter({"jobs that were delivered again": sum(job.attempt > 1 for job in jobs)})
+    for first in firsts:
+        is_right = shop(f"app.AsyncResult('{first}').result") == [*range(first, first + CHORD_TASKS)]
+        wrong = f"WRONG: added {added[str(first)]} times, right results: {is_right}"
+        counts["bodies added once, with the right results" if is_right and added[str(first)] == 1 else wrong] += 1
+    return counts
+
+
+def run(tasks: int, folder: Path, stack: ExitStack, *, in_chords: bool) -> dict[str, int]:
     """Run the tasks under faults, check them, and return the counts."""
     names = count()
 
@@ -61,11 +85,15 @@ def run(tasks: int, folder: Path, stack: ExitStack) -> dict[str, int]:
     cluster.start()
     cluster.wait_ready()
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
-    settings = repr({"broker_transport_options": {"lease_seconds": LEASE_S}})
-    shop = Shop(folder, start, stack, version=VERSIONS[-1], broker=f"cqueue://{nodes}", settings=settings)
+    url = f"cqueue://{nodes}?lease_seconds={LEASE_S}" + "&timeout_s=120" * in_chords
+    settings = repr({"result_backend": url} if in_chords else {})
+    shop = Shop(folder, start, stack, version=VERSIONS[-1], broker=url, settings=settings)
+    client = stack.enter_context(Client(nodes))
+    count_left = partial(client.count_jobs, queue="celery", status=["QUEUED", "IN_PROGRESS"])
     workers = [start_worker(pool) for pool in POOLS]
-    adding, killed = stack.enter_context(ThreadPoolExecutor()).submit(add_tasks, shop, tasks), set()
-    while not adding.done() or len(killed) <= OUTAGE_AFTER_FAULTS:
+    adding = stack.enter_context(ThreadPoolExecutor()).submit(add_chords if in_chords else add_tasks, shop, tasks)
+    killed = set()
+    while not adding.done() or len(killed) <= OUTAGE_AFTER_FAULTS or (in_chords and count_left() > CHORD_TASKS):
         time.sleep(BETWEEN_FAULTS_S)
         name, worker = workers.pop(0)
         if len(killed) % 2:
@@ -84,9 +112,10 @@ def run(tasks: int, folder: Path, stack: ExitStack) -> dict[str, int]:
             node.start()
         cluster.wait_ready()
 
-    with Client(nodes) as client:
-        eventually(lambda: not client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]), within_s=900)
-        dead = {int(job.payload["args"].strip("(,)")) for job in client.iter_jobs(queue="celery", status="DEAD")}
+    eventually(lambda: not count_left(), within_s=900)
+    if in_chords:
+        return {"killed workers, and leaders": len(killed), **check_chords(adding.result(), shop, client)}
+    dead = {int(job.payload["args"].strip("(,)")) for job in client.iter_jobs(queue="celery", status="DEAD")}
     return check(adding.result(), shop.ran, dead, killed)
 
 
@@ -115,6 +144,7 @@ def check(accepted: list[int], notes: list[str], dead: set[int], killed: set[str
 if __name__ == "__main__":
     guard()
     with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
-        found = run(int(sys.argv[1]) if sys.argv[1:] else 20_000, Path(directory), cleanup)
+        wanted = int(next(filter(str.isdigit, sys.argv[1:]), 20_000))
+        found = run(wanted, Path(directory), cleanup, in_chords="--chords" in sys.argv)
     sys.stdout.write("".join(f"{number:>7,}  {what}\n" for what, number in found.items()))
     sys.exit(any(what.startswith("WRONG") for what in found))

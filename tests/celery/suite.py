@@ -1,7 +1,7 @@
-"""`make celery-suite`: runs `t/integration` of Celery's source distribution with Redis and with cqueue as the broker.
+"""`make celery-suite`: runs `t/integration` of Celery's source distribution with Redis and with cqueue.
 
-Redis is the result backend in both runs. The suite is downloaded into `.sdks`, and runs in a network of its own, which
-has only the loopback interface. The run fails if a test passes only with Redis, unless `DIFFERENT` has the test.
+The suite is downloaded into `.sdks`. The `RUNS` go side by side, each in a network of its own, which has only the
+loopback interface. The command fails if a test passes only with Redis, unless `DIFFERENT` has the test.
 Arguments are passed to pytest. The outcomes with Redis are kept; delete `redis.xml` to get them anew.
 """
 
@@ -12,17 +12,23 @@ import subprocess
 import sys
 import tarfile
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from xml.etree import ElementTree as ET
 
 from benchmarks.guard import guard
-from tests.frameworks.environments import ROOT, SDKS
+from tests.frameworks.environments import SDKS
 from tests.harness.processes import CQUEUE
 
 VERSION: Final = "5.7.0"
 FOLDER: Final = SDKS / "celery-suite"
 SOURCE: Final = FOLDER / f"celery-{VERSION}"
-BROKERS: Final = {"redis": "redis://localhost", "cqueue": "cqueue://localhost:3000"}
+RUNS: Final = {
+    "redis": ("redis://localhost", "redis://localhost"),
+    "broker": ("cqueue://localhost:3000", "redis://localhost"),
+    "both": ("cqueue://localhost:3000", "redis_like:Backend+cqueue://localhost:3000"),
+}
+"""The broker and the result backend of each run. Many tests skip themselves unless the backend begins with `redis`."""
 LEFT_OUT: Final = ("test_worker.py::test_run_worker", "test_inspect.py::test_Inspect::test_report_with_multiserver")
 """These tests name other hosts, and do not use the broker."""
 DIFFERENT: Final = {
@@ -47,25 +53,24 @@ trap 'kill $redis $node; wait' EXIT
 
 
 def download() -> None:
-    """Unpack the source distribution, and let the suite, which sets only the broker's URL, find the transport."""
+    """Unpack the source distribution."""
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "celery", "--no-build-isolation"]
     subprocess.run([*pip, "--dest", str(FOLDER), f"celery=={VERSION}"], check=True)
     with tarfile.open(FOLDER / f"{SOURCE.name}.tar.gz") as archive:
         archive.extractall(FOLDER)  # noqa: S202 - pip has just run the code of this archive
-    [packages] = FOLDER.glob("lib/*/site-packages")
-    alias = "import kombu.transport; kombu.transport.TRANSPORT_ALIASES['cqueue'] = 'cqueue.celery:Transport'"
-    (packages / "cqueue.pth").write_text(f"{ROOT}\n{alias}\n")
 
 
-def run(broker: str, arguments: list[str]) -> None:
-    """Run the suite with a broker, and write its outcomes into `BROKER.xml`."""
-    pytest = ["python", "-m", "pytest", "-p", "celery.contrib.pytest", "--junitxml", str(FOLDER / f"{broker}.xml")]
+def run(name: str, arguments: list[str]) -> None:
+    """Run the suite, and write its outcomes into `NAME.xml`, and its output into `NAME.log`."""
+    (FOLDER / f"{name}.xml").unlink(missing_ok=True)
+    pytest = ["python", "-m", "pytest", "-v", "-p", "celery.contrib.pytest", "--junitxml", str(FOLDER / f"{name}.xml")]
     pytest += ["t/integration", *(f"--deselect=t/integration/{test}" for test in LEFT_OUT), *arguments]
     script = IN_OWN_NETWORK.format(cqueue=" ".join((CQUEUE[0], "-I", *CQUEUE[1:])))
-    variables = {"TEST_BROKER": BROKERS[broker], "TEST_BACKEND": BROKERS["redis"]}
+    variables = {"TEST_BROKER": RUNS[name][0], "TEST_BACKEND": RUNS[name][1]}
     variables["PATH"] = f"{FOLDER / 'bin'}:{os.environ['PATH']}"
     command = ["unshare", "--net", "bash", "-ec", script, "bash", *pytest]
-    subprocess.run(command, cwd=SOURCE, env=os.environ | variables, check=False)
+    with (FOLDER / f"{name}.log").open("w") as log:
+        subprocess.run(command, cwd=SOURCE, env=os.environ | variables, stdout=log, stderr=log, check=False)
 
 
 def outcomes_of(broker: str) -> dict[str, str]:
@@ -83,16 +88,25 @@ def main(arguments: list[str]) -> int:
     """Print the outcomes, and return the exit code."""
     if not SOURCE.exists():
         download()
-    if not (FOLDER / "redis.xml").exists():
-        run("redis", [])
-    (FOLDER / "cqueue.xml").unlink(missing_ok=True)
-    run("cqueue", arguments)
-    redis, cqueue = map(outcomes_of, BROKERS)
-    worse = [test for test, outcome in cqueue.items() if outcome != "passed" and redis.get(test) == "passed"]
-    lines = [f"redis: {dict(Counter(redis.values()))}", f"cqueue: {dict(Counter(cqueue.values()))}"]
-    lines += [f"{cqueue[test]} only with cqueue{', as documented' * (test in DIFFERENT)}: {test}" for test in worse]
-    sys.stdout.write("\n".join(lines) + "\n")
-    return int(not cqueue or not DIFFERENT.issuperset(worse))
+    [packages] = FOLDER.glob("lib/*/site-packages")
+    (packages / "redis_like.py").write_text("from cqueue.celery.backend import Backend\n")
+    names = [name for name in RUNS if name != "redis" or not (FOLDER / "redis.xml").exists()]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda name: run(name, [] if name == "redis" else arguments), names))
+    return compare()
+
+
+def compare() -> int:
+    """Print the outcomes of the last runs, and return the exit code."""
+    redis, has_failed = outcomes_of("redis"), False
+    for name in RUNS:
+        found, known = outcomes_of(name), DIFFERENT
+        worse = [test for test, outcome in found.items() if outcome != "passed" and redis.get(test) == "passed"]
+        lines = [f"{name}: {dict(Counter(found.values()))}"]
+        lines += [f"  {found[test]} only with cqueue{', as documented' * (test in known)}: {test}" for test in worse]
+        sys.stdout.write("\n".join(lines) + "\n")
+        has_failed |= not found or not known.issuperset(worse)
+    return int(has_failed)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -22,26 +21,15 @@ from tests.support import eventually
 pytestmark = [pytest.mark.celery, pytest.mark.cluster]
 
 
-@pytest.fixture
-def node(start_node: StartNode, tmp_path: Path) -> Node:
-    """A node that keeps its jobs through a restart."""
-    return start_node(data_dir=str(tmp_path / "data"), fsync="never")
-
-
-@pytest.fixture
-def client(node: Node) -> Iterator[Client]:
-    """A client of the node."""
-    with Client(node.url) as client:
-        yield client
-
-
 @pytest.mark.parametrize(
     ("version", "pool"),
-    [*((version, "prefork") for version in VERSIONS), *zip(VERSIONS, ("threads", "solo", "gevent"), strict=True)],
+    [*((version, "prefork") for version in VERSIONS), *zip(VERSIONS[3:], ("threads", "solo", "gevent"), strict=True)],
 )
 def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
     """Also a retry, a requeue, an expiry, a redrive, commands and events, and a stop that leaves no job held."""
-    shop = open_shop(url_of(node), version=version)
+    released = {"broker_transport": "cqueue.celery:Transport"}
+    settings = {"result_backend": url_of(node)} if pool in {"prefork", "gevent"} else released
+    shop = open_shop(url_of(node), repr(settings), version)
     calls = "add.delay(2, 3), needs.delay('file'), twice.delay(), requeues.delay(), app.send_task('unknown')"
     added, failed, retried, requeued, unknown = shop(f"[each.id for each in ({calls})]")
     expired = shop("add.apply_async((7, 7), expires=0.001).id")
@@ -65,6 +53,7 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
     job_of(client, failed, ["CONCLUDED"])
     assert shop(f"outcome({failed!r})") == "SUCCESS 'there'"
 
+    assert shop("outcome(chord([add.s('a', 'b'), twice.s()], add.s([])).delay().id)") == "SUCCESS ['ab', 1]"
     waiting = job_of(client, shop("needs_later.delay('other').id"), ["SCHEDULED"])
     assert "in needs" in waiting.errors[-1].error
     assert waiting.errors[-1].error.splitlines()[-1].startswith("FileNotFoundError")
@@ -77,7 +66,7 @@ def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client:
     assert shop("outcome(twice.apply_async(queue='extra').id)") == "SUCCESS 1"
     assert worker.stop() == 0
     assert client.count_jobs(queue="celery", status=["QUEUED", "IN_PROGRESS"]) == 0
-    assert shop.ran == ["2"]
+    assert shop.ran == ["2", "a", "['ab',", "1]"]
     assert "Traceback" not in worker.log.partition("Warm shutdown")[2]
 
 
@@ -125,14 +114,80 @@ def test_a_killed_worker_loses_no_task(*, with_holder: bool, node: Node, client:
 
 
 def test_a_task_that_kills_its_process_is_given_up(node: Node, client: Client, open_shop: OpenShop) -> None:
-    """Here the first four workers are only leases that end. The result backend learns of the end."""
+    """Here the first four starts are only steps. Attempts that never began do not count."""
     shop = open_shop(url_of(node))
     task_id = shop("crashes.delay().id")
-    for _ in range(4):
-        client.end_lease(client.dequeue(queue="celery"))
+    for number in range(10):
+        job = client.dequeue(queue="celery")
+        if number < 4:
+            client.progress(job, steps={f"begun-1.{job.lease_token}": True})
+        client.end_lease(job)
     shop.worker("prefork")
     assert shop(f"outcome({task_id!r})").startswith("FAILURE WorkerLostError('5 attempts")
     assert (job_of(client, task_id).status, shop.ran) == ("DEAD", ["crashes"])
+
+
+def test_tasks_that_wait_inside_the_pool_have_not_begun(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Each replaced process lets one more task into the pool. It runs after a kill, but not without its lease."""
+    shop = open_shop(url_of(node) + "?lease_seconds=3")
+    shop("[add.delay(0, 0) for _ in range(3)], waits.delay('first')")
+    taken, lost, waiting = shop("add.delay(1, 1).id, waits.delay('second', file='never').id, add.delay(2, 2).id")
+    worker = shop.worker("prefork", "--max-tasks-per-child", "1")
+    eventually(lambda: "first" in shop.ran and f"{waiting}] received" in worker.log, within_s=START_S)
+    client.purge(job_of(client, taken, ["IN_PROGRESS", "QUEUED"]), force=True)
+    eventually(lambda: "lease_lost" in worker.log)
+    shop.let_go()
+    eventually(lambda: "second" in shop.ran, within_s=START_S)
+    worker.kill()
+    shop.worker()
+    assert shop(f"outcome({waiting!r})") == "SUCCESS 4"
+    assert shop(f"outcome({lost!r})").startswith("FAILURE WorkerLostError")
+    assert shop.ran == ["0", "0", "0", "first", "second", "2"]
+
+
+def test_the_calls_of_celery_batches_end(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Also those of a batch with `acks_late` that runs while its worker stops."""
+    shop = open_shop(url_of(node), version="5.6")
+    shop("[batched.delay(number) for number in range(8)]")
+    worker = shop.worker("prefork")
+    eventually(lambda: client.count_jobs(queue="celery", status="CONCLUDED") == 8)
+    last = shop("batched.delay('waits').id")
+    eventually(lambda: "waits" in shop.ran)
+    worker.send_signal(signal.SIGTERM)
+    eventually(lambda: "Warm shutdown" in worker.log)
+    shop.let_go()
+    assert worker.wait() == 0
+    assert (job_of(client, last).status, shop.ran) == ("CONCLUDED", [*"01234567", "waits"])
+
+
+def test_the_url_has_the_application_and_its_options(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """`celery migrate` moves tasks between two such URLs."""
+    url = url_of(node)
+    shop = open_shop(f"{url}/1?high_priority_first=true")
+    job = job_of(client, shop("add.apply_async((1, 1), priority=3).id"), ["QUEUED"])
+    assert (job.queue, job.priority) == ("1-celery", 497)
+    assert shop(f"app.connection('{url}/0').transport.broker.prefix") == ""
+    assert shop(f"app.connection('{url}/a?token=secret&timeout_s=1').clone().as_uri()") == f"{url}/a?timeout_s=1"
+    assert "the option lease;" in shop(f"app.connection('{url}?lease=1').transport")
+    assert "lease_seconds" in shop(f"app.connection('{url}?lease_seconds=long').transport")
+    shop("setattr(sys.modules['kombu'], 'VERSION', (5, 1))")
+    assert "needs kombu 5.2 or newer" in shop("app.connection().transport")
+
+    shop.celery("migrate", f"{url}/1", f"{url}/2", "--queues", "celery", "--ack-messages", "--forever")
+    assert client.result(job, START_S) is None
+    [moved] = client.list_jobs(queue="2-celery").jobs
+    assert (moved.tags, moved.payload["body"]) == (job.tags, job.payload["body"])
+
+
+def test_the_import_hook_loads_nothing_and_accepts_any_kombu(open_shop: OpenShop, tmp_path: Path) -> None:
+    """This kombu has no table of transports."""
+    python, folder = open_shop("cqueue://").python, tmp_path / "other"
+    (folder / "kombu").mkdir(parents=True)
+    for name in ("__init__.py", "transport.py"):
+        (folder / "kombu" / name).touch()
+    program = "import sys, kombu.transport; print(*sys.modules)"
+    loaded = subprocess.check_output([python, "-c", program], cwd=folder, text=True, timeout=START_S).split()
+    assert {*loaded} & {"_cqueue_kombu", "cqueue", "typing", "celery"} == {"_cqueue_kombu"}
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -183,7 +238,7 @@ def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: Open
         assert shop.ran == [*map(str, range(retries + 1))]
     first = client.list_jobs(queue="celery").jobs[0]
     assert [each.error for each in first.errors] == ["ConnectionError: the server is down"] * 7
-    assert [(each.type, each.attempts, each.dead) for each in client.failures()] == [("mails", 68, 0)]
+    assert [(each.type, each.attempts, each.dead) for each in client.failures().failures] == [("mails", 68, 0)]
 
 
 def test_corrected_arguments_are_those_that_run(node: Node, client: Client, open_shop: OpenShop) -> None:
@@ -285,7 +340,6 @@ def test_a_token_for_some_queues_is_enough_and_never_shown(
     assert url_of(node) in shown
     assert token not in shown + worker.log
     assert "retention_not_set" in worker.log
-    assert shop("add.delay('x' * 2_000_000, '')").endswith("(body_too_large)")
 
 
 def test_several_clusters_with_tls_are_one_broker(
@@ -307,14 +361,17 @@ def test_several_clusters_with_tls_are_one_broker(
     assert shop.ran == ["0"]
 
 
-def test_only_direct_exchanges_route_tasks(node: Node, client: Client, open_shop: OpenShop) -> None:
+def test_direct_and_topic_exchanges_route_tasks(node: Node, client: Client, open_shop: OpenShop) -> None:
     """Callers and workers refuse other exchanges, with the reason."""
     queues = "Queue('celery'), Queue('a', Exchange('media'), 'video'), Queue('b', Exchange('news', 'topic'), 'eu.#')"
-    shop = open_shop(url_of(node), f"{{'task_queues': [{queues}]}}")
+    shop = open_shop(url_of(node), f"{{'task_queues': [{queues}, Queue('c', Exchange('all', 'fanout'))]}}")
     routed = shop("add.apply_async((1, 1), exchange='media', routing_key='video').id")
     assert job_of(client, routed, ["QUEUED"]).queue == "a"
     assert "no queue in task_queues" in shop("add.apply_async((1, 1), exchange='media', routing_key='sound')")
-    assert "'news' is a topic exchange" in shop("add.apply_async((1, 1), queue='b')")
+    routed = shop("add.apply_async((2, 2), exchange='news', routing_key='eu.de.sport').id")
+    shop.worker("solo", "--queues", "b")
+    assert (shop(f"outcome({routed!r})"), job_of(client, routed).queue) == ("SUCCESS 4", "b")
+    assert "'all' is a fanout exchange" in shop("add.apply_async((1, 1), queue='c')")
     worker = shop.celery("worker", "--pool", "solo")
     assert worker.wait() != 0
-    assert "'news' is a topic exchange" in worker.log
+    assert "'all' is a fanout exchange" in worker.log

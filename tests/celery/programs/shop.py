@@ -8,14 +8,14 @@ import os
 import signal
 import sys
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
-from celery import Celery, chain, group  # noqa: F401 - for the input
+from celery import Celery, chain, chord, group, signals  # noqa: F401 - for the input
 from celery.exceptions import Reject
 from kombu import Exchange, Queue  # noqa: F401 - for the settings
 
 app = Celery("shop", broker=os.environ["BROKER"], backend=Path("results").absolute().as_uri())
-app.conf.broker_transport = "cqueue.celery:Transport"
 app.conf.update(eval(os.environ["SETTINGS"]))  # noqa: S307 - from the test
 
 
@@ -67,10 +67,10 @@ def requeues(self):
 
 
 @app.task(name="waits")
-def waits(name, then=None):
+def waits(name, then=None, file="go"):
     """Run until the file `go` exists, without ever yielding to other greenlets. With `then`, add a task at the end."""
     note(name)
-    while not Path("go").exists():
+    while not Path(file).exists():
         os.sched_yield() if "gevent" in sys.modules else time.sleep(0.02)
     return add.delay(then, then).id if then else name
 
@@ -107,6 +107,50 @@ def works(self, number):
 
 
 works_late = app.task(name="works_late", bind=True, ignore_result=True, acks_late=True)(works.run.__func__)
+
+
+@app.task(name="reports", bind=True)
+def reports(self):
+    """Report progress, and end once the file `go` exists."""
+    self.update_state(state="PROGRESS", meta={"done": 1})
+    return waits("reports")
+
+
+@app.task(name="page")
+def page(size):
+    """Return a string of this size, which compresses to about half."""
+    return os.urandom(size // 2).hex()
+
+
+@app.task(name="part", acks_late=True, reject_on_worker_lost=True)
+def part(number):
+    """Return the argument after a moment."""
+    time.sleep(0.01)
+    return number
+
+
+@app.task(name="counts")
+def counts(results):
+    """Return the number of a chord's results."""
+    return len(results)
+
+
+@signals.after_task_publish.connect(sender="counts")
+def die_after_sending(**_):
+    """Kill the worker that has just sent the body of a chord, once, if the file `die` exists."""
+    if Path("die").exists():
+        Path("die").unlink()
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+if find_spec("celery_batches"):
+    from celery_batches import Batches
+
+    @app.task(name="batched", base=Batches, flush_every=4, flush_interval=0.2, acks_late=True)
+    def batched(calls):
+        """Note the argument of each call."""
+        for call in calls:
+            (waits if call.args[0] == "waits" else note)(call.args[0])
 
 
 def outcome(task_id):

@@ -1,0 +1,252 @@
+"""Celery's result backend for `cqueue://`: the states and results of tasks, groups, and chords.
+
+Each task of a chord adds its result to a set, under its own id, so a task that runs twice counts once. The first task
+that finds the set complete claims the chord, and sends the body. If its worker dies, the task's job returns, and the
+next worker sends the body again, with the same unique key.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from typing import Any, Final
+from uuid import uuid4
+
+from celery import exceptions, signals, states
+from celery.app import utils as app_utils
+from celery.backends.base import KeyValueStoreBackend
+from celery.canvas import maybe_signature
+from celery.result import GroupResult, allow_join_result
+from kombu import Connection
+from kombu.exceptions import EncodeError, OperationalError
+from kombu.utils.url import maybe_sanitize_url
+
+from cqueue import logs
+from cqueue.celery.broker import TOO_LARGE, code_of, sending_once
+from cqueue.celery.cancellations import Cancellations
+from cqueue.celery.store import Store, Value
+from cqueue.celery.transport import Transport
+from cqueue.errors import Refused
+
+log = logs.of(__package__)
+
+CHORD_S: Final = 7 * 86_400
+"""How long an unfinished chord is kept at least, without `result_chord_expires`."""
+POLL_S_MIN: Final = 0.005
+POLL_SHARE: Final = 0.25
+"""The pause between two reads of a pending result is this share of the wait so far, up to Celery's `interval`."""
+_DONE: Final = "done"
+
+Meta = dict[str, Any]
+
+
+class Backend(KeyValueStoreBackend):  # type: ignore[misc]
+    """Stores results in a cluster. Its URL and options are those of a broker."""
+
+    key_t = str
+    supports_autoexpire = supports_native_join = supports_result_compression = True
+
+    def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        super().__init__(app, url=url or "cqueue://", **options)
+        given = app.conf.result_backend_transport_options
+        self._transport = Connection(self.url, transport_options=given).transport
+        self._store = Store(self._transport.broker)
+        self._chord_s = self.prepare_expires(app.conf.get("result_chord_expires") or max(self.expires or 0, CHORD_S))
+        self.thread_safe = True
+
+    def __reduce__(self, args: tuple[Any, ...] = (), kwargs: Meta | None = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    def as_uri(self, include_password: bool = False) -> str:  # noqa: FBT001, FBT002 - Celery's signature
+        """The URL, by default without its token."""
+        return str(self.url if include_password else _without_secret(self.url))
+
+    def get(self, key: str) -> Value | None:
+        """The value of a key, or None."""
+        return self._store.get(key)
+
+    def mget(self, keys: Iterable[str]) -> list[Value | None]:
+        """The values of several keys."""
+        return [*map(self.get, keys)]
+
+    def set(self, key: str, value: Value) -> None:
+        """Store a value for `result_expires`."""
+        self._store.put(key, value, self.expires)
+
+    def delete(self, key: str) -> None:
+        """Delete a value."""
+        self._store.delete([key])
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: Any = None, request: Any = None, **_: Any
+    ) -> None:
+        """Never replace a success. The base class reads before each write for that, which costs a request."""
+        value = self.encode({**self._get_result_meta(result, state, traceback, request), "task_id": task_id})
+        key = self.get_key_for_task(task_id)
+        try:
+            is_new = self._store.put(key, value, self.expires, replace=False)
+        except OperationalError as error:
+            if code_of(error) == TOO_LARGE:  # Celery stores an `EncodeError` as the task's failure.
+                raise EncodeError(f"the result cannot be stored: {error}") from error
+            raise
+        if not is_new and self.stored_meta(task_id)["status"] != states.SUCCESS:
+            self.set(key, value)
+
+    def stored_meta(self, task_id: str) -> Meta:
+        """The state and the result that a worker has stored for a task."""
+        return dict(super()._get_task_meta_for(task_id))
+
+    def _get_task_meta_for(self, task_id: str) -> Meta:
+        meta = self.stored_meta(task_id)
+        is_open = meta["status"] not in states.READY_STATES
+        if is_open and self._cancellations and (reason := self._cancellations.reason_of(task_id)):
+            meta.update(status=states.REVOKED, result=exceptions.TaskRevokedError(reason), traceback=None)
+        return meta
+
+    @cached_property
+    def _cancellations(self) -> Cancellations | None:
+        transport = self.app.connection_for_read().transport
+        return Cancellations(self, transport.broker) if isinstance(transport, Transport) else None
+
+    # -- waiting -------------------------------------------------------------------------------------
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = None,
+        *,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: frozenset[str] = states.READY_STATES,  # noqa: N803 - Celery's name
+        **_: Any,
+    ) -> Iterator[tuple[str, Meta]]:
+        """Yield the results of tasks as they end. The wait outlasts an outage, until its `timeout`."""
+        start_s, rounds = time.monotonic(), 0
+        seen = dict.fromkeys(task_ids, repr({"status": states.PENDING, "result": None}))
+        while True:
+            for task_id, meta in self._readable([*seen]):
+                if on_message is not None and repr(meta) != seen[task_id]:
+                    seen[task_id] = repr(meta)
+                    on_message(meta)
+                if meta["status"] in READY_STATES:
+                    del seen[task_id]
+                    yield task_id, meta
+            waited_s, rounds = time.monotonic() - start_s, rounds + 1
+            if not seen or rounds == max_iterations:
+                return
+            if on_interval is not None:
+                on_interval()
+            if timeout is not None and waited_s >= timeout:
+                raise exceptions.TimeoutError("The operation timed out.")
+            time.sleep(min(max(waited_s * POLL_SHARE, POLL_S_MIN * len(seen)), interval or 0.5))
+
+    def _readable(self, task_ids: list[str]) -> Iterator[tuple[str, Meta]]:
+        try:
+            yield from ((task_id, self.get_task_meta(task_id)) for task_id in task_ids)
+        except OperationalError as error:
+            if isinstance(error.__cause__, Refused):
+                raise
+
+    def wait_for_pending(self, result: Any, *, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
+        """Wait for the result of one task."""
+        for _, meta in self.get_many([result.id], **options):
+            result._maybe_set_cache(meta)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    # -- chords --------------------------------------------------------------------------------------
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:  # noqa: ARG002 - Celery's signature
+        """Store the shape of a header with nested groups. A header from a generator must not be consumed here."""
+        group_id, results = header_result_args
+        if type(results) in {list, tuple} and any(isinstance(each, GroupResult) for each in results):
+            shape = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
+            self._store.put(self.get_key_for_group(group_id), shape, self._chord_s)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Store the number of a chord's tasks. Celery does that before it sends the last one."""
+        self._store.put(self.get_key_for_chord(group_id), str(chord_size), self._chord_s)
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        """Let a chord wait for one more task."""
+        added = self.get_key_for_chord(group_id, ".added")
+        self._store.put(f"{added}.{result.id}", "", self._chord_s, into=added)
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        """Count a task of a chord, and after the last task send the body. This may be repeated for a task."""
+        if not (request.group and request.id):
+            return
+        store, chord = self._store, self.get_key_for_chord(request.group)
+        own, added, claim = f"{chord}.part.{request.id}", f"{chord}.added", f"{chord}.claim"
+        part = self.encode([request.group_index, request.id, state, self.encode_result(result, state)])
+        store.put(own, part, self._chord_s, replace=state == states.SUCCESS, into=chord)
+        if (size := store.get(chord)) == _DONE:
+            store.delete([own])
+            return
+        if (
+            size is None
+            or (count := store.count(chord)) < int(size)
+            or count < int(size) + (more := store.count(added))
+        ):
+            return
+        store.put(claim, f"{uuid4()} {request.id}", self._chord_s, replace=False)
+        key, _space, claimant = str(store.get(claim)).partition(" ")
+        if claimant != request.id:
+            return
+        parts = store.members(chord, count)
+        if len(parts) == count:  # Otherwise an earlier claimant has ended the chord meanwhile.
+            self._send_body(request, [*map(self.decode, parts.values())], key)
+        self.set(chord, _DONE)
+        store.delete([*parts, *store.members(added, more), claim])
+
+    def resume_chord(self, request: Any) -> None:
+        """Count a task whose process has died after it had stored its success."""
+        if request.chord and (meta := self.stored_meta(request.id))["status"] == states.SUCCESS:
+            self.on_chord_part_return(request, states.SUCCESS, meta["result"])
+
+    def _send_body(self, request: Any, parts: list[Any], key: str) -> None:
+        body = maybe_signature(request.chord, app=self.app)
+        parts.sort(key=lambda part: math.inf if part[0] is None else part[0])
+        try:
+            results = [self._result_of(*part[1:]) for part in parts]
+            if (nested := self.restore_group(request.group, cache=False)) is not None:
+                with allow_join_result():
+                    results = nested.join_native(timeout=self.app.conf.result_chord_join_timeout)
+            with sending_once(key):
+                body.delay(results)
+        except Exception as error:
+            if isinstance(error, OperationalError) and not isinstance(error.__cause__, Refused):
+                raise  # The body may have been added. The task's job returns, or can be redriven.
+            log.warning("chord_failed", group_id=request.group, why=repr(error))
+            is_of_part = isinstance(error, exceptions.ChordError)
+            self.chord_error_from_stack(
+                body, error if is_of_part else exceptions.ChordError(f"Callback error: {error!r}")
+            )
+
+    def _result_of(self, task_id: str, state: str, result: Any) -> Any:
+        if state in states.PROPAGATE_STATES:
+            cause = self.exception_to_python(result)
+            raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
+        return result
+
+
+@signals.worker_ready.connect(weak=False)  # type: ignore[untyped-decorator]
+def _start_upkeep(sender: Any, **_: Any) -> None:
+    if isinstance(backend := sender.app.backend, Backend):
+        if backend._cancellations is not None:
+            threading.Thread(target=backend._cancellations.keep_recording, name="cqueue-cancels", daemon=True).start()
+        backend._transport.transient.shorten_retention(backend._store.queue)
+
+
+def _without_secret(url: Any, *arguments: Any, **options: Any) -> Any:
+    if isinstance(url, str) and url.startswith(("cqueue://", "cqueues://")):
+        return Connection(url).as_uri()
+    return maybe_sanitize_url(url, *arguments, **options)
+
+
+# For `celery report` and `inspect conf`. The function of kombu shows a token, and raises for a URL with several nodes.
+app_utils.maybe_sanitize_url = _without_secret

@@ -1,0 +1,87 @@
+"""cqueue as the result backend of Celery."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from cqueue import Client
+from tests.celery.conftest import OpenShop, Shop, job_of, url_of
+from tests.harness.processes import START_S, Node
+from tests.support import eventually
+
+pytestmark = [pytest.mark.celery, pytest.mark.cluster]
+
+RESULTS: Final = "celery-results.transient"
+
+
+@pytest.fixture
+def shop(node: Node, open_shop: OpenShop) -> Shop:
+    """The application, with the node as its broker and its backend. The backend's URL has several addresses."""
+    return open_shop(url_of(node), repr({"result_backend": f"{url_of(node)},{node.host}:{node.port}"}))
+
+
+def test_results_are_kept_until_they_are_forgotten_or_expire(shop: Shop, node: Node, client: Client) -> None:
+    """Also progress and groups. A success is never replaced, and results are no backlog."""
+    shop.worker()
+    on_progress = "lambda meta: meta['result'] == {'done': 1} and Path('go').touch()"
+    assert shop(f"reports.apply_async(task_id='a').get({START_S}, on_message={on_progress})") == "reports"
+    saved = shop("group(add.s(1, 1), add.s(2, 2))().save().id")
+    assert shop(f"app.GroupResult.restore({saved!r}).get({START_S})") == [2, 4]
+    assert shop("app.AsyncResult('unknown').get(0.01)").startswith("raised TimeoutError")
+    assert url_of(node) in shop("app.bugreport()")
+    assert (client.get_queue(RESULTS).runnable, client.status().attention) == (0, ())
+
+    assert shop("app.backend.mark_as_revoked('a'), app.AsyncResult('a').state") == [None, "SUCCESS"]
+    assert shop("app.AsyncResult('a').forget(), app.AsyncResult('a').state") == [None, "PENDING"]
+    assert shop("setattr(app.backend, 'expires', 0.1), app.backend.store_result('b', 1, 'SUCCESS')") == [None, 1]
+    eventually(lambda: shop("app.AsyncResult('b').state") == "PENDING")
+
+
+def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> None:
+    """What is too large even when compressed fails, and names the setting. No chord leaves its parts behind."""
+    shop.worker()
+    nested = "chord([part.s(1), chord([part.s(2)], group(part.s(), counts.s()))], part.s())"
+    assert shop(f"outcome({nested}().id)") == "SUCCESS [1, [[2], 1]]"
+    assert shop("outcome(chord([part.s(1), needs.s('file')], counts.s())().id)").startswith("FAILURE ChordError")
+    assert shop("outcome(chord((page.s(20_000) for _ in range(60)), counts.s())().id)") == "SUCCESS 60"
+    for call in ("chord([page.s(1_000_000) for _ in range(2)], counts.s())()", "page.delay(2_000_000)"):
+        assert "1048576 bytes; raise --body-bytes-max" in shop(f"outcome({call}.id)")
+    eventually(lambda: not client.count_jobs(queue=RESULTS, status="QUEUED"))
+
+
+@pytest.mark.parametrize("last", ["part.s(2)", "add.s(1, 1)"], ids=["acks_late", "acks_early"])
+def test_a_body_is_added_once_although_its_sender_dies(last: str, shop: Shop, client: Client) -> None:
+    """The next worker ends the chord."""
+    (shop.folder / "die").touch()
+    body = shop(f"chord([part.s(1), {last}], counts.s())().id")
+    assert shop.celery("worker", "--pool", "solo").wait() != 0
+    assert client.count_jobs(queue=RESULTS, status="QUEUED") == 2
+    assert client.get_queue(RESULTS).runnable == 0
+    shop.worker()
+    eventually(lambda: not client.count_jobs(queue=RESULTS, status="QUEUED"))
+    assert (shop(f"outcome({body!r})"), client.count_jobs(type="counts")) == ("SUCCESS 2", 1)
+
+
+def test_cancelled_and_expired_tasks_are_revoked(shop: Shop, client: Client) -> None:
+    """Even while no worker is up. A worker then fails the chord, and a redrive still runs the task."""
+    body = shop("chord([part.s(1).set(task_id='cancelled'), part.s(2)], counts.s())().id")
+    expired = job_of(client, shop("part.apply_async([3], task_id='expired').id"), ["QUEUED"])
+    client.update(expired, expires_in_seconds=0.001)
+    client.cancel(job_of(client, "cancelled", ["QUEUED"]))
+    for name in ("cancelled", "expired"):
+        assert shop(f"outcome({name!r})") == f"REVOKED TaskRevokedError({name!r})"
+    shop.worker()
+    assert "Dependency cancelled raised TaskRevokedError" in shop(f"outcome({body!r})")
+    eventually(lambda: shop("app.backend.stored_meta('expired')['status']") == "REVOKED")
+    client.redrive(job_of(client, "cancelled", ["CANCELLED"]))
+    eventually(lambda: shop("app.AsyncResult('cancelled').result") == 1)
+
+
+def test_a_backlog_that_fills_its_quota_is_worked_off(shop: Shop, client: Client) -> None:
+    """The results count for the quota, but may use its margin."""
+    last = shop("[add.delay(number, 1).id for number in range(100)]")[-1]
+    client.set_quota("celery*", client.set_quota("celery*", 10**9).bytes)
+    shop.worker()
+    assert shop(f"outcome({last!r})") == "SUCCESS 100"
