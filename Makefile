@@ -354,7 +354,7 @@ $(SDKS)/%/.ready: requirements/%.txt $(READY)
 
 # Celery finds cqueue through the entry points and the `.pth` file of an installed client. The modules stay in this folder.
 .PRECIOUS: $(SDKS)/%/.ready
-$(SDKS)/%/.client: $(SDKS)/%/.ready $(wildcard packages/client/*.*) cqueue/celery/kombu_hook.py
+$(SDKS)/%/.client: $(SDKS)/%/.ready $(wildcard packages/client/*.*)
 	@cd packages/client && $(abspath $(BIN))/python -B -m hatchling build -t wheel:editable -d $(abspath $(@D))/dist >/dev/null
 	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --reinstall $(@D)/dist/cqueue_client-$(VERSION)-*.whl
 	@touch $@

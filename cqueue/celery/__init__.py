@@ -10,7 +10,8 @@ holder       a child process of each Celery worker, which takes jobs, extends th
 deliveries   the worker's side of that process; `frames` is what the two send each other
 outcomes     follows a task through Celery's worker, to learn when it begins and how it ends
 backend      results, groups and chords; `store` keeps them as jobs, and `cancellations` finds tasks that never run
-kombu_hook   tells kombu the schemes of URLs
+
+packages/client/_cqueue_kombu.py tells kombu the schemes of URLs.
 """
 
 from __future__ import annotations

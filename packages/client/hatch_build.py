@@ -23,13 +23,10 @@ def version() -> str:
 
 
 class Modules(BuildHookInterface):
-    """Adds the files that `only-include` in pyproject.toml names, and the import hook for kombu."""
+    """Adds the files that `only-include` in pyproject.toml names."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """See `BuildHookInterface`. An editable installation uses the repository itself."""
-        if self.target_name == "wheel":
-            for source, name in (("cqueue_kombu.pth", "cqueue_kombu.pth"), ("kombu_hook.py", "_cqueue_kombu.py")):
-                build_data["force_include"][str(SOURCES / "cqueue" / "celery" / source)] = name
         if version != "editable" and SOURCES != HERE:
             names = self.build_config.build_config["only-include"]
             build_data["force_include"].update({str(SOURCES / name): name for name in names})

@@ -35,6 +35,7 @@ def test_every_file_is_in_exactly_one_distribution(wheels: dict[str, zipfile.Zip
     """So neither removes files of the other when it is uninstalled or upgraded."""
     files = [name for wheel in wheels.values() for name in wheel.namelist() if ".dist-info/" not in name]
     tree = [path.relative_to(ROOT) for path in (ROOT / "cqueue").rglob("*") if path.is_file()]
+    tree += [Path("_cqueue_kombu.py"), Path("cqueue_kombu.pth")]
     assert sorted(files) == sorted(map(str, (path for path in tree if "__pycache__" not in path.parts)))
 
 

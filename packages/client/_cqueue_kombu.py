@@ -1,7 +1,7 @@
 """Registers the URL schemes `cqueue` and `cqueues` when a program imports kombu, which has no entry point for that.
 
-This file is installed as the module `_cqueue_kombu`, which `cqueue_kombu.pth` imports at each start of Python. So it
-must import nothing that is not loaded by then, not even `typing` or `__future__`.
+`cqueue_kombu.pth` imports this module at each start of Python. So the module must import nothing that is not loaded by
+then, not even `typing` or `__future__`.
 
 PYTEST_DONT_REWRITE: without this word, pytest warns that the module was imported before its plugins.
 """
