@@ -126,21 +126,24 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         **_: Any,
     ) -> Iterator[tuple[str, Meta]]:
         """Yield the results of tasks as they end. The wait outlasts an outage, until its `timeout`."""
-        start_s, rounds = time.monotonic(), 0
+        start_s, rounds, next_call_s = time.monotonic(), 0, 0.0
         seen = dict.fromkeys(task_ids, repr({"status": states.PENDING, "result": None}))
         while True:
             for task_id, meta in self._readable([*seen]):
                 if on_message is not None and repr(meta) != seen[task_id]:
                     seen[task_id] = repr(meta)
                     on_message(meta)
+                if on_interval is not None and meta["status"] in states.PROPAGATE_STATES:
+                    on_interval()  # It raises the error of an earlier task, which is the cause of this one.
                 if meta["status"] in READY_STATES:
                     del seen[task_id]
                     yield task_id, meta
             waited_s, rounds = time.monotonic() - start_s, rounds + 1
             if not seen or rounds == max_iterations:
                 return
-            if on_interval is not None:
-                on_interval()
+            if on_interval is not None and (now_s := time.monotonic()) >= next_call_s:
+                on_interval()  # It reads the states of all tasks of a chord, so it gets only a share of the time.
+                next_call_s = now_s + (time.monotonic() - now_s) / POLL_SHARE
             if timeout is not None and waited_s >= timeout:
                 raise exceptions.TimeoutError("The operation timed out.")
             time.sleep(min(max(waited_s * POLL_SHARE, POLL_S_MIN * len(seen)), interval or 0.5))

@@ -75,8 +75,12 @@ class Shop:
 
 def holder_of(worker: Command) -> int:
     """The process id of a worker's lease holder."""
-    children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
-    [pid] = [pid for pid in children if b"celery.holder" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+    def find() -> list[str]:  # A process has no command line while it starts.
+        children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
+        return [pid for pid in children if b"celery.holder" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+    [pid] = eventually(find)
     return int(pid)
 
 
