@@ -42,6 +42,12 @@ DIFFERENT: Final = {
     ),
 }
 """The tests that pass only with Redis. docs/reference/celery.md has the reasons."""
+OF_REDIS_BACKEND: Final = (
+    "test_redis_backend.",
+    "test_backend_leak_in_fixture_teardown.",
+    "test_canvas.test_chord.test_chord_on_error",
+)
+"""How the names of the tests begin that look for results or connections in Redis itself."""
 IN_OWN_NETWORK: Final = """
 ip link set lo up
 redis-server --bind 127.0.0.1 --save '' >/dev/null & redis=$!
@@ -100,7 +106,8 @@ def compare() -> int:
     """Print the outcomes of the last runs, and return the exit code."""
     redis, has_failed = outcomes_of("redis"), False
     for name in RUNS:
-        found, known = outcomes_of(name), DIFFERENT
+        found = outcomes_of(name)
+        known = DIFFERENT | {test for test in found if name == "both" and test.startswith(OF_REDIS_BACKEND)}
         worse = [test for test, outcome in found.items() if outcome != "passed" and redis.get(test) == "passed"]
         lines = [f"{name}: {dict(Counter(found.values()))}"]
         lines += [f"  {found[test]} only with cqueue{', as documented' * (test in known)}: {test}" for test in worse]
