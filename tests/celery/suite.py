@@ -44,6 +44,7 @@ DIFFERENT: Final = {
 """The tests that pass only with Redis. docs/reference/celery.md has the reasons."""
 OF_REDIS_BACKEND: Final = (
     "test_redis_backend.",
+    "test_tasks.test_task_redis_result_backend.",
     "test_backend_leak_in_fixture_teardown.",
     "test_canvas.test_chord.test_chord_on_error",
 )
