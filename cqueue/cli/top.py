@@ -268,7 +268,7 @@ def _queues(sample: Sample, width: int, shown: Sequence[Queue]) -> Table:
 def _figures(sample: Sample, queues: Sequence[Queue]) -> Iterator[_Cell]:
     """Yield the cells of one table row for these queues together: summed job counts and rates, and the oldest age."""
     dead = sum(queue.jobs.get("DEAD", 0) for queue in queues)
-    yield f"{sum(queue.depth for queue in queues):,}"
+    yield f"{sum(queue.depth for queue in queues if not queue.name.endswith('.transient')):,}"
     yield f"{sum(queue.jobs.get('IN_PROGRESS', 0) for queue in queues):,}"
     yield ((f"{dead:,}", "red" if dead else ""),)
     for event in _COUNTED:

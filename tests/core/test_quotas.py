@@ -13,7 +13,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import LEVEL, V0_7, level_of
 from cqueue.core.types.jobs import DependsOn, Options, Unique
 from cqueue.core.types.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
-from cqueue.core.types.queries import ListQuotas
+from cqueue.core.types.queries import GetStats, ListJobs, ListQuotas
 from cqueue.core.types.results import Accepted, Quotas, QuotaState
 from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
@@ -292,3 +292,17 @@ def test_enqueues_of_limited_callers_are_applied_together(team: Compared) -> Non
     """The results are the same for a new queue, for which they are applied one by one, and for a known queue."""
     scoped = [ops.Scoped(("a*",), Enqueue([new(1)]))] * 2
     assert [each.ids for _ in range(2) for each in team.perform(*scoped)] == [[1], [2], [3], [4]]
+
+
+@pytest.mark.parametrize("team", [V0_7, LEVEL], indirect=True)
+def test_transient_jobs_may_use_the_margin_and_are_no_backlog(team: Compared) -> None:
+    """They are found by their unique key."""
+    fill(team, left=1_000)
+    options = Options(delay_ms=1_000, unique=Unique("key"))
+    team.perform(Enqueue([NewJob("result", b"1", "a.transient", options)]))
+    for key, count in (("key", team.level == LEVEL), ("other", 0)):
+        assert (
+            len(team.machine.query(ListJobs(queue="a.transient", statuses=("SCHEDULED",), unique_key=key)).jobs)
+            == count
+        )
+    assert team.machine.query(GetStats()).counts["SCHEDULED"] == 0

@@ -16,7 +16,18 @@ from cqueue.core.lifecycle.transitions import add_jobs
 from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, TIME_BYTES
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import QUEUED, SCHEDULED, WAITING, Cleanup, Details, Job, Options, OrderKey, Origin
+from cqueue.core.types.jobs import (
+    QUEUED,
+    SCHEDULED,
+    TRANSIENT,
+    WAITING,
+    Cleanup,
+    Details,
+    Job,
+    Options,
+    OrderKey,
+    Origin,
+)
 from cqueue.core.types.operations import Enqueue, NewJob, Reach
 from cqueue.core.types.results import Enqueued, Refusal
 
@@ -60,6 +71,9 @@ def enqueue(
         refusal = Refusal("not_upgraded", "the cluster is about to change to feature level 7: try again")
     stored = [*news, *(requested[position] for position in debounced)] if debounced else news
     if refusal is None and stored:
+        # Otherwise a backlog of Celery that fills its quota could store no result, and would never shrink.
+        are_transient = state.accounts.quotas and all(new.queue.endswith(TRANSIENT) for new in stored)
+        share = eviction.MARGIN if are_transient and state.rules.transient_jobs_are_no_work else share
         are_children = origin is not None
         refusal = eviction.check_memory(
             state, stored, has_options=bool(options), are_children=are_children, share=share

@@ -34,6 +34,7 @@ from cqueue.core.types.jobs import (
     QUEUED,
     SCHEDULED,
     STATUSES,
+    TRANSIENT,
     WAITING,
     Change,
     Details,
@@ -92,6 +93,8 @@ def _counted(state: State, query: ListJobs, reach: Reach | None) -> int:
 def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
     """The ids to read for a list, in its order."""
     holder = state.uniques.holder(query.queue or "", query.unique_key, state.now_ms) if query.is_for_answer else None
+    if query.unique_key and query.statuses == (SCHEDULED,) and query.queue and query.queue.endswith(TRANSIENT):
+        holder = state.uniques.holder(query.queue, query.unique_key, state.now_ms) or 0  # a result of Celery
     if holder is not None:
         return iter([holder] if query.after < holder <= until else [])
     if query.parent_id:

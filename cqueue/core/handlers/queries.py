@@ -22,7 +22,17 @@ from cqueue.core.structures.limiters import SharedLimit
 from cqueue.core.types import constants, results
 from cqueue.core.types import queries as asked
 from cqueue.core.types.histograms import MINUTE_MS, FiguresFound
-from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEFAULT_QUEUE, IN_PROGRESS, QUEUED, SCHEDULED, STATUSES, Job
+from cqueue.core.types.jobs import (
+    BLOCKED,
+    CONCLUDED,
+    DEFAULT_QUEUE,
+    IN_PROGRESS,
+    QUEUED,
+    SCHEDULED,
+    STATUSES,
+    TRANSIENT,
+    Job,
+)
 from cqueue.core.types.operations import Dequeue, Reach, reaches
 from cqueue.core.types.results import Refusal, Result, first_page
 from cqueue.core.types.schedules import Schedule
@@ -56,9 +66,11 @@ def _stats(state: State, query: asked.GetStats, reach: Reach | None = None) -> r
     queues = [
         queue for queue in state.queues.values() or (state.new_queue(DEFAULT_QUEUE),) if reaches(reach, queue.name)
     ]
+    by_queue = {queue.name: queue.counts for queue in queues} if query.by_queue else {}
+    queues = [queue for queue in queues if not queue.name.endswith(TRANSIENT)]
     return results.Stats(
         _sums(STATUSES, [queue.counts for queue in queues]),
-        {queue.name: queue.counts for queue in queues} if query.by_queue else {},
+        by_queue,
         _sums(COUNTED, [queue.totals for queue in queues]),
         min([state.jobs[queue.ready.oldest()].created_ms for queue in queues if len(queue.ready)], default=0),
         min([queue.ready_times.first for queue in queues if len(queue.ready)], default=0),
@@ -215,7 +227,7 @@ def _figures(state: State, query: asked.GetFigures) -> FiguresFound:
     if state.statistics is None:
         return FiguresFound(query.over, [], [], is_whole)
     state.statistics.count()
-    periods = state.statistics.history.periods(query.over, state.queues)
+    periods = state.statistics.history.periods(query.over, state.work_queues())
     if is_whole and not query.by_series:
         return FiguresFound(query.over, [replace(period, rows=b"") for period in periods], [], is_whole)
     names = [

@@ -21,13 +21,13 @@ from cqueue.core.structures.demand import SLOT_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import ROOM_MAX, SharedLimit, TokenBucket
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED
+from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED, TRANSIENT
 
 
 def count_runnable(state: State, queue: Queue, now_ms: int) -> int:
     """How many jobs of `queue` run at `now_ms`, or could start within the minute after it."""
     leased = queue.counts[IN_PROGRESS]
-    if queue.settings.paused or not (queue.counts[QUEUED] or queue.counts[SCHEDULED]):
+    if queue.settings.paused or queue.name.endswith(TRANSIENT) or not (queue.counts[QUEUED] or queue.counts[SCHEDULED]):
         return leased
     minute = _Minute(state, queue, now_ms)
     waiting = queue.counts[QUEUED] + minute.due() - minute.held_by_keys() - minute.held_by_shared_limits()

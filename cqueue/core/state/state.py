@@ -30,7 +30,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.id_ranges import token_at
-from cqueue.core.types.jobs import ChangeEvent, Job
+from cqueue.core.types.jobs import TRANSIENT, ChangeEvent, Job
 from cqueue.core.types.results import Refusal
 from cqueue.core.types.rules import Rules, rules_at
 from cqueue.core.types.settings import QueueSettings
@@ -165,7 +165,7 @@ class State:
     def _turn_minutes(self, minutes: int) -> None:
         minute = self.now_ms // MINUTE_MS
         if self.statistics is not None:
-            self.statistics.turn(minute, self.queues, self.now_ms)
+            self.statistics.turn(minute, self.work_queues(), self.now_ms)
         elif self.rules.keeps_statistics:
             self.statistics = Statistics(minute)
         for queue in self.queues.values():
@@ -191,6 +191,11 @@ class State:
         while line[-1].origin is not None and (parent := self.jobs.get(line[-1].origin.parent_id)) is not None:
             line.append(parent)
         return line
+
+    def work_queues(self) -> dict[str, Queue]:
+        """The queues whose waiting jobs are a backlog: all but the transient queues."""
+        has_all = not self.rules.transient_jobs_are_no_work
+        return {name: queue for name, queue in self.queues.items() if has_all or not name.endswith(TRANSIENT)}
 
     def queue_of(self, name: str) -> Queue:
         """The queue `name`, created if necessary."""

@@ -94,6 +94,8 @@ BY_CONSUMERS: Final[frozenset[Event]] = frozenset(
 """Events that show that a queue has a consumer."""
 
 DEFAULT_QUEUE: Final = "default"
+TRANSIENT: Final = ".transient"
+"""Ends the names of queues whose jobs may expire without a consumer, such as the broadcasts and replies of Celery."""
 
 
 Amount = Annotated[int, Meta(ge=0, le=2**53)]

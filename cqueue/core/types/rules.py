@@ -204,6 +204,8 @@ class Rules(Struct, frozen=True):
     """Before, a job kept its place however often it was throttled."""
     resume_ends_throttling: Annotated[bool, V0_8]
     """Before, resuming a queue did not end the pauses that throttled jobs had caused."""
+    transient_jobs_are_no_work: Annotated[bool, V0_8]
+    """Before, the jobs of transient queues could not use the margin of a quota, and had a depth in the history."""
     refunds_are_whole: Annotated[bool, V0_8]
     """Before, the refund of an estimated cost was cut at the burst."""
     progress_charges_costs: Annotated[bool, V0_8]

@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.eviction import NEW_WORK, Share
+from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
 from cqueue.core.memory.job_memory import CHILD_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8
 from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
 from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach
 from cqueue.simulation.model import children, cleanups, own_values, room, steps
@@ -77,6 +77,7 @@ def enqueue(
     if code or is_early:
         return {"code": code or "not_upgraded"}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
+    share = MARGIN if state.rules >= V0_8 and all(new.queue.endswith(".transient") for new in stored) else share
     if stored and not room.admits(state, stored, CHILD_BYTES if origin else 0, share):
         return {"code": "queue_full"}
     parents = [find_parents(state, new, ids[:position], reach) for position, new in added.items()]

@@ -258,10 +258,11 @@ def _has_content(job: Record, query: ListJobs) -> bool:
 
 def _stats(state: State, query: GetStats, reach: Reach | None) -> Record:
     names = [queue["name"] for queue in state.queues] or ["default"]
-    queues = [show_queue(state, name) for name in names if is_within(name, reach)]
+    shown = [show_queue(state, name) for name in names if is_within(name, reach)]
+    queues = [queue for queue in shown if not queue["name"].endswith(".transient")]
     return {
         "counts": {status: sum(queue["counts"][status] for queue in queues) for status in (*UNFINISHED, *FINISHED)},
-        "queues": {queue["name"]: queue["counts"] for queue in queues} if query.by_queue else {},
+        "queues": {queue["name"]: queue["counts"] for queue in shown} if query.by_queue else {},
         "totals": sum((Counter(queue["totals"]) for queue in queues), Counter()),
         **{
             name: min((queue[name] for queue in queues if queue[name]), default=0) for name in ("oldest_ms", "ready_ms")

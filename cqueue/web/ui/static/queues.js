@@ -71,7 +71,7 @@ export function show(main, { query, signal, kept }) {
 
 const cells = (queue, refresh) => [
   [h("a", { class: "name whole", href: to(["queues", queue.name]) }, queue.name), queue.paused && [" ", badge("PAUSED")]],
-  count(queue.depth),
+  queue.name.endsWith(".transient") ? "–" : count(queue.depth),
   count(queue.jobs.IN_PROGRESS),
   queue.jobs.DEAD ? h("a", { class: "bad-text", href: to(["jobs"], { queue: queue.name, status: "DEAD" }) }, count(queue.jobs.DEAD)) : "0",
   queue.oldest_age_seconds === undefined ? "–" : span(Math.floor(queue.oldest_age_seconds)),
