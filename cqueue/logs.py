@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import re
+import select
 import sys
 import time
 import traceback
@@ -34,8 +35,8 @@ FOREIGN: Final = "logged"
 _PLAIN: Final = re.compile(r"[^\s'\"=\\]+")
 
 _MESSAGE: Final = logging.Formatter()
-_ATOMIC_BYTES: Final = 4_096 if sys.platform == "linux" else 512
-"""The most bytes that one write puts into a pipe as a whole (`PIPE_BUF`)."""
+_ATOMIC_BYTES: Final = getattr(select, "PIPE_BUF", 512)
+"""The most bytes that one write puts into a pipe as a whole."""
 _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 
 REFUSALS_S: Final = 10.0

@@ -16,34 +16,49 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
+from celery.exceptions import WorkerLostError
 from kombu.exceptions import OperationalError
 
 import cqueue
 from cqueue import system
 from cqueue.celery import frames
-from cqueue.celery.frames import Begun, Ended, Frame, Leased, Start
+from cqueue.celery.frames import Begun, Ended, Frame, Leased, Retried, Start
 from cqueue.worker import lease_keeper
 from cqueue.worker.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
 
 HELD_MAX: Final = 10_000
 """The most tasks that a worker holds, whatever its concurrency and prefetch multiplier."""
+_SLOTS: Final = HELD_MAX + 2 * JOBS_MAX
 READ_BYTES: Final = 2**18
 
 _BOOT: Final = """
 import sys
-numbers, sys.path[:] = map(int, sys.argv[1:4]), sys.argv[4:]
+numbers, sys.path[:] = map(int, sys.argv[1:5]), sys.argv[5:]
 from cqueue.celery.holder import main
 main(*numbers)
 """
 
 
+@cache
+def started_tasks() -> tuple[int, HeldJobs]:
+    """Memory that a worker shares with its pool and its holder, and the descriptor of that memory.
+
+    A task can wait long inside the pool `prefork`. So the process that really starts the task writes the lease token
+    into the job's slot here, where the holder finds it even if the worker is killed in that moment.
+    """
+    memory = lease_keeper.create(_SLOTS)
+    return memory, HeldJobs(memory)
+
+
 class Delivery:
     """A job that Celery has got. Its first outcome counts.
 
+    refusal: the error with which the task fails instead of running, or None.
     is_followed: whether `outcomes` reports the end of the task. Otherwise the message's acknowledgement ends the job.
     has_reached_pool: says whether a thread or process of Celery's pool has got the task.
     """
@@ -51,11 +66,12 @@ class Delivery:
     def __init__(self, deliveries: Deliveries, job: Leased) -> None:
         self._deliveries, self.job = deliveries, job
         self.task_id: str | None = None
+        self.refusal: Exception | None = WorkerLostError(job.lost) if job.lost else None
         self.has_reached_pool: Callable[[], bool] = bool
         self.is_followed = self._has_begun = False
 
     def begin(self, *, may_repeat: bool) -> bool:
-        """Record that the task begins. Returns False, and gives the job back, if the lease is not certain any more."""
+        """Pass the task to the pool. Returns False, and gives the job back, if the lease is not certain any more."""
         deliveries = self._deliveries
         with deliveries.lock:
             if not self._has_begun and deliveries.is_certain(self.job):
@@ -63,9 +79,19 @@ class Delivery:
             self.give_back()
         return self._has_begun
 
+    def withdraw_if_uncertain(self) -> bool:
+        """Give back a job that waits in the pool, if its lease is not certain any more. Returns whether it did."""
+        if is_uncertain := not self._deliveries.is_certain(self.job):
+            self.end(UNBEGUN)
+        return is_uncertain
+
     def end(self, ending: AttemptOutcome, *, is_requeued: bool = False) -> None:
         """Have the outcome reported, unless the job has one already."""
         self._deliveries.send_if_held(Ended(self.job.number, ending.verb, dict(ending.fields), is_requeued))
+
+    def retry(self, error: str | None) -> None:
+        """Have a retry reported, unless the job has an outcome already."""
+        self._deliveries.send_if_held(Retried(self.job.number, error))
 
     def give_back(self) -> None:
         """Return the job to its queue, unless its task has begun."""
@@ -87,15 +113,15 @@ class Deliveries:
         self.lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(None)
-        memory = lease_keeper.create(HELD_MAX + 2 * JOBS_MAX)
+        memory = lease_keeper.create(_SLOTS)
         try:
             self._slots = HeldJobs(memory)
-            numbers = theirs.fileno(), memory, self._pid
+            numbers = theirs.fileno(), memory, started_tasks()[0], self._pid
             path = [*map(str, sys.path), str(Path(cqueue.__file__).parents[1])]
             self._process = subprocess.Popen(  # noqa: S603 - this interpreter, with the program above
                 [sys.executable, "-I", "-S", "-c", _BOOT, *map(str, numbers), *path],
                 stdin=subprocess.DEVNULL,
-                pass_fds=numbers[:2],
+                pass_fds=numbers[:3],
                 start_new_session=True,  # so that it outlives a worker whose process group is killed
             )
         finally:
@@ -109,12 +135,12 @@ class Deliveries:
         with self.lock, suppress(OSError):
             self.socket.sendall(frames.line_of(frame))
 
-    def send_if_held(self, frame: Begun | Ended) -> bool:
+    def send_if_held(self, frame: Begun | Ended | Retried) -> bool:
         """Send a frame about a job unless the job has an outcome, and return whether it was sent."""
         with self.lock:
             if frame.number not in self.held:
                 return False
-            if isinstance(frame, Ended):
+            if not isinstance(frame, Begun):
                 del self.held[frame.number]
             self.send(frame)
         if self._is_closed and not self.held:

@@ -1,11 +1,13 @@
 """Turns a message of kombu into the payload and options of a job, and back.
 
 The payload is the message, as kombu's transports for Redis and SQS store it. Two differences make it readable: a body
-of text stays text, and the payload begins with Celery's short descriptions of the task's arguments.
+of text stays text, and the payload begins with Celery's short descriptions of the task's arguments. An operator
+may correct those, which a worker notices because the headers have the original descriptions.
 """
 
 from __future__ import annotations
 
+import ast
 import base64
 from datetime import datetime
 from hashlib import sha256
@@ -13,6 +15,7 @@ from typing import Any, Final
 
 from celery import current_app
 from celery.utils.time import maybe_make_aware
+from kombu import compression, serialization
 from kombu.utils.json import dumps, loads
 
 from cqueue.client.job_fields import JobOptions
@@ -28,6 +31,8 @@ PRIORITY: Final = 500
 """The priority of a job whose task has the priority 0. It is also the default of queues."""
 ATTEMPTS_MAX: Final = 100
 """Far more than `holder.LOST_MAX`: a worker has to give a task up, because a node cannot reach the result backend."""
+COMPRESS_BYTES: Final = 2**19
+"""Larger tasks and results are compressed. It is half of the default `--body-bytes-max`, as JSON adds escapes."""
 MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError)
 """What decoding raises for a payload that is no message."""
 _SHOWN: Final = {"argsrepr": "args", "kwargsrepr": "kwargs"}
@@ -35,20 +40,70 @@ _SHOWN: Final = {"argsrepr": "args", "kwargsrepr": "kwargs"}
 
 def payload_of(message: Message) -> str:
     """Encode a message as JSON."""
-    headers, body, encoding = dict(message["headers"]), message["body"], "utf-8"
-    shown = {name: text_of(str(headers.pop(header))) for header, name in _SHOWN.items() if header in headers}
+    headers, body, encoding = message["headers"], message["body"], "utf-8"
+    shown = {name: text_of(str(headers[header])) for header, name in _SHOWN.items() if header in headers}
+    if isinstance(body, bytes) and message["content-type"] == "application/json" and not headers.get("compression"):
+        body = body.decode()  # from `celery migrate`
     if not isinstance(body, str):
         body, encoding = base64.b64encode(body).decode(), "base64"
     properties = {**message["properties"], "body_encoding": encoding}
-    return str(dumps({**shown, **message, "body": body, "headers": headers, "properties": properties}))
+    return str(dumps({**shown, **message, "body": body, "properties": properties}))
 
 
 def message_of(payload: Message | bytes) -> Message:
     """Decode a message. Raises one of `MALFORMED` for any other payload."""
     message: Message = loads(payload) if isinstance(payload, bytes) else payload
-    message["headers"].update({header: message.pop(name) for header, name in _SHOWN.items() if name in message})
+    shown = {header: message[name] for header, name in _SHOWN.items() if name in message}
+    message["headers"] = shown | message["headers"]  # Version 0.7 has stored the descriptions only once.
     message["properties"]["delivery_tag"] = None
+    if message["properties"].get("body_encoding") == "utf-8":  # kombu before 5.4 does not know this name.
+        del message["properties"]["body_encoding"]
     return message
+
+
+def compressed(message: Message) -> Message:
+    """The message with the compression that the setting `task_compression` would give it, unless it has one."""
+    if message["headers"].get("compression"):
+        return message
+    body, method = compression.compress(message["body"], "zlib")
+    return {**message, "body": body, "headers": {**message["headers"], "compression": method}}
+
+
+def body_of(message: Message, accept: list[str]) -> Any:
+    """Decode the body of a stored message, if it has one of the accepted formats."""
+    body = base64.b64decode(message["body"]) if message["properties"].get("body_encoding") else message["body"]
+    if method := message["headers"].get("compression"):
+        body = compression.decompress(body, method)
+    accepted = serialization.prepare_accept_content(accept)
+    return serialization.loads(body, message["content-type"], message["content-encoding"], accept=accepted)
+
+
+def apply_corrections(message: Message) -> None:
+    """Copy the arguments that an operator has changed at the beginning of the payload into the message's body.
+
+    Raises:
+        ValueError: the description is no literal, or Celery has shortened or hidden a part of the arguments in it.
+    """
+    headers = message["headers"]
+    for position, (header, name) in enumerate(_SHOWN.items()):
+        if name not in message or message[name] == text_of(str(headers[header])):
+            continue
+        try:
+            body, wanted = loads(message["body"]), _value_of(message[name])
+            is_whole = body[position] == wanted or body[position] == _value_of(headers[header])
+        except (SyntaxError, *MALFORMED):
+            is_whole = False
+        if not is_whole or type(wanted) is not type(body[position]):
+            raise ValueError(
+                f"`{name}` was changed in the payload, but is no complete Python literal of arguments in JSON."
+                f" Remove `{name}` from the payload, and change the arguments in `body`"
+            )
+        body[position] = wanted
+        message["body"], headers[header] = dumps(body), str(message[name])
+
+
+def _value_of(description: object) -> Any:
+    return loads(dumps(ast.literal_eval(description) if isinstance(description, str) else description))
 
 
 def options_of(message: Message, *, is_high_first: bool) -> JobOptions:
@@ -59,8 +114,14 @@ def options_of(message: Message, *, is_high_first: bool) -> JobOptions:
         options["type"] = headers["task"][-NAME_CHARS_MAX:]
         options["tags"] = {TASK_ID: tag_of(headers.get("id"))}
     if headers.get("eta"):
-        options["run_at"] = maybe_make_aware(datetime.fromisoformat(headers["eta"]), current_app.timezone)
+        options["run_at"] = time_of(headers["eta"])
     return {**options, "max_attempts": ATTEMPTS_MAX}
+
+
+def time_of(header: str) -> datetime:
+    """The time in a header. Without a time zone, it has that of the application."""
+    time: datetime = maybe_make_aware(datetime.fromisoformat(header), current_app.timezone)
+    return time
 
 
 def tag_of(task_id: object) -> str:
