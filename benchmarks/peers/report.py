@@ -145,9 +145,7 @@ def markdown(results: Results) -> str:
     if lines:
         parts.append(report.block([("stage", *_HEADER_IN_PYTHON), *lines], text_columns=2))
     ratios = [
-        (bar.what, str(bar.row), figure(bar.measured))
-        for bar in judge(results)
-        if bar.measured and " / " in bar.what
+        (bar.what, str(bar.row), figure(bar.measured)) for bar in judge(results) if bar.measured and " / " in bar.what
     ]
     parts.append(report.block([("cqueue beside another queue", "with", "ratio"), *ratios]))
     return "\n\n".join(parts)

@@ -114,4 +114,6 @@ def _class_named(name: str) -> Any:
     kind = class_in_module(name)
     if kind is None or getattr(kind, "__pydantic_custom_init__", False):
         raise ValueError(f"{name} has to be a class without an `__init__` of its own, at the top of an imported module")
+    if not _is_agent_record(kind) and (hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_attrs__")):
+        raise ValueError(f"{name} cannot be stored by its name, because it may run code when it is made")
     return kind

@@ -94,14 +94,13 @@ ADD, TAKE = Enqueue([NewJob("A", b"1")]), Dequeue(1, 300_000)
 
 def test_a_history_is_searched_by_the_rules_of_its_feature_level() -> None:
     """Level 1 evicts a finished job where later levels keep it."""
-    done = Conclude([Conclusion(1)])
     old = Driver()
-    old.level, old.machine.state.max_jobs = LEVEL_FIRST, 1
-    history = given_history(
-        *[(what, at, at + 0.5, deepcopy(old.perform(what)[0])) for at, what in enumerate((ADD, TAKE, done, ADD, done))]
-    )
-    assert checkers.search(history, (1, 10**6), {LEVEL_FIRST, LEVEL}) == []
-    assert checkers.search(history, (1, 10**6)) != []
+    old.level, old.machine.state.max_bytes = LEVEL_FIRST, 8_000
+    asked = [what for job_id in range(1, 21) for what in (ADD, TAKE, Conclude([Conclusion(job_id)]))]
+    asked += [Conclude([Conclusion(job_id) for job_id in range(1, 21)])]
+    history = given_history(*[(what, at, at + 0.5, deepcopy(old.perform(what)[0])) for at, what in enumerate(asked)])
+    assert checkers.search(history, (60, 8_000), {LEVEL_FIRST, LEVEL}) == []
+    assert checkers.search(history, (60, 8_000)) != []
 
 
 def test_concurrent_dequeues_may_get_jobs_in_any_order() -> None:

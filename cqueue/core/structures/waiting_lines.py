@@ -6,8 +6,8 @@ from collections import OrderedDict
 from typing import NamedTuple
 
 from cqueue.core.structures.containers import Counts, TimerWheel
-from cqueue.core.types.jobs import Job
 from cqueue.core.types import constants
+from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import Dequeue
 
 
