@@ -170,7 +170,15 @@ def _broker_row(name: str) -> str:
     return _row(BROKERS[name], _one("celery_broker", f"{name}: tasks run", 100), f"{delay_us / 1000:.1f}")
 
 
+def _production_row(name: str) -> str:
+    enqueue_ms, *rates = _all("production", name)
+    return _row(name, f"{enqueue_ms:.1f}", *(_near(rate, 100) for rate in rates))
+
+
 CLAIMS: dict[str, Callable[[], str]] = {
+    **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
+    "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
+    "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
     "headline": lambda: (
         f"{_one('soak', 'batches', 100)} jobs a second in batches and {_one('soak', 'singly', 10)} single ones"
     ),
