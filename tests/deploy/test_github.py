@@ -43,7 +43,13 @@ def given_steps(path: Path) -> Iterator[dict[str, Any]]:
 
 def given_targets() -> set[str]:
     """The targets of the Makefile."""
-    return set(re.findall(r"^([a-z][a-z-]*):(?!=)", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    return set(
+        re.findall(
+            r"^([a-z][a-z-]*):(?!=)",
+            "".join(map(Path.read_text, [ROOT / "Makefile", *ROOT.glob("make/*.mk")])),
+            re.MULTILINE,
+        )
+    )
 
 
 @pytest.mark.parametrize("schema", SCHEMAS)

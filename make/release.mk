@@ -1,0 +1,48 @@
+# The steps of a release; see docs/releasing.md.
+
+# The earlier versions with their last commits, oldest first. A clone may have no tags.
+RELEASES := 0.1.0=b170d54 0.2.0=689935e 0.3.0=3cf2c64 0.4.0=e59fdc3 0.5.0=43b79b95 0.6.0=cdadf5d8 0.7.0=f63dc023
+NOTES := $(BIN)/git-cliff
+
+changelog: $(DEV) ## write CHANGELOG.md anew from the commits
+	@from=$$(git rev-list --max-parents=0 HEAD); text=; \
+	for release in $(RELEASES) $(VERSION)=HEAD; do \
+		notes=$$($(NOTES) $$from..$${release#*=} --tag $${release%=*}) || exit; from=$${release#*=}; \
+		text=$$(printf '%s\n%s' "$$notes" "$$text"); \
+	done; \
+	printf '# Changelog\n\nBefore an upgrade, read [Versions](docs/reference/versions.md).\n%s\n' "$$text" >CHANGELOG.md
+
+check-tag:
+	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }
+
+check-figures: ## before a release: fail if a benchmark run in docs/ is from another version
+	@$(PYTHON) -m benchmarks.reports.versions $(VERSION)
+
+package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/
+	rm -rf dist
+	$(BIN)/uv build -q --build-constraint requirements/build.txt --require-hashes --out-dir dist packages/client
+	$(BIN)/uv build -q --build-constraint requirements/build.txt --require-hashes --out-dir dist packages/server
+
+test-package: export DIST = dist
+test-package: package $(SDKS)/python/.ready ## install them as users do, and follow the first guides
+	$(PYTEST) -n 2 -m package tests/packages
+
+publish: $(DEV) ## put dist/ on PyPI; in a workflow that PyPI trusts, without a password
+	$(BIN)/uv publish --trusted-publishing automatic
+
+image: check-tag ## build the image for this machine
+	docker build -t $(IMAGE):$(VERSION) $(LABELS) .
+
+check-image:
+	@case "$(IMAGE)" in */*) ;; *) echo "name the registry: IMAGE=registry/name" >&2; exit 1;; esac
+
+login: check-image
+	@docker login $(firstword $(subst /, ,$(IMAGE))) --username "$(REGISTRY_USER)" --password-stdin
+
+push-image: check-image check-tag ## build the image with its provenance and parts list, and put it into the registry
+	docker buildx inspect cqueue >/dev/null 2>&1 || docker buildx create --name cqueue --driver docker-container
+	docker buildx build --builder cqueue --push --provenance mode=max --sbom true \
+		-t $(IMAGE):$(VERSION) -t $(IMAGE):latest $(LABELS) .
+
+github-release: $(DEV) check-tag
+	$(NOTES) $(lastword $(subst =, ,$(RELEASES)))..HEAD --tag "$(TAG)" | gh release create "$(TAG)" --verify-tag --title "$(TAG)" --notes-file -

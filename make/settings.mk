@@ -1,0 +1,78 @@
+# The variables of all targets, and `make help`.
+
+# The first Python that is new enough: the `python3` that macOS ships is 3.9. These files also have to work with the make
+# of macOS, which is GNU make 3.81, and with the sed and awk of BSD.
+IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+	$$python $(IS_NEW_ENOUGH) && echo $$python && exit; done; echo python3)
+VENV := .venv
+BIN := $(VENV)/bin
+READY := $(VENV)/.ready
+DEV := $(VENV)/.dev
+# The pins are complete: a resolver beside them could only look for newer releases, and fails when it finds one.
+PIP := $(BIN)/python -m pip install --disable-pip-version-check --no-deps
+# $(call install,WHAT): uv takes seconds where pip takes minutes. pip does it where uv cannot: uv does not read pip's
+# configuration, which may name another index.
+define install
+@$(BIN)/uv pip install --python $(BIN)/python --no-deps --no-build-isolation $(1) \
+	|| $(PIP) --use-pep517 --no-build-isolation $(1)
+endef
+# A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
+PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
+# What `make test` leaves to other targets.
+OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs celery frameworks relay scenarios contract/test_probe.py \
+	$(patsubst %,javascript/test_%.py,calls children package projects steps worker) \
+	packages/test_installation.py packages/test_guides.py)
+# $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
+files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
+# $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
+# import a part of that library which differs between systems, and follows no other import: that saves most of the time.
+types_on = $(BIN)/mypy --platform $(1) --cache-dir .mypy_cache/$(1) --config-file tests/systems/mypy.ini
+DIFFERING := asyncio|ctypes|errno|fcntl|grp|mmap|msvcrt|multiprocessing|os|pty|pwd|resource|select|selectors|shutil|signal
+DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|tty
+USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue
+# What Windows never runs: a node, the commands for its files, and forks.
+UNIX_ONLY := ^cqueue/(raft|replica|simulation|web)/|^cqueue/(processes|node/supervisor|testing|cli/(dev_cluster|simulate))\.py
+UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(keeper_process|process_pool|supervisor)\.py|^cqueue/system/sessions\.py
+SEEDS ?= 1-2000
+SECONDS ?= 60
+FUZZ ?= 100000
+# The seeds of a night follow from the date, so each night has new ones, and NIGHT=20270131 repeats those of that day.
+NIGHT ?= $(shell date -u +%Y%m%d)
+NIGHT_SEEDS = $(NIGHT)0000-$(NIGHT)1999
+# Targets that run side by side wait for each other's installations.
+APT := $(shell [ $$(id -u) = 0 ] || echo sudo) apt-get -q -o DPkg::Lock::Timeout=600
+NODES ?= 3
+CHURN_SECONDS ?= 600
+FENCING_SECONDS ?= 300
+ENDURANCE_SECONDS ?= 300
+SOAK_SECONDS ?= 3600
+VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' cqueue/__init__.py)
+TAG ?= v$(VERSION)
+# Where to push the image: IMAGE=registry/name. SOURCE: the URL of the repository, for its label.
+IMAGE ?= cqueue
+SOURCE ?=
+LABELS = --build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HEAD) \
+	$(if $(SOURCE),--label org.opencontainers.image.source=$(SOURCE))
+DOCS := $(VENV)/.docs
+SDKS := .sdks
+CELERY_VERSIONS := 5.2 5.3 5.4 5.5 5.6 5.7
+LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
+
+# Tests and benchmarks start nodes by the hundreds. Each would compile all of its modules where the environment, as that of
+# many containers, forbids to keep them compiled.
+unexport PYTHONDONTWRITEBYTECODE
+
+.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
+	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-figures check-image
+
+FIRST_TARGETS := run cluster venv test format docs-serve bench clean
+# $(call described,NAME) prints the targets whose names match this pattern, with what stands behind their `##`.
+described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-16s %s\n", $$1, $$2}'
+HASHES := \#\#
+
+help:
+	@echo "To begin with:"
+	@for target in $(FIRST_TARGETS); do $(call described,$$target); done
+	@echo; echo "Other targets:"
+	@$(call described,[a-z-]+) | grep -v $(patsubst %,-e 'make % ',$(FIRST_TARGETS))

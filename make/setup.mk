@@ -1,0 +1,101 @@
+# Installs what the targets need.
+
+tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, iproute2, jq, nginx, promtool (Debian or Ubuntu)
+	$(APT) update
+	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nginx prometheus python3-venv \
+		$$(command -v go >/dev/null || echo golang-go)
+
+postgresql:
+	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
+		|| { $(APT) update; $(APT) install -y --no-install-recommends postgresql; }
+
+redis:
+	@command -v redis-server >/dev/null || { $(APT) update; $(APT) install -y --no-install-recommends redis-server; }
+
+lock: $(DEV) ## pin requirements/*.txt anew
+	$(LOCK) pyproject.toml -o requirements/run.txt
+	$(LOCK) requirements/build.in -o requirements/build.txt
+	$(LOCK) pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt
+	$(LOCK) --group docs -c requirements/dev.txt -o requirements/docs.txt
+	$(LOCK) requirements/sqs.in -o requirements/sqs.txt
+	$(LOCK) requirements/sqs-query.in -o requirements/sqs-query.txt
+	$(subst 3.11,3.12,$(LOCK)) requirements/django.in -c requirements/run.txt -o requirements/django.txt
+	$(LOCK) requirements/django-backport.in -c requirements/run.txt -o requirements/django-backport.txt
+	for name in $(CELERY_VERSIONS) suite; do \
+		$(LOCK) requirements/celery-$$name.in -c requirements/run.txt -o requirements/celery-$$name.txt || exit; done
+	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
+	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
+
+$(READY): requirements/run.txt requirements/build.txt pyproject.toml
+	@$(BIN)/python $(IS_NEW_ENOUGH) || $(PYTHON) $(IS_NEW_ENOUGH) || { echo "cqueue needs Python 3.11 or newer:" \
+		"install it (on macOS: brew install python), or name it with PYTHON=/path/to/python" >&2; exit 1; }
+	@echo "installing cqueue and its libraries into $(VENV); this may take some minutes ..."
+	@# Debian's Python without python3-venv leaves an environment without pip behind.
+	@{ $(BIN)/python $(IS_NEW_ENOUGH) && $(BIN)/python -m pip --version >/dev/null 2>&1; } || $(PYTHON) -m venv --clear $(VENV)
+	@awk '/^uv==/ { found = 1 } found { print; if (!/\\$$/) exit }' requirements/dev.txt >$(VENV)/uv.txt
+	@$(PIP) --require-hashes -r $(VENV)/uv.txt
+	$(call install,--require-hashes -r requirements/build.txt)
+	$(call install,--require-hashes -r requirements/run.txt)
+	@# Up to version 0.3 its files were in these, whose removal later would take the new command with it.
+	@$(BIN)/python -m pip uninstall -q -y --disable-pip-version-check cqueue cqueue-server 2>/dev/null
+	$(call install,-e .)
+	@touch $@
+
+$(DOCS): requirements/docs.txt $(READY)
+	$(call install,--require-hashes -r requirements/docs.txt)
+	@touch $@
+
+$(DEV): requirements/dev.txt $(READY)
+	$(call install,--require-hashes -r requirements/dev.txt)
+	@$(BIN)/python -m pip check -q --disable-pip-version-check
+	@touch $@
+
+# Environments of their own: these libraries want other versions of what cqueue uses, or of Python.
+SDK_PYTHON = $(BIN)/python
+$(SDKS)/django/.ready: SDK_PYTHON = $$(for python in $(BIN)/python python3.14 python3.13 python3.12 \
+	$(wildcard $(HOME)/.pyenv/versions/3.1[2-9].*/bin/python); do \
+	"$$python" -c 'import sys; sys.exit(sys.version_info < (3, 12))' 2>/dev/null && echo "$$python" && break; done | grep . || echo 3.12)
+# Debian's Python, if there is one: it is optimized, as are those of most distributions and of Docker's images. One that
+# pyenv builds is not, and takes up to a third more processor time.
+$(SDKS)/run/.ready: SDK_PYTHON = $(firstword $(wildcard /usr/bin/python3) $(BIN)/python)
+$(SDKS)/%/.ready: requirements/%.txt $(READY)
+	@echo "setting up $(@D) ..."
+	@$(BIN)/uv venv -q --clear --no-python-downloads --python $(SDK_PYTHON) $(@D)
+	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --require-hashes -r $< \
+		|| $(BIN)/python -m pip --python $(@D)/bin/python install -q --no-deps --require-hashes -r $<
+	@touch $@
+
+# Celery finds cqueue through the entry points and the `.pth` file of an installed client. The modules stay in this folder.
+.PRECIOUS: $(SDKS)/%/.ready
+$(SDKS)/%/.client: $(SDKS)/%/.ready $(wildcard packages/client/*.*)
+	@cd packages/client && $(abspath $(BIN))/python -B -m hatchling build -t wheel:editable -d $(abspath $(@D))/dist >/dev/null
+	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --reinstall $(@D)/dist/cqueue_client-$(VERSION)-*.whl
+	@touch $@
+
+# The newest Python that cqueue supports, where the machine has none: from conda-forge, or from where uv finds it.
+NEWEST = $(shell sed -n 's/.*Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | tail -1)
+$(SDKS)/python/.ready: $(READY)
+	@mkdir -p $(@D)
+	@python$(NEWEST) --version >/dev/null 2>&1 \
+		|| micromamba create -y -q -p $(@D)/conda -c conda-forge python=$(NEWEST) >/dev/null 2>&1 \
+		|| $(BIN)/uv python install -q --install-dir $(@D) $(NEWEST)
+	@touch $@
+
+$(SDKS)/node_modules/.ready: tests/sqs/package-lock.json
+	@for program in haproxy npm; do \
+		command -v $$program >/dev/null || { $(APT) update; $(APT) install -y $$program; }; \
+	done
+	@mkdir -p $(SDKS)
+	@cp tests/sqs/package.json $< $(SDKS)
+	@npm ci --silent --prefix $(SDKS)
+	@touch $@
+
+$(SDKS)/pyright/.ready: tests/frameworks/package-lock.json
+$(SDKS)/javascript/.ready: packages/javascript/package-lock.json
+$(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
+$(SDKS)/pyright/.ready $(SDKS)/javascript/.ready $(SDKS)/javascript-projects/.ready:
+	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
+	@mkdir -p $(@D)
+	@cp $(<D)/package.json $< $(@D)
+	@npm ci --silent --prefix $(@D)
+	@touch $@
