@@ -292,3 +292,11 @@ def test_a_queue_with_only_other_jobs_has_no_share(queue: Compared, wanted: dict
 
 def test_an_unknown_limit_cannot_be_resumed(queue: Compared) -> None:
     assert queue.perform(ops.ResumeLimit("api"))[0].code == "limit_not_found"
+
+
+@pytest.mark.parametrize("ageing_ms", [0, 1_000])
+@pytest.mark.parametrize("keys", [None, GroupKeys("ada")])
+def test_a_consumer_of_many_types_gets_only_these_in_their_order(queue, keys, ageing_ms):
+    queue.perform(ops.SetQueue("default", ageing_ms=ageing_ms))
+    queue.enqueue("7", "foreign", "3", "7", group_keys=keys)
+    assert queue.dequeue_ids(9, types=tuple(map(str, range(300)))) == [1, 3, 4]
