@@ -120,7 +120,8 @@ class OrderChecker:
             yield f"job {job.id} was handed out before job {begun} with the order key {key} had finished"
         if key not in self._begun:
             alike = [other for other in machine.state.jobs if (other.queue, other.order_key) == key]
-            earlier = [other.id for other in alike if other.id < job.id and other.status not in FINISHED]
+            place = job.cleanup.failed_id or job.id  # a clean-up takes the place of the job that has failed
+            earlier = [other.id for other in alike if other.id < place and other.status not in FINISHED]
             skipped = [job_id for job_id in earlier if not _joined_later(machine.state.jobs[job_id])]
             if skipped:
                 yield f"job {job.id} with the order key {key} was handed out before the jobs {skipped}"
