@@ -19,7 +19,7 @@ MOMENT_S: Final = 0.02
 MOMENT_SHARE: Final = 0.3
 _READ_BYTES: Final = 256 * 1024
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)\r\n", re.IGNORECASE)
-_INTERNAL: Final = re.compile(rb"HTTP/1\.1 500 |\"code\":\"internal\"|Traceback \(most")
+_INTERNAL: Final = re.compile(rb"HTTP/1\.1 500 |\"code\":\"internal\"|Traceback \(most recent call last\):")
 
 
 class Upset(AssertionError):

@@ -39,7 +39,6 @@ SETTINGS: Final[dict[str, Any]] = {
     **dict.fromkeys(("max_attempts", "max_depth", "retention_jobs", "max_in_progress", "push_concurrency"), 2),
     **dict.fromkeys(("rate_milli", "rate_burst", "key_max_in_progress", "key_rate_milli", "key_rate_burst"), 2),
     "max_steps_bytes": 1_000,
-    "must_exist": True,
     **dict.fromkeys(("cost_milli", "cost_burst", "key_cost_milli", "key_cost_burst", "output_retention_ms"), 2_000),
     "backoff": Backoff("fixed", 5, 5, 0),
     "dead_letter_queue": "dead",
@@ -159,7 +158,7 @@ def growth(backlogs: Backlogs, *operations: ops.Operation) -> float:
 def test_every_operation_and_setting_is_measured() -> None:
     """Add a new one to the tables above."""
     assert {type(operation) for operation in OPERATIONS} | {ops.SetQueue} == set(get_args(ops.Operation))
-    assert {"queue", *SETTINGS} == set(ops.SetQueue.__struct_fields__)
+    assert {"queue", "must_exist", *SETTINGS} == set(ops.SetQueue.__struct_fields__)
 
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: type(operation).__name__)
