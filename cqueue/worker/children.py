@@ -210,11 +210,24 @@ def check_all(children: Sequence[Child], timed_out_at: datetime | None, room_byt
 
 def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
     """Raise `Dead` if the jobs that a handler passes to `gather` ask for other work than the stored children do."""
-    for at, (new, (child_id, job)) in enumerate(zip(map(_decode_new, news.jobs), children, strict=False)):
+    pairs = [*zip(map(_decode_new, news.jobs), children, strict=False)]
+    changed = {
+        at: (_sorted_json(job.payload), _sorted_json(new.payload))
+        for at, (new, (_, job)) in enumerate(pairs)
+        if job is not None and not job.payload_updated and job.payload != new.payload
+    }
+    # Payloads without a common field agree, so a payload that has only changed its position needs a check of its own.
+    moved = {before for before, _ in changed.values()} & {now for _, now in changed.values()}
+    for at, (new, (child_id, job)) in enumerate(pairs):
         if job is None:
             continue
-        is_same = job.payload_updated or _agree(job.payload, new.payload)
-        if job.type != new.type or not (is_same or _agree(job.payload, news.without_defaults(at, new.payload))):
+        has_moved = at in changed and moved.issuperset(changed[at])
+        is_same = job.type == new.type and (
+            at not in changed
+            or _agree(job.payload, new.payload)
+            or _agree(job.payload, news.without_defaults(at, new.payload))
+        )
+        if has_moved or not is_same:
             raise Dead(
                 f"the child at position {at} of the step {name} now has another type or payload than job {child_id}:"
                 " let an earlier step make the list, or redrive the job from this step"
@@ -238,6 +251,7 @@ class _New(msgspec.Struct):
     depends_on: Any = None
 
 
+_sorted_json: Final = msgspec.json.Encoder(order="sorted").encode
 _decode_new: Final = msgspec.json.Decoder(_New).decode
 
 

@@ -225,7 +225,8 @@ class Steps:
         try:
             data = encode(result)
         except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
-            raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}") from error
+            advice = "return plain data or a model, and read a stream inside the step"
+            raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}; {advice}") from error
         if name in self.encoders and has_classes(data):  # Once stored, such data could choose a class.
             raise Dead(f"the result of the step {name} cannot be stored: the key {CLASS_KEY} is reserved")
         why_unfit = None

@@ -207,6 +207,26 @@ def test_a_changed_default_kills_no_parent(q: LocalQueue, library: str, given: d
     assert q.get(added).status == status
 
 
+def test_children_without_common_fields_cannot_change_places(app: App, q: LocalQueue) -> None:
+    """Each would get the result of the other."""
+    carts = [{"apples": 1}, {"pears": 1}]
+
+    @app.task
+    def price(cart: dict[str, int]) -> None: ...
+
+    @app.task
+    def order() -> None:
+        context().gather("prices", map(price.call, carts))
+        context().wait_for("go")
+
+    handle = order.enqueue()
+    q.run_due(app)
+    carts.reverse()
+    q.answer(handle.id, "go", 1)
+    q.run_due(app)
+    assert handle.status() == "DEAD"
+
+
 def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(app: App, q: LocalQueue) -> None:
     """With this lease, that would take hours."""
 
