@@ -132,11 +132,22 @@ function agree(one: unknown, other: unknown): boolean {
   return shared.every((key) => agree(Reflect.get(one, key), Reflect.get(other, key)));
 }
 
+function textOf(payload: unknown): string {
+  return JSON.stringify(payload ?? null, (_, value) => (typeof value === "bigint" ? String(value) : value));
+}
+
 /** Throw `Dead` if the handler now gives other children than the job has. It would get the results of those. */
 export function checkSame(name: string, jobs: readonly string[], children: readonly Child[]): void {
+  const news = jobs.map((each) => decode(each) as EnqueueBody);
+  // Payloads without a common field agree, so a payload that has only changed its position needs a check of its own.
+  const texts = children.map(({ job }, at) => ({ before: textOf(job?.exact.payload), now: textOf(news[at]!.payload) }));
+  const changed = texts.filter(({ before, now }) => before !== now);
+  const [left, arrived] = [new Set(changed.map(({ before }) => before)), new Set(changed.map(({ now }) => now))];
   for (const [at, { id, job }] of children.entries()) {
-    const { type = TYPE_DEFAULT, payload = null } = decode(jobs[at]!) as EnqueueBody;
-    if (!job || (job.type === type && (job.payload_updated || agree(job.exact.payload, payload)))) continue;
+    const [{ type = TYPE_DEFAULT, payload = null }, { before, now }] = [news[at]!, texts[at]!];
+    const hasMoved = before !== now && arrived.has(before) && left.has(now);
+    if (!job) continue;
+    if (job.type === type && (job.payload_updated || (!hasMoved && agree(job.exact.payload, payload)))) continue;
     throw new Dead(
       `the child at position ${at} of the step ${name} now has another type or payload than job ${id}: let an earlier` +
         " step make the list, or redrive the job from this step",
