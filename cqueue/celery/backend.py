@@ -206,6 +206,14 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self.set(chord, _DONE)
         store.delete([*parts, *store.members(added, more), claim])
 
+    def mark_as_revoked(self, task_id: str, reason: str = "", request: Any = None, **options: Any) -> None:
+        """Store a revoke. If the task's chain is a part of a chord, fail that chord, which would wait for ever."""
+        if any("chord" in each.get("options", ()) for each in getattr(request, "chain", None) or ()):
+            options = {"state": states.REVOKED, "call_errbacks": False, **options}
+            self.mark_as_failure(task_id, exceptions.TaskRevokedError(reason), request=request, **options)
+        else:
+            super().mark_as_revoked(task_id, reason, request, **options)
+
     def resume_chord(self, request: Any) -> None:
         """Count a task whose process has died after it had stored its success."""
         if request.chord and (meta := self.stored_meta(request.id))["status"] == states.SUCCESS:

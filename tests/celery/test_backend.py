@@ -72,7 +72,10 @@ def test_cancelled_and_expired_tasks_are_revoked(shop: Shop, client: Client) -> 
     client.cancel(job_of(client, "cancelled", ["QUEUED"]))
     for name in ("cancelled", "expired"):
         assert shop(f"outcome({name!r})") == f"REVOKED TaskRevokedError({name!r})"
+    chained = shop("chord([add.s(1, 1).set(task_id='head') | add.s(1), add.s(2, 2)], counts.s())().id")
+    client.cancel(job_of(client, "head", ["QUEUED"]))
     shop.worker()
+    assert "raised TaskRevokedError" in shop(f"outcome({chained!r})")
     assert "Dependency cancelled raised TaskRevokedError" in shop(f"outcome({body!r})")
     eventually(lambda: shop("app.backend.stored_meta('expired')['status']") == "REVOKED")
     client.redrive(job_of(client, "cancelled", ["CANCELLED"]))
