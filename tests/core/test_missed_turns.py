@@ -26,6 +26,7 @@ class Slot:
     run_ms: int
     types: tuple[str, ...] | None = None
     poll_ms: int = 0
+    weights: tuple[int, ...] | None = None
     job_id: int = 0
     due_ms: int = 0
 
@@ -40,7 +41,7 @@ def serve(queue, backlogs, slots, jobs):
             queue.conclude(slot.job_id)
             slot.job_id = 0
         for slot in slots * 3:
-            dequeue = ops.Dequeue(1, 3_600_000, queues=tuple(slot.queues), types=slot.types)
+            dequeue = ops.Dequeue(1, 3_600_000, queues=tuple(slot.queues), types=slot.types, weights=slot.weights)
             if slot.due_ms <= queue.now_ms and (slot.poll_ms or queue.machine.available(dequeue, 1)):
                 slot.due_ms = queue.now_ms + slot.poll_ms
                 for job in queue.perform(dequeue)[0].jobs:
@@ -55,12 +56,15 @@ def serve(queue, backlogs, slots, jobs):
 
 
 @pytest.mark.parametrize(("own_ms", "rival_ms"), [(600, 400), (3_000, 300), (60_000, 9_000), (5_000, 20_000)])
-@pytest.mark.parametrize("obstacle", ["its only slot", "its queue's limit", "another consumer of its queue"])
+@pytest.mark.parametrize(
+    "obstacle", ["its only slot", "a slot with weights", "its queue's limit", "another consumer of its queue"]
+)
 def test_a_job_that_needs_two_things_at_once_gets_both(obstacle, own_ms, rival_ms):
     queue = Compared() if own_ms == 600 else Driver()
     queue.perform(ops.SetLimit("api", LimitSettings(1)), ops.SetQueue("a", max_in_progress=1))
     other_queue, slots = {
         "its only slot": ("b", [Slot("ab", own_ms)]),
+        "a slot with weights": ("b", [Slot("ab", own_ms, weights=(1, 1))]),
         "its queue's limit": ("a", [Slot("a", own_ms), Slot("a", own_ms)]),
         "another consumer of its queue": ("a", [Slot("a", own_ms, (kind,)) for kind in ("other", "other", "both")]),
     }[obstacle]

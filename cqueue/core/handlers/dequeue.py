@@ -155,6 +155,9 @@ class _LeasedJobs:
         """Divide the jobs between the queues that can deliver. given: the weights of the operation's queues."""
         state, operation = self._state, self._operation
         weights = dict(zip(operation.queues, given, strict=False))
+        if self._visit is not None and (chosen := self._visit.queue_of_second_turn()):
+            self.take(chosen, 1)  # the weights chose this queue before the missed turn
+            queues = [] if self.is_full else queues
         is_one_by_one = False
         if state.rules.weights_skip_idle_queues and operation.count:
             queues = [queue for queue in queues if queue.counts[QUEUED] and self._can_deliver(queue)]

@@ -261,6 +261,13 @@ class Visit:
         missed = self._stands_by()
         return [queue for queue in self._queues if missed is None or missed.full_queue not in {"", queue.name}]
 
+    def queue_of_second_turn(self) -> Queue | None:
+        """The queue with the job for which the consumer has its second turn now, if any."""
+        missed, turns = self._state.lines.missed.get(self._selector), self._state.lines.calls.get(self._selector, ())
+        if missed is None or not missed.back_ms or (missed.limit, missed.weight) not in turns:
+            return None
+        return min(self._with_jobs(missed.limit, missed.weight), key=lambda queue: queue.name, default=None)
+
     def _keeps(self, limit: LimitId, weight: int) -> bool:
         """Whether the consumer keeps an unused turn, because its job waits only for the other one of two limits."""
         if missed := self._stands_by():

@@ -39,7 +39,10 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
         while names:
             answer.take(names.pop(0), operation.count - len(answer.jobs))
     elif state.rules >= V0_8 and operation.count:
-        names = [name for name in names if answer.can_deliver(name)]
+        second = [each for each in state.waiters if each["who"] == answer.selector and each["back_ms"]]
+        for name in [name for each in second if each["ends_ms"] for name in answer.queues_for(each)][:1]:
+            answer.take(name, 1)
+        names = [name for name in names if answer.has_room() and answer.can_deliver(name)]
         if any(shared_limit(job) for name in names for job in state.jobs_of(name, "QUEUED", "IN_PROGRESS")):
             batch_max = 1
     while names and answer.has_room():
