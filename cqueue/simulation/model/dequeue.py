@@ -39,9 +39,7 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
         while names:
             answer.take(names.pop(0), operation.count - len(answer.jobs))
     elif state.rules >= V0_8 and operation.count:
-        second = [each for each in state.waiters if each["who"] == answer.selector and each["back_ms"]]
-        for name in [name for each in second if each["ends_ms"] for name in answer.queues_for(each)][:1]:
-            answer.take(name, 1)
+        answer.use_second_turn()
         names = [name for name in names if answer.has_room() and answer.can_deliver(name)]
         if any(shared_limit(job) for name in names for job in state.jobs_of(name, "QUEUED", "IN_PROGRESS")):
             batch_max = 1
@@ -103,6 +101,12 @@ class Answer:
             if (own := turns.find(state, self.selector, (missed["full_queue"], ""), 1)) and own["ends_ms"]:
                 own.update(called_ms=state.now_ms, ends_ms=until_ms + constants.TURN_MS)
             turns.advance(state, missed["limit"])
+
+    def use_second_turn(self) -> None:
+        """Take the job for which the consumer has a second turn now, whatever the weights of its queues."""
+        second = [each for each in self.state.waiters if each["who"] == self.selector and each["back_ms"]]
+        for name in [name for each in second if each["ends_ms"] for name in self.queues_for(each)][:1]:
+            self.take(name, 1)
 
     def standing_by(self) -> Record | None:
         """The place in line for which this consumer takes no other job."""
