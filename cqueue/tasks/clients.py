@@ -6,6 +6,7 @@ from typing import Any, ClassVar, TypeVar, cast
 
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.request import Seconds
+from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.client.sync_client import Client
 from cqueue.worker.settings import Connection
 
@@ -19,8 +20,8 @@ class Clients:
     """The connections to the open test queues of `cqueue.testing`. While there are any, all apps use the newest."""
     _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
 
-    def __init__(self, connection: Connection, timeout_s: Seconds) -> None:
-        self._connection, self._timeout_s = connection, timeout_s
+    def __init__(self, connection: Connection, timeout_s: Seconds, answer_s: float = ANSWER_S_DEFAULT) -> None:
+        self._connection, self._timeout_s, self._answer_s = connection, timeout_s, answer_s
         self._clients: dict[type, tuple[Connection, Any]] = {}
 
     @property
@@ -47,6 +48,11 @@ class Clients:
         """Return the client of this class. It is made on first use, as environment variables may be set late."""
         connection, known = self.connection, self._clients.get(kind)
         if known is None or known[0] is not connection:
-            made = kind(*connection.nodes, **connection.completed().credentials, timeout_s=self._timeout_s)
+            made = kind(
+                *connection.nodes,
+                **connection.completed().credentials,
+                timeout_s=self._timeout_s,
+                answer_s=self._answer_s,
+            )
             known = self._clients[kind] = connection, made
         return cast("C", known[1])

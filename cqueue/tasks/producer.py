@@ -18,7 +18,8 @@ from typing import TypeVar
 
 from cqueue.client.job_fields import NewJob
 from cqueue.client.per_process import PerProcess
-from cqueue.client.request import Seconds, encode_fields
+from cqueue.client.request import Seconds, encode_fields, seconds_of
+from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.tasks.calls import Call, Handle, WaitingHandle
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.contexts import is_in_job
@@ -42,7 +43,9 @@ class Producer(Clients):
     def __init__(
         self, connection: Connection, timeout_s: Seconds, on_commit: OnCommit, keep_s: float, *, has_outbox: bool
     ) -> None:
-        super().__init__(connection, timeout_s)
+        # A call that can be kept need not wait for nodes that are silent.
+        answer_s = min(seconds_of(timeout_s), ANSWER_S_DEFAULT) if keep_s else ANSWER_S_DEFAULT
+        super().__init__(connection, timeout_s, answer_s)
         if not 0 <= keep_s <= KEEP_S_MAX:
             raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX}")
         self._kept = PerProcess(lambda: KeptCalls(keep_s)) if keep_s else None

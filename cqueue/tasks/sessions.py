@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from traceback import walk_stack
 from typing import Any, Final
@@ -40,6 +40,8 @@ _begun_for_savepoint: Final[WeakSet[SessionTransaction]] = WeakSet()
 """The transactions that `begin_nested` has begun. Their `origin` is BEGIN, although no commit may follow."""
 _last_begun: Final[ContextVar[ref[SessionTransaction]]] = ContextVar("cqueue_transaction")
 """The last transaction that this asyncio task has begun, or that its parent had begun when it started this task."""
+_lent: Final[ContextVar[tuple[tuple[Any, _Calls, _Call], ...]]] = ContextVar("cqueue_lent_calls", default=())
+"""The calls of this asyncio task that wait in its parent's transaction, each with a getter of its own session."""
 _OUTBOX: Final = Table("cqueue_outbox", MetaData(), Column("job", JSON))
 
 
@@ -53,6 +55,13 @@ def watch_transactions() -> None:
             _last_begun.set(ref(transaction))
             if any(frame.f_code.co_name == "begin_nested" for frame, _ in islice(walk_stack(sys._getframe()), 8)):
                 _begun_for_savepoint.add(transaction)
+
+    @event.listens_for(Session, "before_commit")
+    def take_calls_back(session: Session) -> None:
+        # A task that commits a session of its own has written its rows there, so its calls belong there, too.
+        for own_session, lender, call in () if session.in_nested_transaction() else _lent.get():
+            if getattr(own_session(), "sync_session", None) is session and lender.withdraw(call):
+                hold(call.unsent, call.rows, session)
 
     @event.listens_for(Engine, "after_cursor_execute", named=True)
     def note_write(*, conn: Connection, statement: str, **_: object) -> None:
@@ -77,7 +86,7 @@ def has_work_to_commit(session: object) -> bool:
     return has_written or bool(plain.new or plain.deleted) or any(map(plain.is_modified, plain.dirty))
 
 
-def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
+def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: Any) -> bool:
     """Tie calls to the session's next commit, as `rows` of the outbox or else to be sent after the commit.
 
     Returns False if that commit has just happened, as in a listener for `after_commit`.
@@ -89,7 +98,10 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: object) -> bool:
     if _KEY not in plain.info:
         plain.info[_KEY] = _Calls(plain)
     calls: _Calls = plain.info[_KEY]
-    calls.add(plain, _Call(unsent, transaction, list(rows or ())))
+    calls.add(plain, call := _Call(unsent, transaction, list(rows or ())))
+    if hasattr(session, "registry") and not session.registry.has():
+        own_session = partial(session.registry.registry.get, session.registry.scopefunc())
+        _lent.set((*[each for each in _lent.get() if not each[2].is_settled], (own_session, calls, call)))
     return True
 
 
@@ -148,6 +160,8 @@ class _Call:
     made_in: SessionTransaction
     rows: list[bytes]
     inserted_in: SessionTransaction | None = None
+    is_settled: bool = False
+    """Whether the call was committed, or has moved to another session."""
 
 
 class _Calls:
@@ -173,6 +187,15 @@ class _Calls:
                 event.listen(session, "before_commit", self._insert)
         self._calls.append(call)
 
+    def withdraw(self, call: _Call) -> bool:
+        """Give a call up for another session, unless this session has committed or inserted it."""
+        if call.is_settled or (call in self._calls and self._stands(call.inserted_in)):
+            return False
+        self._calls = [each for each in self._calls if each is not call]
+        self._deferred = [each for each in self._deferred if each is not call]
+        call.is_settled = True
+        return True
+
     def live(self) -> Iterator[_Call]:
         """Yield the calls that no rollback has dropped."""
         return (call for call in self._calls if self._stands(call.made_in))
@@ -196,6 +219,7 @@ class _Calls:
             log.warning("calls_dropped", types=types, why="their session was closed without a commit")
         due = []
         for call in self.live() if self._has_committed.get(transaction) else ():
+            call.is_settled = True
             if self._stands(call.inserted_in):
                 call.unsent.may_be_committed = lambda: True
             else:  # also a call that another asyncio task has made during the commit, too late for the outbox

@@ -84,6 +84,7 @@ def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_pat
         mover = relay.Mover(database, q)
         while mover.move():
             pass
+    assert not q.status().problems
     assert asyncio.run(handles[0].cancel_async()).status == "CANCELLED"
     q.run_due(app)
     assert [(each.result(), each.duplicate) for each in handles[1:]] == [(1, False), (2, False), (2, True)]

@@ -269,6 +269,28 @@ def test_asyncio_tasks_use_the_scoped_session_of_the_task_that_starts_them(q: Lo
     assert (numbers_in(q), sessions.registry.registry) == ([1, 3, 4, 5], {})
 
 
+@pytest.mark.parametrize("parent_first", [False, True])
+@pytest.mark.parametrize("own_end", ["commit", "rollback"])
+@pytest.mark.parametrize("parent_end", ["commit", "rollback"])
+def test_the_call_of_an_asyncio_task_goes_with_the_first_commit(q, parent_end, own_end, parent_first):
+    """That may be the commit of its parent's session, or of its own."""
+    sessions = async_scoped_session(async_sessionmaker(), asyncio.current_task)
+    note = task_of(App(on_commit=sessions))
+
+    async def child(parent):
+        await note.enqueue_async(1)
+        await sessions.begin()
+        for end in [getattr(sessions, own_end), getattr(parent, parent_end)][:: -1 if parent_first else 1]:
+            await end()
+
+    async def main():
+        await sessions.begin()
+        await asyncio.create_task(child(sessions()))
+
+    asyncio.run(main())
+    assert numbers_in(q) == [1] * ("commit" in {parent_end, own_end})
+
+
 def test_a_call_during_the_commit_is_not_lost_with_an_outbox(engine: Engine, q: LocalQueue) -> None:
     """Another asyncio task can make such a call. It is too late for a row, so it is sent after the commit."""
     with Session(engine) as session:

@@ -108,7 +108,8 @@ class FailedJobsReader:
 
         statuses = tuple(status for status in STATUSES if status not in FINISHED or status == DEAD)
         failed = jobs_of(ListJobs(statuses=statuses, show="summary", has_failed=True))
-        stuck = jobs_of(ListJobs(statuses=(BLOCKED,), show="ids", has_failed_parent=True)) if has_blocked else []
+        stuck = jobs_of(ListJobs(statuses=(BLOCKED,), show="summary", has_failed_parent=True)) if has_blocked else []
+        stuck = [job for job in stuck if not (job.type == "marker" and "after" in job.tags)]  # see `cqueue.relay`
         return _Block([self._record_of(job) for job in reversed(failed)], Counter([job.queue for job in stuck]))
 
     def _record_of(self, job: Job) -> statistics.FailedJob:
