@@ -207,12 +207,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         store.delete([*parts, *store.members(added, more), claim])
 
     def mark_as_revoked(self, task_id: str, reason: str = "", request: Any = None, **options: Any) -> None:
-        """Store a revoke. If the task's chain is a part of a chord, fail that chord, which would wait for ever."""
-        if any("chord" in each.get("options", ()) for each in getattr(request, "chain", None) or ()):
-            options = {"state": states.REVOKED, "call_errbacks": False, **options}
-            self.mark_as_failure(task_id, exceptions.TaskRevokedError(reason), request=request, **options)
-        else:
-            super().mark_as_revoked(task_id, reason, request, **options)
+        """Pass a revoke on like a failure. Otherwise the rest of a chain, and chords around it, would never end."""
+        options = {"state": states.REVOKED, "call_errbacks": False, **options}
+        self.mark_as_failure(task_id, exceptions.TaskRevokedError(reason), request=request, **options)
 
     def resume_chord(self, request: Any) -> None:
         """Count a task whose process has died after it had stored its success."""

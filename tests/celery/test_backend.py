@@ -72,10 +72,19 @@ def test_cancelled_and_expired_tasks_are_revoked(shop: Shop, client: Client) -> 
     client.cancel(job_of(client, "cancelled", ["QUEUED"]))
     for name in ("cancelled", "expired"):
         assert shop(f"outcome({name!r})") == f"REVOKED TaskRevokedError({name!r})"
-    chained = shop("chord([add.s(1, 1).set(task_id='head') | add.s(1), add.s(2, 2)], counts.s())().id")
-    client.cancel(job_of(client, "head", ["QUEUED"]))
+    shapes = (
+        "({} | add.s(1) | add.s(1))",
+        "chord([{} | add.s(1), add.s(2, 2)], counts.s())",
+        "chord([{} | chord([add.s(1), add.s(2)], counts.s()), add.s(2, 2)], counts.s())",
+    )
+    ends = [shop(shape.format(f"add.s(1, 1).set(task_id='head{at}')") + "().id") for at, shape in enumerate(shapes)]
+    for at in range(len(shapes)):
+        client.cancel(job_of(client, f"head{at}", ["QUEUED"]))
     shop.worker()
-    assert "raised TaskRevokedError" in shop(f"outcome({chained!r})")
+    for end in ends:
+        assert "TaskRevokedError" in shop(f"outcome({end!r})")
+    client.redrive(job_of(client, "head0", ["CANCELLED"]))
+    eventually(lambda: shop(f"app.AsyncResult({ends[0]!r}).state") == "SUCCESS")
     assert "Dependency cancelled raised TaskRevokedError" in shop(f"outcome({body!r})")
     eventually(lambda: shop("app.backend.stored_meta('expired')['status']") == "REVOKED")
     client.redrive(job_of(client, "cancelled", ["CANCELLED"]))
