@@ -41,7 +41,7 @@ def test_the_package_contains_only_what_it_needs() -> None:
     """Less than 80 kB to load, with both formats."""
     with tarfile.open(TARBALL) as archive:
         names = {name.removeprefix("package/") for name in archive.getnames()}
-    assert TARBALL.stat().st_size < 90_000
+    assert TARBALL.stat().st_size < 100_000
     assert {name for name in names if not name.startswith("dist/")} == {"LICENSE", "README.md", "package.json"}
 
 

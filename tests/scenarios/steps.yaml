@@ -158,7 +158,7 @@
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
     - {proxy: {refusals: [{when: ^/jobs/release, status: 200, json: {results: [{id: 1, code: steps_full}]}}]}}
     - {work: {queues: $queue}, types: {order: [{sleep: [night, 3600]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: the job has no room for another step}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: "the job has no room for another step: its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"}]}}
 
 - name: A step that ends after the time limit of its attempt is not stored
   steps:
