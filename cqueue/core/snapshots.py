@@ -95,6 +95,7 @@ class Snapshot(Struct, array_like=True):
     lines: list[LineRecord] = []
     missed_turns: list[tuple[Selector, MissedTurn]] = []
     families: list[tuple[int, Family]] = []
+    refused_spawns: list[tuple[int, tuple[int, str]]] = []
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -136,6 +137,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.lines.dump(),
         list(state.lines.missed.items()),
         list(state.families.items()),
+        list(state.refused_spawns.items()),
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -239,6 +241,7 @@ def _load_turns(state: State, snapshot: Snapshot) -> None:
         for waiter in waiters:
             state.lines.add(limit, *waiter)
         state.lines.touch(limit)
+    state.refused_spawns = dict(snapshot.refused_spawns)
     for family in state.families.values():
         state.family_bytes.update(family.granted)
 

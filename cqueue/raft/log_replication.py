@@ -257,7 +257,9 @@ class LogReplication(Histories):
                 # The log of a forced cluster may end before the first entry held here, so that none can be compared.
                 base = self._journal[0].index
                 is_before = message["prevLogIdx"] < base
-                return is_before and self._is_between_histories and self._is_committed_conflict(node, message, base)
+                # Terms never fall within a log, so a higher term at a lower index also belongs to another history.
+                differs = self._is_between_histories or message["prevLogTerm"] > self._journal[0].term
+                return is_before and differs and self._is_committed_conflict(node, message, base)
             if held.term != entries[known - 1].term:
                 return self._is_committed_conflict(node, message, held.index)
         elif held.term != message["prevLogTerm"]:

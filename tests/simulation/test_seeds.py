@@ -56,6 +56,15 @@ def test_a_node_with_entries_that_the_cluster_has_lost_follows_the_leader_of_a_n
     assert _violations(45_372, with_children=False) == ""
 
 
+def test_a_node_whose_log_starts_after_the_end_of_the_leaders_log_follows_that_leader() -> None:
+    """With `--fsync never`, the others had lost power. The node kept its state, as it could compare no entry."""
+    assert _violations(140_392_559_828) == ""
+
+
+def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_others() -> None:
+    assert _violations(928_465_779_935) == ""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(5))
 def test_random_seeds_have_no_violations(part: int) -> None:

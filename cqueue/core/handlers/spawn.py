@@ -38,7 +38,7 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
     ids = (_add_children if item.step else _add_next_jobs)(state, job, item, reach)
     refused = state.refused_spawns
     refused.pop(job.id, None)
-    if isinstance(ids, Refusal) and ids.code == "queue_full":
+    if isinstance(ids, Refusal) and ids.code == "queue_full" and state.rules.oldest_family_finishes:
         refused[job.id] = job.lease_token, ids.detail
         if len(refused) > REFUSED_SPAWNS_MAX:
             del refused[next(iter(refused))]

@@ -73,8 +73,7 @@ class State:
         default_times: {queue: default delay and, up to feature level 4, expiry of its jobs in ms}, if it has any.
         statistics: what happened lately; None until the first entry of feature level 3.
         feed: records changes if enabled; not part of a snapshot.
-        refused_spawns: {job id: (lease token, reason)} of the last jobs whose new jobs did not fit. Only queries read
-            it. It is not part of a snapshot, because workers try again within seconds.
+        refused_spawns: {job id: (lease token, reason)} of the last jobs whose new jobs did not fit.
 
     These attributes describe only the entry being applied:
         entry_token: the first lease token that it can give.
