@@ -14,7 +14,7 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections, transaction
 
 from cqueue.client.sync_client import Client
-from cqueue.tasks.unsent import Unsent, send
+from cqueue.tasks.unsent import NOT_RELAYED, Unsent, send
 from cqueue.worker.databases import open_transactions
 
 _ROLLBACK: Final = re.compile(r"ROLLBACK TO SAVEPOINT \W?s\d+_x(\d+)")
@@ -74,6 +74,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation("the outbox is a table: in a coroutine, await enqueue_async") from None
         blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
+        unsent.why_no_id = f"its transaction is open or was rolled back, or {NOT_RELAYED}" if blocks else NOT_RELAYED
         unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
     elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see

@@ -9,6 +9,7 @@ import time
 from typing import Final
 
 from cqueue import logs
+from cqueue.client.per_process import PerProcess
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError
 from cqueue.tasks.unsent import Unsent, send
@@ -90,6 +91,13 @@ class KeptCalls:
                 for call in [each for each in self._calls if each.added is None]:
                     _give_up(call, "the process has ended before a node responded")
                 self._calls.clear()
+
+
+def kept_calls(keep_s: float) -> PerProcess[KeptCalls] | None:
+    """The store for the option `keep_unsent_s`, or None for 0. Raises `ValueError` if the time is out of range."""
+    if not 0 <= keep_s <= KEEP_S_MAX:
+        raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX}")
+    return PerProcess(lambda: KeptCalls(keep_s)) if keep_s else None
 
 
 def _give_up(call: Unsent, why: str) -> None:

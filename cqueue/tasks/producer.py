@@ -11,19 +11,18 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from importlib import import_module
 from typing import TypeVar
 
 from cqueue.client.job_fields import NewJob
-from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Seconds, encode_fields, seconds_of
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.tasks.calls import Call, Handle, WaitingHandle
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.contexts import is_in_job
-from cqueue.tasks.kept_calls import KEEP_S_MAX, KeptCalls
+from cqueue.tasks.kept_calls import kept_calls
 from cqueue.tasks.outbox_jobs import OutboxJob
 from cqueue.tasks.unsent import Unsent, send, send_async, with_parent_ids
 from cqueue.worker.settings import Connection
@@ -46,14 +45,12 @@ class Producer(Clients):
         # A call that can be kept need not wait for nodes that are silent.
         answer_s = min(seconds_of(timeout_s), ANSWER_S_DEFAULT) if keep_s else ANSWER_S_DEFAULT
         super().__init__(connection, timeout_s, answer_s)
-        if not 0 <= keep_s <= KEEP_S_MAX:
-            raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX}")
-        self._kept = PerProcess(lambda: KeptCalls(keep_s)) if keep_s else None
+        self._kept = kept_calls(keep_s)
         self._on_commit, self._has_outbox = on_commit, has_outbox
         self.django_outbox = django_alias(on_commit) if has_outbox else None
         """The alias of the Django database whose outbox the app's workers empty; None if there is none."""
         if on_commit is not False and django_alias(on_commit) is None:
-            import_module("cqueue.tasks.sessions").watch_transactions()
+            import_module("cqueue.tasks.sessions").watch(on_commit)
         self._hooks: list[EnqueueHook] = []
         self._block: ContextVar[Block | None] = ContextVar("cqueue_block", default=None)
 
@@ -146,14 +143,14 @@ class Producer(Clients):
         """
         # The modules for Django and SQLAlchemy import their libraries, so they are loaded only when they are needed.
         alias = django_alias(database)
-        library = import_module("cqueue.tasks.sessions" if alias is None else "cqueue.django.commits")
-        if alias is None and not is_named and not library.has_work_to_commit(database):
-            return False
         jobs = list(map(OutboxJob, unsent.jobs)) if self._has_outbox else []
-        is_held: bool = library.hold(unsent, _rows_of(jobs, unsent.key) if jobs else None, alias or database)
-        if is_held and jobs:
+        rows = _rows_of(jobs, unsent.key) if jobs else None
+        if alias is None:
+            is_held: bool = import_module("cqueue.tasks.sessions").hold(unsent, rows, database, is_named=is_named)
+        else:
+            is_held = import_module("cqueue.django.commits").hold(unsent, rows and list(rows), alias)
+        if is_held:
             unsent.in_outbox = jobs
-            unsent.why_no_id = "it went into the outbox, from which a relay sends it"
         return is_held
 
 
@@ -162,14 +159,14 @@ def django_alias(on_commit: OnCommit) -> str | None:
     return "default" if on_commit is True else on_commit if isinstance(on_commit, str) else None
 
 
-def _rows_of(calls: list[OutboxJob], key: str | None) -> list[bytes]:
-    """The JSON of each job for the outbox. Raises `ValueError` for what a relay could not keep."""
+def _rows_of(calls: list[OutboxJob], key: str | None) -> Iterator[bytes]:
+    """Yield the JSON of each job for the outbox. Raises `ValueError` for what a relay could not keep."""
     jobs = [with_parent_ids(call.fields) for call in calls]
     if key is not None:
         raise ValueError("key: a row of the outbox has no idempotency key; use unique_key")
     if any(isinstance(parent, Mapping) for job in jobs for parent in job.get("depends_on", ())):
         raise ValueError("depends_on: a row of the outbox can depend only on existing jobs, not on positions")
-    return list(map(encode_fields, jobs))
+    yield from map(encode_fields, jobs)
 
 
 class Block:

@@ -9,10 +9,11 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, partial
+from inspect import iscoroutinefunction
 from itertools import islice
 from traceback import walk_stack
 from typing import Any, Final
-from weakref import WeakSet, ref
+from weakref import WeakSet
 
 import msgspec
 from sqlalchemy import JSON, Column, Connection, Engine, MetaData, Table, event
@@ -22,7 +23,8 @@ from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
 
 from cqueue import logs
-from cqueue.tasks.unsent import Unsent, send, send_async
+from cqueue.tasks import inherited_sessions
+from cqueue.tasks.unsent import NOT_RELAYED, Unsent, send, send_async
 
 log = logs.of(__name__)
 
@@ -38,23 +40,27 @@ _writing: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have run such a statement."""
 _begun_for_savepoint: Final[WeakSet[SessionTransaction]] = WeakSet()
 """The transactions that `begin_nested` has begun. Their `origin` is BEGIN, although no commit may follow."""
-_last_begun: Final[ContextVar[ref[SessionTransaction]]] = ContextVar("cqueue_transaction")
-"""The last transaction that this asyncio task has begun, or that its parent had begun when it started this task."""
 _lent: Final[ContextVar[tuple[tuple[Any, _Calls, _Call], ...]]] = ContextVar("cqueue_lent_calls", default=())
 """The calls of this asyncio task that wait in its parent's transaction, each with a getter of its own session."""
 _OUTBOX: Final = Table("cqueue_outbox", MetaData(), Column("job", JSON))
 
 
+def watch(session: Any) -> None:
+    """Prepare for the calls of an app that names this session."""
+    _watch_transactions()
+    if iscoroutinefunction(getattr(session, "remove", None)):
+        inherited_sessions.watch(session)
+
+
 @cache
-def watch_transactions() -> None:
-    """Note from now on where transactions begin, and which of them write. SQLAlchemy records neither."""
+def _watch_transactions() -> None:
+    """Note from now on which transactions a savepoint starts, and which write. SQLAlchemy records neither."""
 
     @event.listens_for(Session, "after_transaction_create")
     def note_begin(_session: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:
-            _last_begun.set(ref(transaction))
-            if any(frame.f_code.co_name == "begin_nested" for frame, _ in islice(walk_stack(sys._getframe()), 8)):
-                _begun_for_savepoint.add(transaction)
+        callers = (frame.f_code.co_name for frame, _ in islice(walk_stack(sys._getframe()), 8))
+        if transaction.parent is None and "begin_nested" in callers:
+            _begun_for_savepoint.add(transaction)
 
     @event.listens_for(Session, "before_commit")
     def take_calls_back(session: Session) -> None:
@@ -70,13 +76,12 @@ def watch_transactions() -> None:
             _writing.add(transaction)
 
 
-def has_work_to_commit(session: object) -> bool:
+def _has_work_to_commit(plain: Session) -> bool:
     """Whether a commit is to be expected: the program has called `session.begin()`, or has changed something.
 
     A mere query, such as that for `order.id` after a commit, also begins a transaction, but programs do not commit it.
     """
-    plain = _existing(session)
-    if plain is None or (transaction := plain.get_transaction()) is None:
+    if (transaction := plain.get_transaction()) is None:
         return False
     has_calls = _KEY in plain.info and any(plain.info[_KEY].live())
     is_explicit = transaction.origin is SessionTransactionOrigin.BEGIN and transaction not in _begun_for_savepoint
@@ -86,38 +91,40 @@ def has_work_to_commit(session: object) -> bool:
     return has_written or bool(plain.new or plain.deleted) or any(map(plain.is_modified, plain.dirty))
 
 
-def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: Any) -> bool:
+def hold(unsent: Unsent, rows: Iterable[bytes] | None, session: Any, *, is_named: bool = True) -> bool:
     """Tie calls to the session's next commit, as `rows` of the outbox or else to be sent after the commit.
 
-    Returns False if that commit has just happened, as in a listener for `after_commit`.
+    Returns False if that commit has just happened, as in a listener for `after_commit`, or if no commit is expected.
+
+    is_named: whether the calls name the session themselves, and so announce its commit.
     """
-    plain = _existing(session) or _plain(session)
+    plain = _session_for(session, is_named=is_named)
+    if plain is None:
+        return False
+    rows = list(rows or ())
     transaction = _innermost(plain) or plain.begin()
     if transaction.parent is None and transaction._state.name == "COMMITTED":
         return False
     if _KEY not in plain.info:
         plain.info[_KEY] = _Calls(plain)
     calls: _Calls = plain.info[_KEY]
-    calls.add(plain, call := _Call(unsent, transaction, list(rows or ())))
-    if hasattr(session, "registry") and not session.registry.has():
+    calls.add(plain, call := _Call(unsent, transaction, rows))
+    if hasattr(session, "registry") and not (session.registry.has() and _plain(session) is plain):
         own_session = partial(session.registry.registry.get, session.registry.scopefunc())
         _lent.set((*[each for each in _lent.get() if not each[2].is_settled], (own_session, calls, call)))
     return True
 
 
-def _existing(session: Any) -> Session | None:
-    """The `Session` that the calling code works with, or None if a scoped session has not made one for that code."""
-    if not hasattr(session, "registry"):
-        return _plain(session)
+def _session_for(session: Any, *, is_named: bool) -> Session | None:
+    """The nearest session that has work to commit: that of the calling code, or else one that its task inherits."""
     with suppress(RuntimeError):  # outside of Flask's application context, or of an event loop
-        if session.registry.has():
+        has_own = not hasattr(session, "registry") or session.registry.has()
+        if has_own and (is_named or _has_work_to_commit(_plain(session))):
             return _plain(session)
-        # `asyncio.gather` and `wait_for` run a call in a new task, which a scope of `current_task` does not know.
-        begun, scopes = _last_begun.get(lambda: None)(), session.registry.registry
-        if begun is not None and begun is begun.session.get_transaction() and isinstance(scopes, dict):
-            is_ours = any(getattr(each, "sync_session", None) is begun.session for each in [*scopes.values()])
-            return begun.session if is_ours else None
-    return None
+        for each in inherited_sessions.inherited(session):
+            if each.in_transaction() if is_named else _has_work_to_commit(each):
+                return each
+    return _plain(session) if is_named else None
 
 
 def _plain(session: Any) -> Session:
@@ -218,11 +225,14 @@ class _Calls:
             types = sorted({job["type"] for call in self._calls for job in call.unsent.jobs})
             log.warning("calls_dropped", types=types, why="their session was closed without a commit")
         due = []
+        for call in self._calls:
+            call.unsent.why_no_id = "its transaction was rolled back"
         for call in self.live() if self._has_committed.get(transaction) else ():
             call.is_settled = True
             if self._stands(call.inserted_in):
-                call.unsent.may_be_committed = lambda: True
+                call.unsent.may_be_committed, call.unsent.why_no_id = lambda: True, NOT_RELAYED
             else:  # also a call that another asyncio task has made during the commit, too late for the outbox
+                call.unsent.why_no_id = "it is being sent"
                 due.append(call.unsent)
         self._calls, self._deferred, self._has_committed = [], [], {}
         if due and _is_async(session):

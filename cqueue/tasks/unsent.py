@@ -26,6 +26,10 @@ from cqueue.tasks.outbox_jobs import OutboxJob
 JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
 """The most jobs and bytes that are combined into one request. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
+NOT_RELAYED: Final = (
+    "no relay has sent it from the outbox. Check that a relay is running, and whether it has set the row aside with an"
+    " error in the table cqueue_outbox"
+)
 _FULL: Final = "queue_full"
 
 

@@ -291,6 +291,34 @@ def test_the_call_of_an_asyncio_task_goes_with_the_first_commit(q, parent_end, o
     assert numbers_in(q) == [1] * ("commit" in {parent_end, own_end})
 
 
+@pytest.mark.parametrize("kind", ["older", "has committed"])
+def test_an_independent_asyncio_task_does_not_lose_its_call_to_a_rollback(q: LocalQueue, kind: str) -> None:
+    """Even if helper tasks begin and commit the transactions."""
+    sessions = async_scoped_session(async_sessionmaker(), asyncio.current_task)
+    note, begun = task_of(App(on_commit=sessions)), asyncio.Event()
+
+    async def child():
+        await begun.wait()
+        if kind == "has committed":
+            await asyncio.gather(sessions().commit())
+            await sessions.remove()
+            sessions()
+        await note.enqueue_async(1)
+
+    async def main():
+        parent = sessions()
+        running = asyncio.create_task(child()) if kind == "older" else child()
+        await asyncio.gather(parent.begin())
+        begun.set()
+        _, dropped = await asyncio.gather(running, note.enqueue_async(2))
+        await parent.rollback()
+        with pytest.raises(NotSent, match="its transaction was rolled back"):
+            await dropped.job_async()
+
+    asyncio.run(main())
+    assert numbers_in(q) == [1]
+
+
 def test_a_call_during_the_commit_is_not_lost_with_an_outbox(engine: Engine, q: LocalQueue) -> None:
     """Another asyncio task can make such a call. It is too late for a row, so it is sent after the commit."""
     with Session(engine) as session:
@@ -307,7 +335,7 @@ def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
         note.enqueue(1)
         session.rollback()
         handle = note.using(attributes={"tenant": "north"}).enqueue(2)
-        with pytest.raises(NotSent, match="went into the outbox"):
+        with pytest.raises(NotSent, match="end of its block or transaction"):
             note.using(depends_on=[handle]).enqueue(3)
         session.commit()
         (row,) = session.scalars(text("SELECT job FROM cqueue_outbox"))

@@ -18,7 +18,7 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connection, transaction
-from sqlalchemy import Column, Integer, create_engine, event, insert
+from sqlalchemy import Column, Integer, create_engine, event, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import declarative_base, scoped_session, sessionmaker
@@ -29,7 +29,7 @@ LIBRARY, FILE, SEEDS = sys.argv[1:]
 ACTIONS = (
     *("begin", "savepoint", "savepoint", "flush", "failed flush", "expunge", "close"),
     *("rollback", "commit", "end with rollback", "end with commit", "end with commit"),
-    *("enqueue", "enqueue", "enqueue", "enqueue by name", "enqueue in flush"),
+    *("enqueue", "enqueue", "enqueue", "enqueue by name", "enqueue in flush", "child", "child", "child"),
 )
 numbers = itertools.count(1)
 Base = declarative_base()
@@ -52,7 +52,28 @@ async def _done(result):
     return await result if inspect.isawaitable(result) else result
 
 
-async def _with_sqlalchemy(rng, scoped, note):
+async def _in_child(rng, scoped, note):
+    """Write a row with the session of this task, and enqueue in a child task that has done something else before."""
+    parent, number = scoped(), next(numbers)
+    write = partial(parent.execute, insert(_Row).values(number=number))
+    writer = rng.choice(("parent", "helper", "child"))
+
+    async def child(depth):
+        for action in rng.choices((scoped, scoped.remove, scoped.rollback, lambda: scoped.scalar(select(_Row))), k=2):
+            await _done(action())
+        if depth:
+            await asyncio.gather(child(depth - 1))
+        else:
+            await _done(writer == "child" and write())
+            await note.enqueue_async(number)
+        await scoped.remove()
+
+    if writer != "child":
+        await (write() if writer == "parent" else asyncio.gather(write()))
+    await asyncio.gather(child(rng.randrange(2)))
+
+
+async def _with_sqlalchemy(rng, scoped, note):  # noqa: C901 - a branch for each action
     session, begun = scoped(), []
     for action in [*rng.choices(ACTIONS, k=30), "commit"]:
         begun = [each for each in begun if each.is_active]
@@ -74,6 +95,8 @@ async def _with_sqlalchemy(rng, scoped, note):
         elif action == "enqueue":
             await _done(session.execute(insert(_Row).values(number=(number := next(numbers)))))
             await _done(rng.choice((note.enqueue, note.enqueue_async))(number))
+        elif action == "child" and LIBRARY == "async":
+            await _in_child(rng, scoped, note)
         elif action == "enqueue by name":
             note.using(on_commit=session).enqueue(number := next(numbers))
             await _done(session.execute(insert(_Row).values(number=number)))
