@@ -11,8 +11,9 @@ import re
 import secrets
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, cast, get_type_hints
 
 import msgspec
@@ -27,12 +28,16 @@ from cqueue.client import queries
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.job_fields import NewJob, RunOptions
 from cqueue.client.models import Job, Page
-from cqueue.client.request import Request, encode_fields, without_none
+from cqueue.client.per_process import PerProcess
+from cqueue.client.request import Request, encode_fields, seconds_of, without_none
+from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.client.sync_client import Client
 from cqueue.django import commits, tasks
 from cqueue.django.tasks import BaseTaskBackend, DummyBackend, Task, exceptions, signals
-from cqueue.errors import Refused
-from cqueue.tasks.unsent import Unsent
+from cqueue.errors import OutcomeUnknown, Refused, Unavailable
+from cqueue.tasks.contexts import is_in_job
+from cqueue.tasks.kept_calls import KeptCalls, kept_calls
+from cqueue.tasks.unsent import Unsent, send
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -45,9 +50,10 @@ JOB_OPTIONS: Final = RunOptions.__optional_keys__
 """The keys in the backend's `OPTIONS` that are default options for the job of every task."""
 ON_COMMIT: Final = "enqueue_on_commit"
 OUTBOX: Final = "outbox"
+KEEP: Final = "keep_unsent_s"
 PREFIX: Final = "queue_prefix"
 IN_TESTS: Final = "use_in_tests"
-OPTIONS: Final = frozenset((*CLIENT_OPTIONS, *JOB_OPTIONS, ON_COMMIT, OUTBOX, PREFIX, IN_TESTS))
+OPTIONS: Final = frozenset((*CLIENT_OPTIONS, *JOB_OPTIONS, ON_COMMIT, OUTBOX, KEEP, PREFIX, IN_TESTS))
 
 _JOB_ID: Final = re.compile(r"[1-9][0-9]{0,18}")
 _MISSING: Final = frozenset(("not_found", "gone", "invalid_field"))
@@ -100,6 +106,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         """The backend's options that are arguments of a client. The key `nodes` always has a tuple of addresses."""
         nodes = self.options.get("nodes", ())
         given = {name: value for name, value in self.options.items() if name in CLIENT_OPTIONS}
+        if self.options.get(KEEP) and given.get("timeout_s"):  # a task that can be kept need not wait for silent nodes
+            given.setdefault("answer_s", min(seconds_of(given["timeout_s"]), ANSWER_S_DEFAULT))
         return {**given, "nodes": (nodes,) if isinstance(nodes, str) else tuple(nodes)}
 
     @property
@@ -126,30 +134,38 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         result = tasks.new_result(task, args, kwargs, self.alias)
         if self.outbox_database is not None:
             return self._store(result, self.outbox_database)
-        database = self._open_transaction()
-        if database is None:
+        database, kept = self._open_transaction(), self._kept()
+        if database is None and kept is None:
             tasks.update(result, id=str(self.client.enqueue(**self._job(result)).id))
             signals.task_enqueued.send_robust(type(self), task_result=result)
             return result
 
-        newest = self.client.list_jobs(order="newest", limit=1, consistency="stale")
-        tasks.update(result, id=f"{newest.next or ''}.{secrets.token_urlsafe(16)}")
+        cursor = "" if database is None else self._newest_cursor(kept)
+        tasks.update(result, id=f"{cursor}.{secrets.token_urlsafe(16)}")
         job = self._job(result, {tasks.RESULT_TAG: result.id})
         enqueued_at = result.enqueued_at
         tasks.update(result, enqueued_at=None)
 
+        caller = get_ident()
+
         def on_sent() -> None:
+            if database is None and get_ident() == caller and unsent.added:  # sent at once, so the id can still change
+                tasks.update(result, id=str(unsent.added[0].id))
             tasks.update(result, enqueued_at=enqueued_at)
             signals.task_enqueued.send_robust(type(self), task_result=result)
 
-        commits.send_after_commit(Unsent(self, [job], on_sent=on_sent), database)
+        unsent = Unsent(self, [job], on_sent=on_sent, kept=kept)
+        if database is None:
+            send([unsent])
+        else:
+            commits.send_after_commit(unsent, database)
         return result
 
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Enqueue a task from async code, and return its `TaskResult`. It raises the errors of `enqueue`."""
         # Only blocking code can open a transaction, and then call this through `async_to_sync`.
         waits = self.options.get(ON_COMMIT) and await sync_to_async(self._open_transaction)() is not None
-        if waits or self.recorder is not None or self.outbox_database is not None:
+        if waits or self._kept() or self.recorder is not None or self.outbox_database is not None:
             return await super().aenqueue(task, args, kwargs)
         self.validate_task(task)
         result = tasks.new_result(task, args, kwargs, self.alias)
@@ -214,6 +230,22 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
             tasks.update(result, status=tasks.FAILED, errors=[tasks.task_error(error)])
         return result
 
+    def _kept(self) -> KeptCalls | None:
+        """Where tasks wait if no node responds. A running job gets the error instead, because its retry is safer."""
+        store = _kept_calls(self.alias, seconds_of(self.options.get(KEEP) or 0))
+        if store is None:
+            return None
+        from cqueue.django.runner import job_context  # noqa: PLC0415 - that module imports this one
+
+        return None if is_in_job() or job_context().job.id else store.get()
+
+    def _newest_cursor(self, kept: KeptCalls | None) -> str:
+        """A cursor that all future jobs come after. It is empty during an outage, if tasks can be kept."""
+        with suppress(*((Unavailable, OutcomeUnknown) if kept else ())):
+            if not (kept and kept.is_sending):
+                return self.client.list_jobs(order="newest", limit=1, consistency="stale").next or ""
+        return ""
+
     def _open_transaction(self) -> str | None:
         """The alias of the database whose commit new tasks have to wait for, or None if they are sent at once."""
         database = self.options.get(ON_COMMIT)
@@ -246,6 +278,11 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
 @cache  # Django makes a backend for each thread and for each asynchronous call
 def _client(kind: type[C], *, nodes: Sequence[str], **options: Any) -> C:
     return kind(*nodes, **options)
+
+
+@cache
+def _kept_calls(_alias: str, keep_s: float) -> PerProcess[KeptCalls] | None:
+    return kept_calls(keep_s)
 
 
 def _is_test_run() -> bool:
@@ -335,6 +372,7 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
     try:
         connection = backend.connection
         Client(*connection.pop("nodes"), **connection)
+        backend._kept()
         msgspec.convert(backend._job_options, _JobOptions)
     except (TypeError, ValueError) as error:
         yield checks.Error(f"{place} has an invalid option: {error}.", id="cqueue.E002")

@@ -532,6 +532,25 @@ class OptionTests(CqueueTestCase):
         assert [line.text for line in self.client.log(int(added.id)).lines] == ["a line"]
 
 
+class OutageTests(CqueueTestCase):
+    """The option `keep_unsent_s`."""
+
+    def test_tasks_are_kept_until_a_node_is_back(self):
+        """Within a transaction and outside. Their ids find their jobs afterwards."""
+        backend, outage = task_backends["default"], cqueue.Unavailable("down", code="unreachable")
+        with patch.dict(backend.options, keep_unsent_s=600):
+            assert tasks.take.enqueue(1).id.isdigit()
+            with patch.object(cqueue.Client, "run", side_effect=outage):
+                with transaction.atomic():
+                    results = [tasks.take.enqueue(2)]
+                results += [tasks.take.enqueue(3), async_to_sync(tasks.take.aenqueue)(4)]
+                assert not any(each.enqueued_at for each in results)
+            while backend._kept().is_sending:
+                time.sleep(0.05)
+        work()
+        assert [backend.get_result(each.id).status for each in results] == [SUCCESSFUL] * 3
+
+
 class CommandTests(CqueueTestCase):
     """Runs commands of manage.py."""
 
