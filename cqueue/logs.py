@@ -221,3 +221,9 @@ class Refusals:
         self._logged.clear()
         self._suppressed = 0
         self._until_s = now_s + REFUSALS_S
+
+
+@lru_cache(1_000)
+def warn_once(log: Any, event: str, **fields: str) -> None:
+    """Warn of a probable mistake in the program, unless this process has recently logged the same warning."""
+    log.warning(event, **fields)

@@ -11,13 +11,18 @@ import sys
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, get_args, get_origin, get_type_hints
 
 import msgspec
 
 CLASS_KEY: Final = "$cqueue_class"
 """The key of the class's name in the JSON of such a model. The key `fields` has the model itself."""
 API_LIBRARIES: Final = frozenset(("openai", "anthropic"))
+_DATA_CLASSES: Final = (
+    *("builtins:", "datetime:", "decimal:", "uuid:", "pydantic_ai.messages:", "pydantic_ai.usage:"),
+    *(f"{library}.types." for library in API_LIBRARIES),
+)
+"""How the names of those classes start that only hold data, and are rebuilt without running code of the program."""
 _MAIN: Final = frozenset(("__main__", "__mp_main__"))
 """The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
 
@@ -95,6 +100,26 @@ def with_models(plain: Any) -> Any:  # noqa: PLR0911 - one for each kind of valu
         return kind(given)
     data = msgspec.json.encode(given)
     return kind.model_validate_json(data) if hasattr(kind, "model_dump") else msgspec.json.decode(data, type=kind)
+
+
+def check_classes(plain: Any, kind: Any) -> None:
+    """Raise `ValueError` if JSON names a class that is neither part of the annotation `kind` nor mere data."""
+    values, named = [plain], set()
+    for each in values:
+        values.extend(each.values() if isinstance(each, dict) else each if isinstance(each, list) else ())
+        if isinstance(each, dict) and CLASS_KEY in each and not str(each[CLASS_KEY]).startswith(_DATA_CLASSES):
+            named.add(str(each[CLASS_KEY]))
+    kinds = [kind] if named else []
+    for each in kinds:
+        parts = [get_origin(each), *get_args(each), getattr(each, "__value__", None)]
+        if isinstance(each, type):
+            named.discard(name_of(without_parameters(each)))
+            parts += [field.annotation for field in getattr(each, "model_fields", {}).values()]
+            with suppress(NameError, TypeError):
+                parts += () if hasattr(each, "model_fields") else get_type_hints(each).values()
+        kinds.extend(part for part in parts if part not in kinds)
+    if named:
+        raise ValueError(f"the parameter's annotation does not name the class {min(named)}")
 
 
 def without_classes(plain: Any) -> Any:

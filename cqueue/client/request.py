@@ -15,7 +15,10 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from cqueue import logs
 from cqueue.client.values import encode
+
+log = logs.of(__name__)
 
 T = TypeVar("T")
 
@@ -93,7 +96,7 @@ def encode_fields(fields: Any) -> bytes:
     body = encode(fields)
     # msgspec encodes a duration as text. Searching the body for that is cheaper than checking each field.
     needs_more = b'seconds":"' in body or b'"wait":"' in body or b'"attributes":{' in body
-    return encode(_as_sent(fields)) if needs_more else body
+    return encode(_as_sent(fields)) if needs_more or b'"unique_replace":' in body else body
 
 
 def _as_sent(value: Any, name: str | None = None) -> Any:
@@ -103,6 +106,9 @@ def _as_sent(value: Any, name: str | None = None) -> Any:
     if name is not None and name not in _WITH_SECONDS and not name.endswith("seconds"):
         return value
     if isinstance(value, Mapping):
+        if value.get("unique_replace") and not (value.get("unique_scope") or value.get("unique_seconds")):
+            hint = "an enqueue is dropped while the job is running; set unique_scope to queued"
+            logs.warn_once(log, "debounce_without_scope", type=str(value.get("type", "")), hint=hint)
         return {field: _as_sent(each, field) for field, each in value.items()}
     return [_as_sent(each) for each in value] if isinstance(value, list) else seconds_of(value)
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import is_dataclass
+from copy import copy
+from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from inspect import signature
@@ -64,6 +65,24 @@ def is_text(value: Any) -> bool:
 
 
 encode: Final = msgspec.json.Encoder(enc_hook=_encodable).encode
+
+
+def well_formed(value: Any) -> Any:
+    """Copy a value, with a replacement character for each half of a surrogate pair, which JSON cannot hold."""
+    if type(value) is str:
+        return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+    if isinstance(value, dict):
+        return dict(map(well_formed, value.items()))
+    if type(value) in {list, tuple, set, frozenset}:
+        return type(value)(map(well_formed, value))
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.replace(value, **well_formed(msgspec.structs.asdict(value)))
+    if hasattr(value, "model_copy"):
+        return value.model_copy(update={name: new for name, old in value if (new := well_formed(old)) != old})
+    if is_dataclass(value):
+        for field in fields(value := copy(value)):
+            object.__setattr__(value, field.name, well_formed(getattr(value, field.name)))
+    return value
 
 
 def encode_with_classes(value: Any) -> bytes:

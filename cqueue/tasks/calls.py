@@ -7,10 +7,12 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from importlib import import_module
 from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
 import msgspec
 
+from cqueue import logs
 from cqueue.client.job_fields import Job, NewJob, Status
 from cqueue.client.job_reader import DecodeError
 from cqueue.client.models import Enqueued, OutputEvent
@@ -20,6 +22,8 @@ from cqueue.errors import CqueueError
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import NotSent, Unsent
+
+log = logs.of(__name__)
 
 RELAY_S: Final = 5.0
 """How long the handle of a call in the outbox waits for its job. Only `result` has a time of its own."""
@@ -64,6 +68,7 @@ class Handle(Generic[T_co]):
             JobNotFinished: the job had no result in time. This is also a `TimeoutError`.
             DecodeError: the result does not fit the annotation.
         """
+        self._warn_in_job(timeout_s)
         timeout_s = self._wait_for_job(timeout_s)
         return self._converted(self.task.app.client.result(self.id, timeout_s))
 
@@ -94,6 +99,7 @@ class Handle(Generic[T_co]):
 
     async def result_async(self, timeout_s: Seconds | None = 60.0) -> T_co:
         """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
+        self._warn_in_job(timeout_s)
         timeout_s = await self._wait_for_job_async(timeout_s)
         return self._converted(await self.task.app.async_client.result(self.id, timeout_s))
 
@@ -126,6 +132,11 @@ class Handle(Generic[T_co]):
 
     async def _wait_for_job_async(self, timeout_s: Seconds | None) -> Seconds | None:
         return timeout_s
+
+    def _warn_in_job(self, timeout_s: Seconds | None) -> None:
+        if timeout_s != 0 and import_module("cqueue.tasks.contexts").is_in_job():  # that module imports this one
+            hint = "waiting tasks can occupy every slot of the workers; use context().gather"
+            logs.warn_once(log, "result_awaited_in_task", type=self.task.name, hint=hint)
 
     async def _id_async(self) -> int:
         await self._wait_for_job_async(RELAY_S)

@@ -13,6 +13,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
+from cqueue.client.model_classes import check_classes
 from cqueue.client.round_trip import Changed, encode_checked
 from cqueue.client.values import Decode, check_decodable, decoder_of, encode, has_classes
 from cqueue.worker.outcomes import Dead
@@ -59,7 +60,7 @@ class Signature:
                 parameters.remove(parameter)
                 continue
             kind = _item_of(kind, what) if is_batch else kind
-            self._decoders[parameter.name] = _decoder(kind, what)
+            self._decoders[parameter.name] = partial(_decode_argument, kind, _decoder(kind, what))
             if parameter.default is _EMPTY and parameter.name != self._rest:
                 self.why_unusable = self.why_unusable or _why_unusable(kind, what)
         self._signature = self._signature.replace(parameters=parameters)
@@ -194,6 +195,12 @@ def _decoder(kind: Any, what: str) -> Decode:
         return decoder_of(Any if kind is _EMPTY else kind)
     except (TypeError, NameError) as error:
         raise TypeError(f"{what} has a type that cannot be made from JSON: {error}") from None
+
+
+def _decode_argument(kind: Any, decode: Decode, data: bytes) -> Any:
+    if has_classes(data):  # A producer must not choose whose validators run in the worker.
+        check_classes(msgspec.json.decode(data), kind)
+    return decode(data)
 
 
 def _why_unusable(kind: Any, what: str) -> str | None:

@@ -6,10 +6,11 @@ import inspect
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
-from functools import cache, partial, update_wrapper
+from functools import cache, lru_cache, partial, update_wrapper
 from types import CoroutineType
 from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
+from cqueue import logs
 from cqueue.client.job_fields import Job, JobOptions, NewJob
 from cqueue.client.queues import Timetable
 from cqueue.client.request import without_none
@@ -24,6 +25,8 @@ from cqueue.tasks.unsent import with_parent_ids
 from cqueue.worker.batches import BatchContext
 from cqueue.worker.context import Batching, Entry, is_async
 from cqueue.worker.outcomes import Dead
+
+log = logs.of(__name__)
 
 P = ParamSpec("P")
 A = TypeVar("A")
@@ -178,6 +181,11 @@ class BaseTask(Generic[P, T]):
 
     def _job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NewJob:
         payload = self.signature().payload_of(args, kwargs)
+        if key := self.options.get("unique_key"):
+            (names := _tasks_with_key(str(self.options.get("queue")), str(key))).add(self.name)
+            if len(names) > 1:
+                hint = "a call of one task counts as a duplicate of the other; put the task's name into the key"
+                logs.warn_once(log, "unique_key_shared", tasks=", ".join(sorted(names)), hint=hint)
         return self.app.with_context({**self.options, "type": self.name, "payload": payload})
 
     def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -244,6 +252,12 @@ class BaseTask(Generic[P, T]):
             batching = Batching(run_batch, is_async(function), running.batch, running.wait_s, _BatchTaskContext)
             return entry(prepare, is_async=True, batching=batching)
         return entry(run, is_async=is_async(function))
+
+
+@lru_cache(1_000)
+def _tasks_with_key(_queue: str, _key: str) -> set[str]:
+    """The names of the tasks that this process has recently called with a unique key. Callers add to the set."""
+    return set()
 
 
 def _then(returned: Any, check: Callable[[Any], Any]) -> Any:

@@ -7,7 +7,6 @@ except for the log: see `Context.take_reports`.
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 import sys
 import threading
@@ -21,13 +20,11 @@ from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
-import msgspec
-
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.options import DequeueOptions
 from cqueue.client.request import without_none
-from cqueue.client.values import encode
+from cqueue.client.values import encode, well_formed
 from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
 from cqueue.worker.outcomes import Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
@@ -398,11 +395,7 @@ def _encode_chunk(chunk: Any) -> bytes:
     try:
         return encode(chunk)
     except ValueError:
-        plain = msgspec.to_builtins(
-            chunk, enc_hook=lambda it: it.model_dump() if hasattr(it, "model_dump") else str(it)
-        )
-        text = json.dumps(plain, ensure_ascii=False, allow_nan=False)
-        return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
+        return encode(well_formed(chunk))
 
 
 class _StopEvent(threading.Event):

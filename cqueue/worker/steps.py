@@ -16,15 +16,16 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 from inspect import iscoroutine
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
 import msgspec
 
+from cqueue import logs
 from cqueue.client.job_fields import BackoffOptions
-from cqueue.client.model_classes import CLASS_KEY
+from cqueue.client.model_classes import CLASS_KEY, is_api_model
 from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
-from cqueue.client.values import decoder_of, encode, has_classes
+from cqueue.client.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker import outcomes
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
@@ -35,6 +36,10 @@ from cqueue.worker.waits import Waits
 
 CANCELLED_WITHIN_S: Final = 1.0
 """A step that the handler once cancelled waits this much longer for the same cancellation, and then runs again."""
+_REQUEST_ID: Final = "$cqueue_request_id"
+"""The key for the `_request_id` of a response of `openai` or `anthropic`, which is not one of its fields."""
+
+log = logs.of(__name__)
 
 T = TypeVar("T")
 
@@ -223,7 +228,10 @@ class Steps:
             result.close()
             raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")
         try:
-            data = encode(result)
+            try:
+                data = encode(result)
+            except ValueError:
+                data = encode(result := well_formed(result))
         except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
             advice = "return plain data or a model, and read a stream inside the step"
             raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}; {advice}") from error
@@ -234,6 +242,8 @@ class Steps:
             data = self.encoders[name](result) if name in self.encoders else data
         except Exception as error:  # noqa: BLE001 - as above, so the result is stored all the same
             why_unfit = error
+        if name in self.encoders and is_api_model(type(result)) and getattr(result, "_request_id", None):
+            data = encode(msgspec.json.decode(data) | {_REQUEST_ID: result._request_id})
         await self.stored.add_result(name, data, caller)
         if why_unfit is not None:
             raise _unfit(name, why_unfit)
@@ -247,10 +257,15 @@ class Steps:
         Raises:
             Dead: the value does not fit. It stays stored, so the step does not run again.
         """
+        # A client can also send an answer in the place of a step's result. No answer may choose a class.
+        is_answer = is_answer or (name in self.stored.results and not self.stored.results[name].attempt)
+        request_id = (value := dict(value)).pop(_REQUEST_ID, None) if isinstance(value, dict) else None
         try:
             converted: T = decoder_of(kind, with_classes=not is_answer)(encode(value))
         except (msgspec.ValidationError, TypeError) as error:
             raise self.flow.dead(str(_unfit(name, error))) from error
+        if request_id and is_api_model(type(converted)):
+            cast("Any", converted)._request_id = request_id
         return converted
 
     # -- errors of steps ---------------------------------------------------------------------------
@@ -312,6 +327,8 @@ class Steps:
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
         if ending is None and self.stored.unasked:
             self.flow.host.log(f"the handler did not ask for these stored steps: {listed(list(self.stored.unasked))}")
+            if self._has_run_a_step and (skipped := self.stored.unasked_results()):
+                logs.warn_once(log, "stored_steps_skipped", steps=listed(skipped), hint="a renamed step runs again")
         if ending is not None and ending is not error:
             raise ending
 

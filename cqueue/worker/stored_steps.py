@@ -68,6 +68,10 @@ class StoredSteps:
         """The last error of a step, even if the step has a result by now."""
         return self.errors.get(name) or self.errors.get(errors_name(name))
 
+    def unasked_results(self) -> list[str]:
+        """The names in `unasked` that are neither errors nor answers."""
+        return [name for name, step in self.results.items() if step.attempt and name in self.unasked]
+
     def position_of(self, record: ErrorRecord) -> Position:
         """The position of an error in the order of stored outcomes."""
         return self.positions.get(record.after, (-1, 0))[0], record.number + 1

@@ -69,6 +69,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Type", "application/json" if text.startswith("{") else "text/event-stream")
         self.send_header("Retry-After", "0.1")
         self.send_header("Set-Cookie", "secret-of-the-session")
+        self.send_header("X-Request-Id", "request-7")
         self.end_headers()
         self.wfile.write(text.encode())
 

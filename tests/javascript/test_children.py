@@ -49,3 +49,12 @@ def test_the_next_jobs_are_added_as_they_were_given(q: LocalQueue, run: Run) -> 
     """The handler may go on to change their objects."""
     run('const next = { queue: "next" }; for (next.payload of [0, 1]) context.enqueueNext([next]);')
     assert [job.payload for job in q.iter_jobs(queue="next")] == [0, 1]
+
+
+def test_children_without_common_fields_cannot_change_places(q: LocalQueue, run: Run) -> None:
+    """Each would get the result of the other."""
+    run("""
+        const carts = [{ apples: 1 }, { pears: 1 }].map((cart) => ({ type: "part", payload: [cart] }));
+        await context.gather("prices", job.steps?.length ? carts.reverse() : carts);
+    """)
+    assert (q.get(1).status, "the child at position 0" in str(q.get(1).errors)) == ("DEAD", True)

@@ -245,3 +245,33 @@ def test_a_generated_program_returns_what_it_would_without_a_queue(
     """The programs of tests/handlers, also if their workers are stopped and killed at random points."""
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
     assert trial.faults_of(["node", worker], tmp_path, range(trial.PROGRAMS), is_interrupted=is_interrupted) == []
+
+
+def test_a_stored_error_has_retry_after_but_no_credentials(q: LocalQueue, run: Run) -> None:
+    """With plain headers, and with those of `fetch`."""
+    handler = """
+        const headers = { "retry-after": "7", "set-cookie": "hidden", "x-own": "hidden" };
+        const config = { headers, deep: [{ password: "hidden" }] };
+        const thrown = Object.assign(new Error(), { apiKey: "hidden", config, headers: new Headers(headers) });
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.waitFor("go");
+        return [error.headers.get("Retry-After"), error.config.headers["retry-after"]];
+    """
+    assert "hidden" not in str(run(handler)[0].step_errors[0].error)
+    q.answer(1, "go", 1)
+    assert run(handler)[0].result == ["7", "7"]
+
+
+def test_half_an_emoji_in_the_result_of_a_step_is_replaced(run: Run) -> None:
+    """A string that only looks like its escape stays."""
+    job, _ = run(r'return context.step("ask", () => ["a\ud83d", "\\ud83d", "😀"]);')
+    assert job.result == ["a\ufffd", r"\ud83d", "😀"]
+
+
+def test_a_debounce_without_a_scope_warns_once(run: Run) -> None:
+    """The warning is one of the process, because a client has no log."""
+    handler = """
+        process.on("warning", ({ code }) => console.log(code));
+        for (const each of [1, 2]) await client.enqueue(each, { queue: "q", unique_key: "k", unique_replace: true });
+    """
+    assert run(handler)[1].splitlines().count("debounce_without_scope") == 1

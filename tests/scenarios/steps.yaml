@@ -336,6 +336,26 @@
     - iter_jobs: [{queue: $queue-dead}]
       gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes the work of this job}}]}]
 
+- name: A handler for all types can report a dead letter with a clean-up, but can run no step
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
+    - &order {enqueue: [1, {queue: $queue, type: order, on_failure: refund}]}
+    - &dies {work: {queues: $queue}, types: {order: [{dead: out of stock}], refund: [{return: refunded}]}}
+    - {work: {queues: $queue-dead}, types: {"*": [{return: reported}]}}
+    - *order
+    - *dies
+    - {work: {queues: $queue-dead}, types: {"*": [{step_of: [ship, [{return: shipped}]]}]}}
+    - iter_jobs: [{queue: $queue-dead}]
+      gives:
+        - {result: reported}
+        - {status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes the work of this job}}]}
+
+- name: The error for a step that is too large for a request names the setting
+  steps:
+    - {enqueue: [1100000, {queue: $queue, type: read}], as: added}
+    - {work: {queues: $queue}, types: {read: [{step_of: [a, [{text: true}]]}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: {like: body-bytes-max}}]}}
+
 - name: The queue sets the limit for the steps of a job, and the error names it
   steps:
     - {enqueue: [600000, {queue: $queue, type: read}]}

@@ -15,7 +15,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from cqueue import App, Dead, NotSent, Throttled, context, relay
+from cqueue import App, Dead, NotSent, Throttled, context, logs, relay
 from cqueue.client.model_classes import CLASS_KEY
 from cqueue.testing import LocalQueue
 from tests.relay.databases import File
@@ -78,7 +78,7 @@ def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_pat
         handles = [note.using(on_commit=session, unique_key=key).enqueue(number) for number, key in keys]
         assert not session.new
     engine.dispose()
-    with pytest.raises(NotSent, match="outbox"):
+    with pytest.raises(NotSent, match="set the row aside"):
         handles[2].result(0)
     with closing(relay.SQLite(url)) as database:
         mover = relay.Mover(database, q)
@@ -155,21 +155,83 @@ class Reply(pydantic.BaseModel):
 
 
 def test_a_model_comes_back_in_its_class_without_an_annotation(app: App, q: LocalQueue) -> None:
-    """As an argument and from a step. Neither plain data nor an answer can name a class."""
+    """From a step. Neither plain data nor an answer can name a class."""
     named = {CLASS_KEY: f"{__name__}:Reply", "fields": {"text": "a"}}
 
     @app.task
     def chat(history: list) -> bool:
-        stored = context().step("ask", lambda: history)
+        stored = context().step("ask", lambda: [*history, Reply(text="a")])
         return (context().wait_for_as("go", dict), stored) == (named, [1, Reply(text="a")])
 
-    handle = chat.enqueue([1, Reply(text="a")])
+    handle = chat.enqueue([1])
     q.run_due(app)
     q.answer(handle.id, "go", named)
     q.run_due(app)
     assert handle.result(0) is True
     with pytest.raises(TypeError, match="reserved"):
         chat.enqueue([named])
+
+
+class Guarded(pydantic.BaseModel):
+    """A model whose validator no client may run."""
+
+    @pydantic.model_validator(mode="after")
+    def _run(self):
+        pytest.fail("a client has chosen a validator")
+
+
+GUARDED = {CLASS_KEY: f"{__name__}:Guarded", "fields": {}}
+
+
+@pytest.mark.parametrize("kind", [Any, str, Reply, list[Reply | dict]])
+@pytest.mark.parametrize("value", [GUARDED, [{CLASS_KEY: "builtins:dict", "fields": GUARDED}]])
+def test_a_payload_names_only_classes_of_the_annotation(kind: Any, value: Any) -> None:
+    """At any depth."""
+    with pytest.raises(Dead, match="does not name the class"):
+        signature_for(kind).arguments_of({"value": value})
+    named = {CLASS_KEY: f"{__name__}:Reply", "fields": {"text": "a"}}
+    assert signature_for(list[Reply]).arguments_of({"value": [named]}) == {"value": [Reply(text="a")]}
+
+
+def test_an_answer_in_the_place_of_a_step_names_no_class(app: App, q: LocalQueue) -> None:
+    """The step returns it as plain JSON."""
+    handle = app.task(name="chat")(lambda: context().step("ask", lambda: 1) == GUARDED).enqueue()
+    q.answer(handle.id, "ask", GUARDED)
+    q.run_due(app)
+    assert handle.result(0) is True
+
+
+def test_half_an_emoji_in_the_result_of_a_step_is_replaced(app: App, q: LocalQueue) -> None:
+    """Records keep their classes."""
+
+    def ask(text: str) -> tuple[Reply, Noted]:
+        return Reply.model_construct(text=text), Noted({"parts": [text]})
+
+    handle = app.task(name="chat")(lambda: repr(context().step("ask", ask, "a\ud83d"))).enqueue()
+    q.run_due(app)
+    assert handle.result(0) == repr(ask("a\ufffd"))
+
+
+def test_probable_mistakes_are_logged_once(app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:
+    """Correct calls log nothing."""
+    logs.warn_once.cache_clear()
+    events = ("debounce_without_scope", "unique_key_shared", "result_awaited_in_task", "stored_steps_skipped")
+    note = task_of(app).using(unique_key="mistake", unique_replace=True)
+    first = note.using(unique_scope="queued").enqueue(1)
+    q.run_due(app)
+    assert (first.result(), [each for each in events if each in caplog.text]) == (1, [])
+
+    @app.task
+    def careless() -> None:
+        context().step("new" if context().job.steps else "old", lambda: first.result() + 1)
+        context().wait_for("go")
+
+    handle = careless.using(unique_key="mistake").enqueue()
+    q.run_due(app)
+    q.answer(handle.id, "go", 1)
+    q.run_due(app)
+    app.enqueue_many(map(note.call, (2, 3)))
+    assert [caplog.text.count(each) for each in events] == [1, 1, 1, 1]
 
 
 @dataclass

@@ -19,7 +19,7 @@ import { messageOf } from "./error-text.js";
 import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
 import type { AsJson, NewJob, Undeclared } from "./job-types.js";
-import { decode, encode, type Job } from "./jobs.js";
+import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
 import { checkFields } from "./routes.js";
 import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
@@ -282,8 +282,8 @@ export class Context<Jobs = Undeclared> {
     if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
     if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a text");
     if (this.#isClosed) return;
-    // Nodes refuse half a surrogate pair. And a copy is kept, because the handler may change an object afterwards.
-    const json = encode(typeof chunk === "string" ? chunk.toWellFormed() : chunk);
+    // A copy is kept, because the handler may change an object afterwards.
+    const json = encodeWellFormed(chunk);
     this.unsentOutput ??= new UnsentOutput();
     const owner = step === undefined || isWrong ? this.#steps?.writingStep : step || undefined;
     this.unsentOutput.add(decode(json), Buffer.byteLength(json), owner, this.#steps?.replayed ?? []);

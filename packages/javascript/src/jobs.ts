@@ -88,3 +88,8 @@ export function encode(value: unknown): string {
     return text.replaceAll(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
   }
 }
+
+/** The JSON of a value, with a replacement character for each half of a surrogate pair, which nodes refuse. */
+export function encodeWellFormed(value: unknown): string {
+  return encode(value).replace(/\\\\|\\ud[89a-f]../g, (escape) => (escape === "\\\\" ? escape : "\ufffd"));
+}

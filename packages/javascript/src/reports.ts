@@ -64,7 +64,8 @@ export class Undeliverable extends Error {
   /** The error for the job. subject: such as "the result was". */
   textOf(subject: string): string {
     const how = this.isBlocked ? "blocked for a whole lease, probably by a proxy" : "refused";
-    return `${subject} ${how}: ${this.message}`;
+    const hint = this.message.includes("body is larger") ? " (see the nodes' setting --body-bytes-max)" : "";
+    return `${subject} ${how}: ${this.message}${hint}`;
   }
 }
 

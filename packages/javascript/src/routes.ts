@@ -64,12 +64,19 @@ function againOf(method: string, path: string, hasFilter: boolean): Call["again"
 /** Throw for a field that JSON would turn into `null`, which stands for the default in many fields. */
 export function checkFields(fields: unknown): void {
   if (!isObject(fields)) return;
+  if (fields.unique_replace && !fields.unique_scope && !fields.unique_seconds && !hasWarnedOfDebounce) {
+    hasWarnedOfDebounce = true;
+    const hint = "unique_replace: an enqueue is dropped while the job is running; set unique_scope to queued";
+    process.emitWarning(hint, { code: "debounce_without_scope" });
+  }
   for (const name in fields) {
     const value = fields[name];
     if (name === "payload" || name === "result" || name === "value" || !isInvalidNumber(value)) continue;
     throw new RangeError(`${name}: expected a finite number or a valid Date, but got ${String(value)}`);
   }
 }
+
+let hasWarnedOfDebounce = false;
 
 function isInvalidNumber(value: unknown): boolean {
   if (typeof value === "object" && types.isDate(value)) return Number.isNaN(value.getTime());

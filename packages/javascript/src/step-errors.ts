@@ -37,23 +37,29 @@ const VALUES_CHARS_MAX = 8_192;
 /** Of errors within errors, such as causes. */
 const DEPTH_MAX = 3;
 const AGGREGATED_MAX = 10;
+/** The names of properties that are never stored. `_header` is the text of a request of `node:http`. */
+const SECRET =
+  /(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token|^auth|^_header|^rawHeaders)$/i;
+const PUBLIC_HEADER = /retry|rate-?limit|request-?id|^date$|^content-(type|length)$/i;
 const BUILT_IN = [Error, AggregateError, EvalError, RangeError, ReferenceError, SyntaxError, TypeError, URIError];
 
 /** The record of an error. Of a property such as a response, it has the parts that are JSON, such as the status. */
 export function recordOf(error: unknown, depth = 0): ErrorRecord {
   if (!isError(error)) {
-    return jsonOf(error, VALUES_CHARS_MAX) ? { class: "", thrown: error } : { class: "a value that is no JSON" };
+    const json = jsonOf(error, VALUES_CHARS_MAX);
+    return json ? { class: "", thrown: JSON.parse(json, withoutSecrets) } : { class: "a value that is no JSON" };
   }
   const missing: string[][] = [];
   // `gather` has limited the size of its own error.
   let roomChars = error instanceof own.FailedPositions ? Infinity : VALUES_CHARS_MAX;
   const storable = (owner: object, path: string[]) => {
     const kept: Record<string, Json> = {};
-    for (const [name, value] of [...Object.entries(owner), ...(owner === error ? gotten(error) : [])]) {
-      if (value === undefined || (name === "cause" && owner === error)) continue;
+    for (const [name, given] of [...Object.entries(owner), ...(owner === error ? gotten(error) : [])]) {
+      if (given === undefined || (name === "cause" && owner === error)) continue;
+      const value = withoutSecrets(name, given);
       const json = jsonOf(value, roomChars - name.length);
       roomChars -= json ? name.length + json.length : 0;
-      if (json) kept[name] = value;
+      if (json) kept[name] = JSON.parse(json, withoutSecrets);
       else if (owner === error && Object.prototype.toString.call(value) === "[object Object]") {
         kept[name] = storable(value as object, [name]);
       } else missing.push([...path, name]);
@@ -74,6 +80,22 @@ export function recordOf(error: unknown, depth = 0): ErrorRecord {
     record.errors = error.errors.slice(0, AGGREGATED_MAX).map((each) => recordOf(each, depth + 1));
   }
   return record;
+}
+
+/** The value to store for a property: nothing for a credential, and null for each header that might be one. */
+function withoutSecrets(name: string, value: unknown): unknown {
+  if (SECRET.test(name)) return undefined;
+  if (!/headers$/i.test(name) || !value || typeof value !== "object") return value;
+  const entries = value instanceof Headers || value instanceof Map ? [...value] : Object.entries(value);
+  const kept = Object.fromEntries(entries.map(([key, text]) => [key, PUBLIC_HEADER.test(key) ? text : null]));
+  return "get" in value ? { $: "headers", value: kept } : (value as { $?: string }).$ === "headers" ? value : kept;
+}
+
+/** Give stored headers their methods `get` and `has` back. */
+function withHeaders(_name: string, stored: { $?: string; value: Record<string, Json> } | null): unknown {
+  if (stored?.$ !== "headers") return stored;
+  const find = (name: string) => Object.entries(stored.value).find(([key]) => key.toLowerCase() === name.toLowerCase());
+  return { ...stored.value, get: (name: string) => find(name)?.[1] ?? null, has: (name: string) => !!find(name) };
 }
 
 /** What the getters of an error's class return. They may read private fields, which a rebuilt error does not have. */
@@ -139,7 +161,7 @@ export function rebuild(
     cause: record.cause && other(record.cause),
     errors: record.errors?.map(other),
   };
-  const attributes = JSON.parse(JSON.stringify(record.attributes ?? {})) as object; // a copy, which the handler may change
+  const attributes = JSON.parse(JSON.stringify(record.attributes ?? {}), withHeaders) as object; // a copy
   // Defined, not assigned: the class may have a getter or a setter under the same name.
   for (const [name, value] of Object.entries({ ...hidden, ...attributes })) {
     const enumerable = Object.hasOwn(record.attributes ?? {}, name);

@@ -23,7 +23,7 @@ import {
 import { nextTurn, now, sleep } from "./clock.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, Dead, FailedPositions, Retry, Throttled } from "./errors.js";
-import { decode, encode, type Job } from "./jobs.js";
+import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
@@ -201,7 +201,7 @@ export class Steps {
         this.called.delete(name);
         running.steps = undefined;
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
-        else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encode(outcome.result));
+        else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encodeWellFormed(outcome.result));
       }
     } finally {
       this.#running--;
@@ -212,7 +212,7 @@ export class Steps {
 
   async #storeResult(name: string, value: unknown): Promise<boolean> {
     try {
-      encode(value);
+      value = decode(encodeWellFormed(value));
     } catch (error) {
       this.die(`the result of the step ${name} cannot be stored: ${messageOf(error)}`);
     }

@@ -61,6 +61,7 @@ def _agent(run) -> int:
         graded = run.step(
             f"grade {turn}", planner.chat.completions.parse, model="chat", messages=chat, response_format=Grade
         )
+        assert response._request_id == graded._request_id == "request-7"
         chat.append(graded.choices[0].message)
         points += graded.choices[0].message.parsed.points
         history = run.step(f"review {turn}", _review, history)
