@@ -126,8 +126,9 @@ def test_any_client_can_use_the_address(q: LocalQueue) -> None:
 
     asyncio.run(awaited())
     with Client(q.address) as client, client.stream(credit=5) as stream, closing(client.events(after="0.0")) as events:
+        jobs = [next(stream)]  # first, so that the order of the events is certain
         stream.enqueue("pushed")
-        jobs = [next(stream), next(stream)]
+        jobs.append(next(stream))
         assert [job.payload for job in jobs] == ["awaited", "pushed"]
         assert [one.status for one in stream.conclude_many(jobs)] == ["CONCLUDED"] * 2
         assert [next(events).event for _ in range(2)] == ["enqueue", "hand_out"]
