@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 readonly newest=(postgresql rabbitmq-server redis-server)
-packages=(beanstalkd etcd-server nats-server)
+packages=(beanstalkd etcd-server)
 readonly install_s=600
 readonly policy=/usr/sbin/policy-rc.d
 
@@ -18,6 +18,18 @@ readonly policy=/usr/sbin/policy-rc.d
 [ -d .sdks/peers/bin ] ||
     micromamba create -y -q -p .sdks/peers -c conda-forge --override-channels "${newest[@]}" >/dev/null 2>&1 ||
     packages+=("${newest[@]}")
+
+# Debian's stable release has an old NATS, so unpack the package of the unstable one. The system's lists stay as they are.
+unpack_current_nats() (
+    place=$PWD/.sdks/nats
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    own=(-qq -o "Dir::Etc::SourceList=$place/sid.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$place/lists" -o "Dir::Cache=$place")
+    rm -rf "$place" && mkdir -p "$place/lists/partial" && cd "$place" &&
+        echo "deb $mirror sid main" >sid.list &&
+        apt-get "${own[@]}" update && apt-get "${own[@]}" download nats-server &&
+        dpkg -x nats-server_*.deb . && install -D usr/sbin/nats-server ../peers/bin/nats-server
+)
+[ -x .sdks/peers/bin/nats-server ] || unpack_current_nats || packages+=(nats-server)
 
 missing=()
 for package in "${packages[@]}"; do

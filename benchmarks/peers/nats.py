@@ -57,7 +57,7 @@ def _messages(request: bytes, count: int) -> Talk[bytes]:
 
 
 class Nats(Peer):
-    """Its files are synced every two minutes, and in this version cannot be synced before an answer."""
+    """With its default settings, by which files are synced every two minutes."""
 
     name = "NATS JetStream"
     program = "nats-server"
