@@ -72,15 +72,16 @@ def _scoped(state: State, scoped: ops.Scoped) -> Result:
 
 def _scoped_each(state: State, operations: list[ops.Scoped]) -> Sequence[Result] | None:
     """Enqueue or conclude as one batch if the callers' queues make no difference; None: apply them one by one."""
-    enqueues = [each.operation for each in operations if isinstance(each.operation, ops.Enqueue)]
-    if len(enqueues) == len(operations):
+    inner: list[Any] = [each.operation for each in operations]  # all of one type
+    if isinstance(inner[0], ops.Enqueue):
         # The reach matters only for new queues, and for dependencies, which `enqueue_each` does not take.
-        are_known = all(new.queue in state.queues for each in enqueues for new in each.jobs)
-        return enqueue_each(state, enqueues) if are_known else None
-    conclusions = [(each.reach, each.operation) for each in operations if isinstance(each.operation, ops.Conclude)]
-    if len(conclusions) < len(operations) or not all(reaches_all(state, *each) for each in conclusions):
-        return None
-    return conclude_each(state, [operation for _, operation in conclusions])
+        are_known = all(new.queue in state.queues for each in inner for new in each.jobs)
+        return enqueue_each(state, inner) if are_known else None
+    are_allowed = all(
+        isinstance(each.operation, ops.Conclude) and reaches_all(state, each.reach, each.operation)
+        for each in operations
+    )
+    return conclude_each(state, inner) if are_allowed else None
 
 
 def _follow_up(state: State) -> None:
@@ -156,8 +157,13 @@ class StateMachine:
         """How many jobs `operation` could get now, at most `count_max`; see `dequeue.available`."""
         return available(self.state, operation, count_max)
 
-    def finds_nothing(self, operation: ops.Dequeue, now_ms: int) -> bool:
-        """Whether `operation`, applied at `now_ms`, is certain to return no job, so that it need not be logged."""
+    def finds_nothing(self, operation: object, now_ms: int) -> bool:
+        """Whether `operation` is a dequeue that is certain to return no job at `now_ms`, and so need not be logged."""
+        if isinstance(operation, ops.Idempotent):  # with `awaited`, it also deletes the older keys of its session
+            is_empty = not operation.awaited and self.finds_nothing(operation.operation, now_ms)
+            return is_empty and self.keys.accepts_all(self.state, [operation])
+        if not isinstance(operation, ops.Dequeue):
+            return False
         is_plain = operation.key is None or self.state.deliveries.has_none_for(operation.key)
         return is_plain and self.due_from_ms() > now_ms and self.available(operation, 1) == 0
 
@@ -249,12 +255,17 @@ class StateMachine:
         if len(operations) == 1:
             return [self._perform(operations[0])]
         results: list[Result] = []
-        for kind, alike in groupby(operations, type):
+        for _, alike in groupby(operations, log_entry.rank):
             run = list(alike)
-            at_once = _BATCH_HANDLERS.get(kind) if len(run) > 1 and not self.state.dependencies.ended else None
-            done = at_once and at_once(self.state, run)
+            done = self._perform_batch(run) if len(run) > 1 and not self.state.dependencies.ended else None
             results += [self._perform(operation) for operation in run] if done is None else done
         return results
+
+    def _perform_batch(self, run: list[Any]) -> Sequence[Result] | None:
+        if isinstance(run[0], ops.Idempotent):
+            return self.keys.perform_each_once(self.state, run, self._perform_batch)
+        at_once = _BATCH_HANDLERS.get(type(run[0]))
+        return None if at_once is None else at_once(self.state, run)
 
     def _perform(self, operation: ops.Operation) -> Result:
         if isinstance(operation, ops.Idempotent):

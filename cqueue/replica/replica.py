@@ -54,6 +54,7 @@ _TRIES_S: Final = 1.0
 """How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
 _THAW_S: Final = 3.0
 """For how long a member that was frozen refuses requests: those that have waited in its sockets arrive by then."""
+_MAY_BE_DEQUEUES: Final = (Dequeue, Idempotent)
 _ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
 """The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
 _OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
@@ -190,7 +191,7 @@ class Replica:
         elif request.kind == ipc.OPERATE and (failure := self._why_not_now(request.body)):
             self._fail(request, ipc.UNAVAILABLE, failure)
         elif (
-            isinstance(request.body, Dequeue)
+            isinstance(request.body, _MAY_BE_DEQUEUES)
             and self.is_idle  # an operation on its way may make a job available
             and self._is_latest
             and self.machine.finds_nothing(request.body, self._consensus.now_ms())

@@ -59,7 +59,7 @@ def random_log(seed: int, levels: Sequence[int], length: int, features: int = LE
             queue.level = levels[at * len(levels) // length]
             queue.now_ms += 61_000 if rng.random() < 0.01 else rng.choice((0, 0, 1, 20, 100, 600))
             operations = [_as_of(features, operation) for operation in clients.operations()]
-            operations.sort(key=lambda operation: log_entry.rank(encode(operation)))
+            operations.sort(key=log_entry.rank)
             for result in queue.perform(*[each for each in operations if level_of(each) <= features]):
                 clients.generator.learn(result)
             clients.generator.learn(queue.machine.query(ListJobs(count=12, newest_first=True)))
@@ -131,7 +131,14 @@ class _Clients:
             (enqueues * 3, dequeues * 3, [ops.Conclude([item]) for item in items], [ops.Conclude(items)])
         )
         share = rng.choice((0, 0, 1))
-        return [self._restricted(operation, share) for operation in alike]
+        alike = [self._restricted(operation, share) for operation in alike]
+        return [self._with_key(operation) for operation in alike] if rng.random() < 0.4 else alike
+
+    def _with_key(self, operation: ops.ClientOperation) -> ops.Idempotent:
+        """Most keys are new. Some are repeated, or outdated by an earlier request of their session."""
+        self._number += 1
+        number = max(1, self._number - self.rng.choice((0, 0, 0, 0, 0, 0, 1, 3)))
+        return ops.Idempotent(f"{'b' * 16}.{number}", encode(operation), operation, "ann", self.rng.choice((0, number)))
 
     def _about_one_job(self) -> list[ops.Operation]:
         """An operation that suits the status of a job. Jobs with a history, steps or relatives are preferred."""

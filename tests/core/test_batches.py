@@ -19,6 +19,7 @@ from cqueue.core.types.operations import (
     Conclusion,
     Dequeue,
     Enqueue,
+    Idempotent,
     NewJob,
     Options,
     Scoped,
@@ -87,6 +88,44 @@ def test_one_conclude_takes_plain_jobs_and_others(level: int) -> None:
     [settled] = queue.perform(Conclude([Conclusion(job.id, job.lease_token) for job in queue.dequeue(3)]))
     assert [word(outcome) for outcome in settled.outcomes] == queue.statuses(1, 2, 3) == ["CONCLUDED"] * 3
     assert check(queue.machine) == []
+
+
+def with_key(number, operation, awaited=0):
+    """As a client sends it whose token is limited to some queues."""
+    scoped = operation if isinstance(operation, Dequeue) else Scoped(("d*",), operation)
+    return Idempotent(f"{'s' * 16}.{number}" if awaited else str(number), b"", scoped, "ann", awaited)
+
+
+@pytest.mark.parametrize("awaited", [0, 1], ids=["plain keys", "a session"])
+def test_operations_with_a_scope_and_a_key_are_applied_as_batches(queue: Driver, awaited: int) -> None:
+    """The handlers of single operations are not used, and the keys are remembered."""
+    queue.enqueue("mail")
+    enqueues = [with_key(number, Enqueue([NewJob("mail", b"1")]), awaited) for number in (1, 2)]
+    with replaced(state_machine, _HANDLERS={}):
+        *added, first, second = queue.perform(*enqueues, *[with_key(number, Dequeue(1), awaited) for number in (3, 4)])
+        concludes = [Conclude([Conclusion(job.id, job.lease_token)]) for job in first.jobs + second.jobs]
+        results = queue.perform(
+            *[with_key(number, each, awaited) for number, each in enumerate(concludes, 5)], *enqueues
+        )
+    assert [result.job.status for result in results[:2]] == ["CONCLUDED"] * 2
+    assert [result.ids for result in results[2:]] == [result.ids for result in added] == [[2], [3]]
+
+
+def test_a_batch_adds_no_job_for_a_repeated_or_outdated_key(queue: Driver) -> None:
+    """Even if an earlier operation of the same batch is the reason."""
+    queue.enqueue("mail")
+    enqueue = Enqueue([NewJob("mail", b"1")])
+    assert [result.ids for result in queue.perform(with_key(1, enqueue), with_key(1, enqueue))] == [[2], [2]]
+    added, outdated = queue.perform(with_key(3, enqueue, 3), with_key(2, enqueue, 2))
+    assert (added.ids, word(outdated), len(queue.machine.state.jobs)) == ([3], "key_reused", 3)
+
+
+def test_a_dequeue_with_a_new_key_needs_no_entry_to_find_nothing(queue: Driver) -> None:
+    """A known key has to return its job again."""
+    queue.enqueue("mail")
+    queue.perform(with_key(1, Dequeue(1)))
+    operations = with_key(1, Dequeue(1)), with_key(2, Dequeue(1)), with_key(2, Enqueue([]))
+    assert [queue.machine.finds_nothing(each, queue.now_ms) for each in operations] == [False, True, False]
 
 
 def test_a_refused_conclude_does_not_affect_the_others_of_its_batch(queue: Driver) -> None:

@@ -44,6 +44,20 @@ def test_a_batch_has_the_best_job_of_each_key_after_ageing_was_turned_off(queue:
     assert check(queue.machine) == []
 
 
+def test_a_change_of_ageing_reorders_hundreds_of_limit_keys(queue: Driver) -> None:
+    """They are sorted anew in one go. A key at its limit still returns when it has capacity again."""
+    queue.set_queue(key_max_in_progress=1)
+    for number in range(600):
+        queue.now_ms += 10
+        queue.enqueue("mail", "mail", group_keys=GroupKeys("", str(number)), priority=9 if number < 599 else 1)
+    [held] = queue.dequeue(1)
+    queue.set_queue(ageing_ms=1)
+    assert (held.id, queue.dequeue_ids(1_000)) == (1_199, list(range(1, 1_199, 2)))
+    queue.set_queue(key_max_in_progress=2, ageing_ms=0)
+    assert queue.dequeue_ids(2) == [1_200, 2]
+    assert check(queue.machine) == []
+
+
 def test_jobs_without_a_key_share_a_turn(queue: Driver) -> None:
     """Including those that were added before any job had a key."""
     queue.enqueue("mail", "mail", "mail")

@@ -7,7 +7,6 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any, get_args
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -300,20 +299,20 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
 # The order of operations that share a log entry.
 
 
-encode_operation = msgspec.msgpack.encode
-
-
 def test_operations_of_each_type_have_a_place_of_their_own() -> None:
-    """A batch then has them in a row. The place depends on nothing but the type."""
-    kinds = get_args(Operation)
-    assert len({rank(bytes((0x92, kind.__struct_config__.tag))) for kind in kinds}) == len(kinds)
-    assert rank(encode_operation(Dequeue(1))) == rank(encode_operation(Dequeue(900, queues=("q",) * 20)))
+    """A batch then has them in a row. The place depends only on the type, and on a scope or key around it."""
+    plain = [Conclude([]), Enqueue([])]
+    scoped = [Scoped(("q",), each) for each in plain]
+    keyed = [Idempotent("k", b"", each) for each in plain + scoped]
+    assert len(set(map(rank, plain + scoped + keyed))) == 8
+    assert rank(Dequeue(1)) == rank(Dequeue(900, queues=("q",) * 20))
 
 
 def test_reports_on_a_job_are_before_its_end_and_dequeues_are_last() -> None:
-    """As most clients send them."""
-    sent = [Extend([]), Progress([]), Conclude([]), Idempotent("k", b"", Enqueue([])), Enqueue([]), Dequeue(1)]
-    assert sorted(sent, key=lambda operation: rank(encode_operation(operation))) == sent
+    """As most clients send them, with or without a scope and a key."""
+    scoped, keyed = Scoped(("q",), Progress([])), Idempotent("k", b"", Dequeue(1))
+    sent = [Extend([]), scoped, Conclude([]), Enqueue([]), Idempotent("k", b"", Enqueue([])), Dequeue(1), keyed]
+    assert sorted(sent, key=rank) == sent
 
 
 # Operations on many jobs are done in several log entries.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, get_args
+from typing import get_args
 
 import msgspec
+import pytest
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants, log_entry
@@ -32,9 +33,6 @@ from tests.replica.simulated import (
     until,
 )
 
-if TYPE_CHECKING:
-    import pytest
-
 
 def test_an_idempotent_request_is_answered_after_a_snapshot_skipped_its_entry(cluster: Cluster) -> None:
     """Its receipt is part of the state. Without a key, the outcome is unknown (504)."""
@@ -53,20 +51,23 @@ def test_an_idempotent_request_is_answered_after_a_snapshot_skipped_its_entry(cl
     answered(cluster, with_key, without)
 
     outcome, index, body = with_key.answer
-    # Within an entry, operations with an idempotency key come before new jobs without.
-    assert (outcome, msgspec.msgpack.decode(body)) == (ipc.RESULT, [2, [1], [], []])
+    # Within an entry, operations with an idempotency key come after those of their type without.
+    assert (outcome, msgspec.msgpack.decode(body)) == (ipc.RESULT, [2, [2], [], []])
     assert index == replica_of(cluster, asked).index > 60
     assert without.failure == "outcome_unknown"
 
 
-def test_a_waiting_consumer_gets_a_job_in_the_entry_that_adds_it(cluster: Cluster) -> None:
+@pytest.mark.parametrize("with_keys", [False, True], ids=["plain", "with keys and a scope"])
+def test_a_waiting_consumer_gets_a_job_in_the_entry_that_adds_it(cluster: Cluster, with_keys) -> None:
     """If both are at the same node. Consumers at other nodes do not even try."""
     nodes = leader_and_others(cluster)
-    consumers = [Asked(cluster, node, ipc.OPERATE, encode(ops.Dequeue(1)), 9_000) for node in nodes]
+    take = ops.Idempotent("take", b"", ops.Dequeue(1)) if with_keys else ops.Dequeue(1)
+    add = ops.Idempotent("add", b"", ops.Scoped(("d*",), ENQUEUE)) if with_keys else ENQUEUE
+    consumers = [Asked(cluster, node, ipc.OPERATE, encode(take), 9_000) for node in nodes]
     until(cluster, lambda: all(replica_of(cluster, node).status().consumers_waiting for node in nodes))
     cluster.world.run_until(cluster.world.now_s + 0.5)
     before = replica_of(cluster, nodes[0]).index
-    enqueue = operate(cluster, nodes[1], ENQUEUE)
+    enqueue = operate(cluster, nodes[1], add)
     answered(cluster, enqueue, consumers[1])
     assert enqueue.answer[1] == consumers[1].answer[1] == before + 1
     cluster.world.run_until(cluster.world.now_s + 0.5)

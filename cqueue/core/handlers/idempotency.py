@@ -17,13 +17,13 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
 
-from cqueue.core.handlers.receipts import Receipt, listed_bytes, receipt_of, replay_result
+from cqueue.core.handlers.receipts import LEASE_BYTES, Receipt, listed_bytes, receipt_of, replay_result
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import Counts, Sharded, TimerWheel
 from cqueue.core.types import constants
@@ -130,6 +130,40 @@ class IdempotencyStore:
             weight += listed_bytes(receipt) if counts_bytes else 0
             self._remember(Remembered(key, keyed.fingerprint, state.now_ms, weight, receipt, number), session)
         return result
+
+    def perform_each_once(
+        self, state: State, run: list[Idempotent], perform: Callable[[list[ClientOperation]], Sequence[Result] | None]
+    ) -> list[Result] | None:
+        """Let `perform` apply operations as one batch. Returns None, without a change, if they must go one by one."""
+        results = perform([keyed.operation for keyed in run]) if self.accepts_all(state, run) else None
+        if results is None:
+            return None
+        left = iter(results)
+        return [self.perform_once(state, keyed, lambda _: next(left)) for keyed in run]
+
+    def accepts_all(self, state: State, run: list[Idempotent]) -> bool:
+        """Whether `perform_once` is certain to perform each of these enqueues, dequeues or concludes in turn.
+
+        That is so if no key is known or outdated, and neither the store nor a session can become full. Entries of
+        old feature levels name and weigh their keys differently, so for them it is never certain.
+        """
+        new_keys: set[str] = set()
+        awaited: dict[str, int] = {}
+        weight = self.weight
+        for keyed in run:
+            own = f"{keyed.caller}\n{keyed.key}"
+            if own in new_keys or own in self._by_key or keyed.key in self._by_key:
+                return False
+            new_keys.add(own)
+            weight += KEY_BYTES + len(own) + SESSION_BYTES + keyed.weight * LEASE_BYTES
+            if parts := SESSION_KEY.match(keyed.key):
+                name = f"{keyed.caller}\n{parts[1]}"
+                session = self._sessions.get(name) or ClientSession(name, 0)
+                awaited[name] = max(awaited.get(name, session.awaited), keyed.awaited)
+                if int(parts[2]) < awaited[name] or len(session.keys) + len(run) > constants.SESSION_KEYS_MAX:
+                    return False
+        most = weight_max(state)
+        return state.rules.idempotency_counts_bytes and weight <= most - most // constants.RESERVE
 
     def forget_expired(self, now_ms: int) -> None:
         """Delete a few expired keys and sessions."""

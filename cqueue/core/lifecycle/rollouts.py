@@ -1,7 +1,7 @@
 """Applies a switch, which turns the ageing or the expiry of a queue on or off, to every ready job of the queue.
 
 One log entry must not take long, however many jobs wait. So a switch is applied to the ready jobs in the order of their
-ids, `constants.SWEEP_JOBS_MAX` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
+ids, `State.due_max` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
 
 A change of the limits for each key reaches the keys in the same way, by their names, from feature level 7 on.
 """
@@ -42,7 +42,7 @@ def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None
 
 def _reach_keys(state: State, queue: Queue) -> None:
     keys = queue.unreached_keys
-    for _ in range(min(len(keys), constants.SWEEP_JOBS_MAX) if state.rules.key_rollouts_are_gradual else len(keys)):
+    for _ in range(min(len(keys), _step_size(state)) if state.rules.key_rollouts_are_gradual else len(keys)):
         key = keys.pop()
         if isinstance(queue.ready, FairQueue):
             refresh_key(state, queue, key)
@@ -61,7 +61,7 @@ def go_on(state: State) -> None:
 
 def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
     """Apply a switch to the first ready jobs with these ids, and leave the others for later entries."""
-    count = constants.SWEEP_JOBS_MAX if state.rules.job_rollouts_are_gradual else len(queue.ready)
+    count = _step_size(state) if state.rules.job_rollouts_are_gradual else len(queue.ready)
     found = list(islice(takewhile(ids.__contains__, queue.ready.ids(ids.start)), count + 1))
     queue.unreached.pop(switch, None)
     if len(found) > count:
@@ -74,6 +74,10 @@ def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
         if job.ready_ms != job.created_ms:
             with unindexed(state, job, is_ready=True):
                 """Putting the job back among the ready jobs makes its age count from when it became ready."""
+
+
+def _step_size(state: State) -> int:
+    return state.due_max if state.rules.rollout_steps_are_smaller else constants.SWEEP_JOBS_MAX
 
 
 def _remember(state: State, queue: Queue) -> None:

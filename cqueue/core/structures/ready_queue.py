@@ -431,6 +431,9 @@ class Ranked(Protocol):
 
 
 R = TypeVar("R", bound=Ranked)
+_MOVES_MIN: Final = 256
+_SORT_SHARE: Final = 50
+"""A `Ranking` sorts all its items anew if it has had to move `_MOVES_MIN` in a row, and more than one in this many."""
 
 
 class Ranking(Generic[R]):
@@ -465,8 +468,12 @@ class Ranking(Generic[R]):
 
     def first(self) -> Rank | None:
         """The best rank, or None if no item has one."""
-        places = self._places
+        places, moved = self._places, 0
         while places:
+            moved += 1
+            if not moved % _MOVES_MIN and moved * _SORT_SHARE > len(places):
+                places = self._sort_anew()
+                continue
             listed, thing = places.first
             rank = thing.rank()
             thing.listed = rank
@@ -475,6 +482,16 @@ class Ranking(Generic[R]):
             elif rank == listed or places.replace_first((rank, thing)):
                 return rank
         return None
+
+    def _sort_anew(self) -> SortedList[tuple[Rank, R]]:
+        """Store all items with their current ranks, as after a change of ageing. Moving each one takes far longer."""
+        things = [thing for _, thing in self._places]
+        self._places = SortedList()
+        for thing in things:
+            thing.listed = thing.rank()
+        ranked = [(thing.listed, thing) for thing in things if thing.listed is not None]
+        self._places.extend(sorted(ranked))
+        return self._places
 
     def front(self) -> tuple[R, Rank | None]:
         """The item with the best rank, and a lower bound for the other ranks. Call `first` immediately before."""

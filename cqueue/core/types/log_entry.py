@@ -87,31 +87,24 @@ def decode(entry: bytes, operations: list[Operation] | None = None) -> tuple[int
 
 _FIRST: Final = (ops.Extend, ops.EndLease, ops.Progress, ops.Release, ops.Fail, ops.Conclude)
 _LAST: Final = (ops.Enqueue, ops.Dequeue)
-_TAGS: Final = 256
+_WRAPPERS: Final[dict[type, int]] = {ops.Scoped: 1, ops.Idempotent: 2}
+"""What a token's scope and an idempotency key add to the rank of the operation that they wrap."""
+_FORMS: Final = sum(_WRAPPERS.values()) + 1
+_OTHERS: Final = sorted({*get_args(Operation)} - {*_FIRST, *_LAST}, key=lambda kind: kind.__struct_config__.tag)
+_RANKS: Final = {kind: place * _FORMS for place, kind in enumerate((*_FIRST, *_OTHERS, *_LAST))}
 
-RANK_MAX: Final = len(_FIRST) + _TAGS + len(_LAST)
+RANK_MAX: Final = len(_RANKS) * _FORMS
 """A value above the sort key (`rank`) of every operation."""
 
 
-def _tag(operation: type) -> int:
-    tag: int = operation.__struct_config__.tag  # type: ignore[attr-defined] # every msgspec struct has it
-    return tag
+def rank(operation: Any) -> int:
+    """The sort key that orders an operation within a log entry: by its type, then by whether it has a scope or a key.
 
-
-_ranks: Final = [len(_FIRST) + tag for tag in range(_TAGS)]
-for _place, _operation in enumerate(_FIRST):
-    _ranks[_tag(_operation)] = _place
-for _place, _operation in enumerate(_LAST):
-    _ranks[_tag(_operation)] = len(_FIRST) + _TAGS + _place
-
-
-def rank(operation: bytes) -> int:
-    """The sort key that orders an encoded operation within a log entry, by its type tag, which is its second byte.
-
-    Operations of one type end up adjacent, because the state machine applies them together at less cost. Reports on a
-    job come before its end, and dequeues last, so that they find the jobs that the entry adds or returns.
+    The state machine applies adjacent operations of one rank together, at less cost. Reports on a job come before its
+    end, and dequeues last, so that they find the jobs that the entry adds or returns.
     """
-    return _ranks[operation[1]]
+    kind = type(operation)
+    return _WRAPPERS[kind] + rank(operation.operation) if kind in _WRAPPERS else _RANKS[kind]
 
 
 T = TypeVar("T", bound=ops.Operation)

@@ -208,6 +208,8 @@ class Rules(Struct, frozen=True):
     """Before, the jobs of transient queues could not use the margin of a quota, and had a depth in the history."""
     refunds_are_whole: Annotated[bool, V0_8]
     """Before, the refund of an estimated cost was cut at the burst."""
+    rollout_steps_are_smaller: Annotated[bool, V0_8]
+    """Before, a change of settings reached `constants.SWEEP_JOBS_MAX` jobs or keys per entry, not `State.due_max`."""
     progress_charges_costs: Annotated[bool, V0_8]
     """Before, `used` in a progress report was ignored."""
     oldest_family_finishes: Annotated[bool, V0_8]

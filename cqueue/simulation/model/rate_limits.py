@@ -130,7 +130,7 @@ def refresh_key(state: State, queue: Record, key: str) -> None:
 
 def reach_keys(state: State, queue: Record) -> None:
     """Apply a change of the queue's limits to the next keys."""
-    count = constants.SWEEP_JOBS_MAX if state.rules >= V0_7 else len(queue["unreached_keys"])
+    count = state.rollout_max if state.rules >= V0_7 else len(queue["unreached_keys"])
     for key in queue["unreached_keys"][:count]:
         refresh_key(state, queue, key)
     queue["unreached_keys"] = queue["unreached_keys"][count:]

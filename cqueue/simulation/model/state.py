@@ -164,6 +164,11 @@ class State:
         return {parent_id for job in children for parent_id in parents_of(job)}
 
     @property
+    def rollout_max(self) -> int:
+        """How many jobs or keys a change of settings reaches in one entry."""
+        return self.due_max if self.rules >= V0_8 else constants.SWEEP_JOBS_MAX
+
+    @property
     def due_max(self) -> int:
         """The most timed changes of one kind, such as expired leases, that one log entry processes."""
         return min(constants.SWEEP_JOBS_MAX, constants.DUE_JOBS_MAX) if self.rules >= V0_4 else constants.SWEEP_JOBS_MAX
@@ -271,7 +276,7 @@ class State:
     def reach(self, queue: Record, switch: str, ids: range) -> None:
         """Apply a queue's toggled "ageing" or "expiry" setting to the next batch of ready jobs in `ids`, by id."""
         ready = [job for job in self.jobs_of(queue["name"], "QUEUED") if job["id"] in ids]
-        count = constants.SWEEP_JOBS_MAX if self.rules >= V0_6 else len(ready)
+        count = self.rollout_max if self.rules >= V0_6 else len(ready)
         queue["unreached"] = {other: left for other, left in queue["unreached"].items() if other != switch}
         if ready[count:]:
             queue["unreached"][switch] = range(ready[count]["id"], ids.stop)
