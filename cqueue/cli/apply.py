@@ -205,6 +205,7 @@ class _Plan:
         lines = list(_differences(lines_of(found.stored or _NOTHING), lines_of(found.wanted)))
         if kind == "queues":
             self._dead_letter_queues[name] = _dead_letter_queue(found.wanted)
+            _warn_of_lost_retention(name, msgspec.json.decode(found.stored or _NOTHING), settings)
             if SECRET_KEY in settings and "push_secret" not in body:
                 why = f"the environment variable {settings[SECRET_KEY]} is not set"
                 if found.needs_secret:
@@ -266,6 +267,16 @@ _encode = msgspec.json.Encoder().encode
 
 def _warnings(body: bytes) -> list[str]:
     return msgspec.json.decode(body or b"{}", type=_Changed).warnings
+
+
+def _warn_of_lost_retention(queue: str, stored: dict[str, Any], declared: dict[str, Any]) -> None:
+    """Warn if the file resets a queue's retention merely by omitting the setting, because that can delete jobs."""
+    for setting in ("retention_seconds", "retention_jobs"):
+        if setting in stored and setting not in declared:
+            output.words(
+                f"warning: {dotted(('queues', queue))}: the file omits {setting}, which resets it from "
+                f"{stored[setting]} to the default. If the default is lower, older finished jobs are deleted."
+            )
 
 
 def _dead_letter_queue(declaration: Raw) -> str:

@@ -58,6 +58,14 @@ def export(q):
     return run("export", node=q.address).stdout
 
 
+def test_a_file_that_resets_the_retention_by_omitting_it_gets_a_warning(q):
+    apply(q, "[queues.mail]\nretention_jobs = 200000")
+    warned = apply(q, "[queues.mail]", "--dry-run").stderr
+    assert "omits retention_jobs, which resets it from 200000 to the default" in warned
+    assert "retention_seconds" not in warned
+    assert apply(q, "[queues.mail]\nretention_jobs = 5").stderr == "1 change made\n"
+
+
 def test_an_applied_file_is_exported_as_it_was_and_changes_nothing_the_second_time(q):
     assert apply(q, EVERYTHING).stderr == "5 changes made\n"
     assert export(q) == EVERYTHING
