@@ -152,6 +152,14 @@ def test_no_failed_job_changes_without_a_new_mark(seed):
         known, marks = (shown, stuck), machine.state.jobs.marked()
 
 
+def test_a_move_to_an_existing_queue_creates_none(queue):
+    queue.enqueue("A")
+    move = ops.Update([1], ops.Changes(queue="gone"), must_exist=True)
+    assert (queue.settle(move), queue.has_queue("gone")) == ("queue_not_found", False)
+    queue.perform(ops.SetQueue("gone", labels={"a": "b"}))
+    assert queue.settle(move) == "QUEUED"
+
+
 def test_a_change_for_an_existing_queue_creates_none(queue):
     [refusal] = queue.perform(ops.SetQueue("gone", labels={"a": "b"}, must_exist=True))
     assert (refusal.code, queue.has_queue("gone")) == ("queue_not_found", False)

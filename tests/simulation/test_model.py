@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures import containers
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_5, V0_6, V0_7
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_5, V0_6, V0_7, V0_8
 from cqueue.core.types.jobs import DependsOn
 from cqueue.core.types.operations import (
     Conclusion,
@@ -194,6 +194,13 @@ class QueueAgainstModel(RuleBasedStateMachine):
         jobs, changes = update
         operation = Update([self.choose(who)[0] for (who,) in jobs], changes)
         self.propose([operation if reach is None else Scoped(reach, operation)], step_ms)
+
+    @precondition(lambda self: self.level >= V0_8)
+    @rule(update=updates, step_ms=STEPS_MS)
+    def update_without_creating_a_queue(self, update: Any, step_ms: int | None) -> None:
+        """As a move task of SQS does."""
+        jobs, changes = update
+        self.propose([Update([self.choose(who)[0] for (who,) in jobs], changes, must_exist=True)], step_ms)
 
     @precondition(lambda self: self.level >= V0_5)
     @rule(update=newer_updates, step_ms=STEPS_MS)

@@ -36,6 +36,8 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
     force: a dead letter may leave its queue even if its clean-up has begun.
     """
     changes, name = operation.changes, operation.changes.queue or job.queue
+    if operation.must_exist and name not in state.queues:
+        return Refusal("queue_not_found", f"there is no queue {name}")
     if job.status == IN_PROGRESS:
         return Refusal("in_progress", f"job {job.id} is held by a consumer")
     if job.status in FINISHED:
@@ -43,9 +45,8 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
     if operation.which_wait == "" and job.details is not None and job.details.waits_for:
         return Refusal("asleep", f"job {job.id} sleeps, or waits for an answer")
     refusal = None
-    attempts_max = changes.max_attempts or constants.ATTEMPTS_MAX_MAX + 1
-    if "max_attempts" in changes.of_queue:
-        attempts_max = state.queues[job.queue].settings.max_attempts
+    source = state.queues[job.queue].settings if "max_attempts" in changes.of_queue else changes
+    attempts_max = source.max_attempts or constants.ATTEMPTS_MAX_MAX + 1
     if name != job.queue:
         refusal = cleanups.check_move(state, job, name, force=force) if job.is_dead_letter else None
         refusal = refusal or _check_move(state, job, name)

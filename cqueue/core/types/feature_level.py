@@ -96,7 +96,7 @@ ADDITIONS: Final = (
     Added(V0_7, LimitSettings, "cost_milli cost_burst consumers_adjust"),
     Added(V0_8, ops.ResumeLimit),
     Added(V0_8, ops.SetQueue, "max_steps_bytes"),
-    Added(V0_8, ops.SetQueue, "must_exist", "dropped"),
+    *(Added(V0_8, kind, "must_exist", "dropped") for kind in (ops.SetQueue, ops.Update)),
     *(Added(V0_8, kind, "omits_job", "dropped", is_hashed=False) for kind in (ops.Extend, ops.Progress)),
     Added(V0_8, Options, "cleanup_max_attempts cleanup_backoff"),
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),

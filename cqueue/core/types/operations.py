@@ -533,6 +533,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
 
     which_wait: the name of the wait whose end a new delay moves. None selects the wait for which the job sleeps. With
     "", no wait may move, so a sleeping job is refused as `asleep`.
+    must_exist: refuse with `queue_not_found` instead of creating the queue to which the jobs move.
 
     Other refusals: `in_progress`, `already_finished`, `attempts_used`, `queue_full`, `step_not_found`.
 
@@ -543,6 +544,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
     ids: list[int]
     changes: Changes
     which_wait: str | None = None
+    must_exist: bool = False
 
 
 class AnswerStep(Struct, array_like=True, frozen=True, tag=25):

@@ -112,6 +112,12 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
     if not isinstance(operation, AnswerStep | Cancel | Redrive | Purge | Update):
         may_conclude = is_done or (isinstance(operation, Conclude) and may_conclude_late(state, job))
         code = check_lease(state, job, item.lease_token, is_done=is_done, may_conclude=may_conclude)
+    elif (
+        isinstance(operation, Update)
+        and operation.must_exist
+        and not state.has_queue(operation.changes.queue or job["queue"])
+    ):
+        code = "queue_not_found"
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
         code = "asleep"
     return {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)

@@ -208,7 +208,7 @@ def _state(call: Call, arn: str, parameter: str) -> QueueState:
         raise errors.missing(parameter)
     name = name_in_arn(arn)
     if name is None:
-        raise errors.invalid(parameter, arn, "It is no ARN of a queue.")
+        raise errors.invalid(parameter, arn, "Must be the ARN of a queue.")
     try:
         return call.state(call.name(name))
     except Problem as error:
@@ -294,8 +294,10 @@ class _Mover:
 
     def _move(self, target: str, ids: list[int]) -> int:
         """Move jobs to a queue, which must exist. Returns how many were moved."""
-        self._call.state(target)  # another node may have deleted it just now
-        settled: Settled = self._call.operate(outcomes.decode, Update(ids, Changes(queue=target)))
+        self._call.state(target)  # below feature level 8, `must_exist` has no effect
+        settled: Settled = self._call.operate(outcomes.decode, Update(ids, Changes(queue=target), must_exist=True))
+        if any(not isinstance(outcome, Done) and outcome.code == "queue_not_found" for outcome in settled.outcomes):
+            raise Problem("queue_not_found", f"there is no queue {target}")
         return sum(isinstance(outcome, Done) for outcome in settled.outcomes)
 
     def _fail(self, reason: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from werkzeug.test import Client
 
+from cqueue.core.types.operations import Changes
 from cqueue.web.sqs import redrive
 from cqueue.web.sqs.call import KnownQueues
 from cqueue.web.sqs.messages import message_id_of
@@ -205,6 +206,25 @@ def test_a_task_does_not_bring_a_queue_back_that_another_node_deleted(
     run()
     [url] = call("ListQueues")["QueueUrls"]
     assert url.endswith("/dead")
+
+
+def test_a_task_fails_if_its_destination_is_deleted_just_before_a_move(
+    call: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The task has already checked that the queue exists. The message stays in the dead-letter queue."""
+
+    def delete_first(queue: str) -> Changes:
+        call("DeleteQueue", QueueUrl=queue)
+        return Changes(queue=queue)
+
+    monkeypatch.setattr(redrive, "Changes", delete_first)
+    monkeypatch.setattr("gevent.spawn", lambda run: run())
+    call("SendMessage", QueueUrl="dead", MessageBody="a")
+    call("StartMessageMoveTask", SourceArn=f"{ARN}:dead", DestinationArn=f"{ARN}:mail")
+    [url] = call("ListQueues")["QueueUrls"]
+    [message] = call("ReceiveMessage", QueueUrl=url)["Messages"]
+    [task] = call("ListMessageMoveTasks", SourceArn=f"{ARN}:dead")["Results"]
+    assert (url.endswith("/dead"), message["Body"], task["Status"]) == (True, "a", "FAILED")
 
 
 @pytest.mark.parametrize(
