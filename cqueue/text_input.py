@@ -27,12 +27,12 @@ _ENCODINGS: Final = {
 _ZEROS_OF_UTF32: Final = 3
 """Zero bytes among the four bytes of an ASCII character."""
 _FENCE: Final = b"```"
-_FENCED: Final = f"it is in a Markdown code fence: leave out the lines with {_FENCE.decode()}"
+_FENCED: Final = f"it is in a Markdown code fence: remove the lines with {_FENCE.decode()}"
 _OLD_MAC: Final = "its lines end with CR alone, as on old Macs: save it with LF"
 _JSON_CAUSES: Final = (
-    ((b"//", b"/*", b"#"), "JSON has no comments"),
-    ((b"NaN", b"Infinity"), "JSON has neither NaN nor Infinity: send null or a string"),
-    ((b"'",), "JSON takes double quotes, not single ones"),
+    ((b"//", b"/*", b"#"), "JSON does not allow comments"),
+    ((b"NaN", b"Infinity"), "JSON does not allow NaN or Infinity: send null or a string"),
+    ((b"'",), "JSON requires double quotes, not single quotes"),
     ((_FENCE,), _FENCED),
 )
 """Common mistakes in JSON: the texts that may stand where the parser stopped, and the explanation for them."""

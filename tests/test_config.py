@@ -230,7 +230,7 @@ def test_ipv6_addresses_are_accepted_in_brackets() -> None:
         ("raft_addr", "::1:4000", "'::1:4000' is not host:port"),
         ("peers", "node2:4000,node3", "'node3' is not host:port"),
         *(
-            ("allowed_origins", value, f"{value.rpartition(',')[2]!r} is not an origin as browsers send it")
+            ("allowed_origins", value, f"{value.rpartition(',')[2]!r} is not a valid origin")
             for value in (
                 "app.example",
                 "null",
@@ -250,9 +250,9 @@ def test_ipv6_addresses_are_accepted_in_brackets() -> None:
                 "https://app.example,localhost:8080",
             )
         ),
-        ("allowed_origins", "*,https://app.example", "* allows all; name it alone, or leave it out"),
+        ("allowed_origins", "*,https://app.example", "* allows all origins, and cannot be combined"),
         *(
-            ("node_urls", value, f"{value.rpartition(',')[2]!r} is not where a browser reaches a node")
+            ("node_urls", value, f"{value.rpartition(',')[2]!r} is not a valid node URL")
             for value in ("node1:3000", "*", "https://node1.example/", "http://a.example,ftp://b.example")
         ),
         *(
@@ -282,7 +282,7 @@ def test_the_error_for_a_wrong_value_names_its_flag_or_variable(name: str, value
         ('port = "3000"\n', None),
         ("port = true\n", "port: True is not a whole number"),
         ("port = 3000.0\n", "port: 3000.0 is not a whole number"),
-        ("addr = 1\n", "addr: 1 is not text"),
+        ("addr = 1\n", "addr: 1 is not a string"),
         ("peers = [1]\n", "peers: [1] is not HOST:PORT,..."),
         ("[server]\nport = 1\n", "'server' is not a setting"),
         ("port = \n", "not TOML"),
@@ -317,8 +317,8 @@ def test_a_missing_or_unreadable_settings_file_is_refused(tmp_path: Path) -> Non
         ({"cluster_secret": "x" * 31}, "at least 32 characters"),
         ({"cluster_secret": "", "cluster_secret_file": "nowhere"}, "--cluster-secret-file: nowhere: cannot be read"),
         ({"raft_addr": ""}, "--raft-addr is needed with --peers"),
-        ({"peers": "node2:4000,node2:4000"}, "--peers: names a node twice"),
-        ({"peers": "node2:4000,node1:4000"}, "or this node itself"),
+        ({"peers": "node2:4000,node2:4000"}, "--peers: contains a duplicate"),
+        ({"peers": "node2:4000,node1:4000"}, "or this node's own address"),
     ],
 )
 def test_invalid_cluster_settings_are_refused(change: Mapping[str, str], words: str) -> None:

@@ -43,12 +43,12 @@ def test_the_error_for_a_code_page_has_the_position_of_the_first_invalid_byte() 
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
-        (b"// a job\n{}", "JSON has no comments (byte 0)"),
-        (b'{"a":1 /* one */}', "JSON has no comments (byte 7)"),
-        (b'{"a":1, # one\n"b":2}', "JSON has no comments (byte 8)"),
-        (b"{} // a job", "JSON has no comments (byte 3)"),
-        (b'{"a":NaN}', "neither NaN nor Infinity"),
-        (b'{"a":[-Infinity]}', "neither NaN nor Infinity"),
+        (b"// a job\n{}", "JSON does not allow comments (byte 0)"),
+        (b'{"a":1 /* one */}', "JSON does not allow comments (byte 7)"),
+        (b'{"a":1, # one\n"b":2}', "JSON does not allow comments (byte 8)"),
+        (b"{} // a job", "JSON does not allow comments (byte 3)"),
+        (b'{"a":NaN}', "does not allow NaN or Infinity"),
+        (b'{"a":[-Infinity]}', "does not allow NaN or Infinity"),
         (b"```json\n{}\n```", "Markdown code fence"),
         (b"{}\n```", "Markdown code fence"),
         (b"{'a':1}", "double quotes"),

@@ -127,7 +127,7 @@ class _Cli(click.Group):
         name = args[0]
         if self.get_command(ctx, name) is None and not name.startswith("-"):
             meant = SYNONYMS.get(name) or next(iter(get_close_matches(name, self.list_commands(ctx), 1)), None)
-            hint = f" Did you mean `cqueue {meant}`?" if meant else " `cqueue --help` lists them."
+            hint = f" Did you mean `cqueue {meant}`?" if meant else " Run `cqueue --help` for a list of commands."
             ctx.fail(f"No such command {name!r}.{hint}")
         return super().resolve_command(ctx, args)
 
@@ -165,7 +165,7 @@ class _Cli(click.Group):
             # Python decodes arguments that are not UTF-8 to surrogates. They are valid in file names only.
             if not any("\udc80" <= each <= "\udcff" for each in error.object):
                 raise
-            raise click.UsageError(f"{escaped(error.object[:60])}: is not UTF-8") from error
+            raise click.UsageError(f"{escaped(error.object[:60])} is not valid UTF-8") from error
         except KeyboardInterrupt:
             ctx.exit(Exit.INTERRUPTED)
         except OSError as error:

@@ -63,7 +63,7 @@ class _Change(NamedTuple):
 def export(nodes: NodeOptions) -> None:
     """Print the settings of queues, shared limits, quotas and schedules as a file for `cqueue apply`.
 
-    The file has what differs from the defaults. It has no pauses, no secrets, and nothing that programs declare.
+    Only settings that differ from the defaults are printed. Pauses, secrets and settings declared in code are omitted.
     """
     with connect(nodes) as client:
         found = {kind: _declarations(client, kind) for kind in KINDS}
@@ -112,7 +112,7 @@ def _ask(client: Client, request: Request[Any]) -> Any:
     cls=Command,
     examples=[
         ("cqueue apply queues.toml --dry-run", "show what the file would change"),
-        ("cqueue apply queues.toml --prune", "make the cluster have these settings, and no others"),
+        ("cqueue apply queues.toml --prune", "apply the file, and remove all settings that are not in it"),
     ],
     ends=sorted((*COMMON, Exit.DIFFERENT)),
 )
@@ -123,7 +123,8 @@ def _ask(client: Client, request: Request[Any]) -> Any:
 @click.option(
     "--prune",
     is_flag=True,
-    help="Also delete the shared limits, quotas and schedules that FILE lacks, and reset such queues. Jobs stay.",
+    help="Also delete shared limits, quotas and schedules that are not in FILE, and reset queues that are not in "
+    "it. Jobs are kept.",
 )
 @clusters_option
 def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:
@@ -139,7 +140,9 @@ def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:
     except UnreadableText as error:
         raise Unusable(f"{file} {error}", exit_code=Exit.USAGE) from error
     if not declared.sections:  # as after an export that failed: with --prune, it would remove everything
-        raise Unusable(f"{file} is empty; to declare nothing, write the line [queues]", exit_code=Exit.USAGE)
+        raise Unusable(
+            f"{file} is empty; if you really want to declare no settings, add the line [queues]", exit_code=Exit.USAGE
+        )
     with connect(nodes) as client:
         plan = _Plan(client, declared, prune=prune)
     mistakes = plan.mistakes
@@ -208,9 +211,11 @@ class _Plan:
             if SECRET_KEY in settings and "push_secret" not in body:
                 why = f"the environment variable {settings[SECRET_KEY]} is not set"
                 if found.needs_secret:
-                    self.mistakes.append(Mistake((kind, name, SECRET_KEY), f"{why}, but a new target needs its secret"))
+                    self.mistakes.append(
+                        Mistake((kind, name, SECRET_KEY), f"{why}, but a new push target requires a secret")
+                    )
                 else:
-                    output.words(f"{dotted((kind, name))}: {why}, so the secret stays as it is")
+                    output.words(f"{dotted((kind, name))}: {why}, so the secret is left unchanged")
             lines += ["  + a new push secret"] * found.needs_secret
             body = found.patch | ({"push_secret": body.get("push_secret")} if found.needs_secret else {})
         if lines or not found.stored:
@@ -248,7 +253,7 @@ class _Plan:
             places = {name: place for place, name in enumerate(order)}
         except CycleError as error:
             circle = error.args[1][::-1]
-            why = f"dead letters would go in a circle: {' to '.join(circle)}"
+            why = f"the dead-letter queues would form a cycle: {' to '.join(circle)}"
             declared = next((name for name in circle if name in file.sections.get("queues", ())), circle[0])
             self.mistakes.append(Mistake(("queues", declared, "dead_letter_queue"), why))
             return

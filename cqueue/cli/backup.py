@@ -84,7 +84,7 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
     """Write to stdout, or to a temporary file that replaces `file` when the context ends without an error."""
     if file == _STDIO:
         if sys.stdout.isatty():
-            raise click.UsageError("a terminal cannot show a backup: name a FILE, or redirect stdout")
+            raise click.UsageError("cannot write a backup to a terminal: specify a FILE, or redirect stdout")
         yield sys.stdout.buffer.write
         sys.stdout.buffer.flush()
         return
@@ -178,8 +178,11 @@ def _read(file: str) -> tuple[Image, memoryview, StateMachine]:
                 source.flush()
             image = snapshots.verify(source.fileno())
             state = snapshots.state_in(source.fileno(), image)
-        return image, state, StateMachine.restore(state)
+        machine = StateMachine.restore(state)
     except OSError as error:
         raise Unusable(f"{file}: cannot be read: {error.strerror}") from error
     except (snapshots.UnreadableImage, UnreadableSnapshot) as error:
-        raise Unusable(f"{file}: no usable backup: {error}") from error
+        raise Unusable(f"{file}: not a usable backup: {error}") from error
+    if not machine.state.jobs:
+        output.words(f"warning: {file} contains no jobs; if the cluster has lost its data, keep your older backups")
+    return image, state, machine

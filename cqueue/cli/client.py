@@ -95,7 +95,7 @@ _NODE = (
         default=_configured("node", NODE_DEFAULT),
         show_default=NODE_DEFAULT,
         metavar="URL",
-        help="URL of any node of the cluster; several, separated by commas, for failover.",
+        help="URL of any node of the cluster. For failover, separate several URLs with commas.",
     ),
     click.option(
         "--token-file",
@@ -104,7 +104,7 @@ _NODE = (
     ),
     _file_option("ca", "PEM file with the CAs to trust for https URLs; by default, those of the system."),
     _file_option("cert", "PEM file with the client certificate, for nodes with --tls-client-ca."),
-    _file_option("key", "PEM file with the private key of --cert; by default, the file of --cert."),
+    _file_option("key", "PEM file with the private key of --cert; by default, read from the --cert file."),
 )
 _RETRY = click.option(
     "--retry",
@@ -115,7 +115,7 @@ _RETRY = click.option(
     metavar="SECONDS",
     help="How long to retry while no node is available.",
 )
-_CLUSTER = click.option("--cluster", metavar="NAME", help="Ask this one of several clusters that answer as one.")
+_CLUSTER = click.option("--cluster", metavar="NAME", help="Cluster to send the request to, in a multi-cluster setup.")
 _PARAMETERS: Final = frozenset({"urls", "token_file", "ca", "cert", "key", "retry_s", "cluster"})
 
 
@@ -184,7 +184,7 @@ def token_and_file(file: str | None) -> tuple[str | None, str | None]:
     elif not token:
         return None, None
     if not is_token(token):
-        raise click.BadParameter("its content is not a token", param_hint=where)
+        raise click.BadParameter("the file does not contain a valid token", param_hint=where)
     return token, str(path.absolute()) if path is not None and path.is_file() else None
 
 
@@ -205,7 +205,7 @@ def secret_in(file: Path, hint: str) -> str:
 
 _TEXT: Final = (str,), "a string"
 CONFIG_KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
-    "node": ((str, list), "a string, or a list of them"),
+    "node": ((str, list), "a string or a list of strings"),
     "token": _TEXT,
     "token_file": _TEXT,
     "ca": _TEXT,
@@ -241,22 +241,22 @@ def _read_config(file: Path) -> dict[str, Any]:
         raise wrong(str(error)) from error
     for key, value in found.items():
         if key not in CONFIG_KINDS:
-            raise wrong(f"there is no {key!r}; the keys are {', '.join(CONFIG_KINDS)}")
+            raise wrong(f"unknown key {key!r}; valid keys are {', '.join(CONFIG_KINDS)}")
         kinds, expected = CONFIG_KINDS[key]
         items_are_text = not isinstance(value, list) or all(isinstance(item, str) for item in value)
         if not isinstance(value, kinds) or isinstance(value, bool) or not items_are_text:
             raise wrong(f"{key}: expected {expected}")
     if "token" in found and files.is_open_to_others(mode):
-        raise wrong("other users can read the token in it: chmod 600 it, or use token_file")
+        raise wrong("the file contains a token and is readable by other users: run chmod 600 on it, or use token_file")
     return found
 
 
 # -- clients ---------------------------------------------------------------------------------------
 
 _TOKEN_HINT: Final = f"use --token-file FILE, or put the token into {TOKEN_VARIABLE}"
-_CA_HINT: Final = f"set its CA with --ca FILE or {CA_VARIABLE}"
+_CA_HINT: Final = f"specify the node's CA with --ca FILE or {CA_VARIABLE}"
 _NODE_HINT: Final = f"set the address of a node with --node URL or {NODE_VARIABLE}"
-_NO_TLS_HINT: Final = "a node without --tls-cert is at http://"
+_NO_TLS_HINT: Final = "use http:// for a node that runs without --tls-cert"
 _TLS_HINT: Final = "try https://"
 _HINTS: Final = (
     ("unauthenticated", "", _TOKEN_HINT),
@@ -269,7 +269,7 @@ _HINTS: Final = (
 _SILENT_S_MAX: Final = 2.0
 """Seconds that a read may stay unanswered before the command prints a note that suggests `--stale`."""
 _STALE_HINT: Final = "--stale reads the last known state of one node"
-_STALE_NOTE: Final = f"no answer yet: there may be no majority of nodes; {_STALE_HINT}"
+_STALE_NOTE: Final = f"no response yet: a majority of the nodes may be down; {_STALE_HINT}"
 _WITHOUT_MAJORITY: Final = frozenset({"no_leader", "outcome_unknown", retry.NO_ANSWER})
 _PAGE: Final = 1_000
 """Maximum number of items in a page."""
@@ -335,7 +335,7 @@ def connect(nodes: NodeOptions, *, consumer: str | None = None, keys: bool = Tru
 
 def _client(kind: type[C], nodes: NodeOptions, **options: Any) -> C:
     if not nodes.urls:
-        raise click.BadParameter("names no node", param_hint="--node")
+        raise click.BadParameter("expected at least one node URL", param_hint="--node")
     for url in nodes.urls:
         try:
             _ = urlsplit(url if "://" in url else f"//{url}").port
@@ -389,7 +389,7 @@ class _EachNodeOnce(RetryPolicy):
         error = super().error_of(reply, node)
         if isinstance(reply, Lost):
             return error
-        why = "no response within the time allowed" if "(connect timeout" in reply.why else reply.why
+        why = "timed out waiting for a response" if "(connect timeout" in reply.why else reply.why
         error.detail = f"no node can be reached at {node}: {why}; {_NODE_HINT}"
         return self._unavailable or error
 
@@ -399,7 +399,7 @@ def _error_in(answer: Response, node: str) -> CqueueError:
     if error.code.startswith(retry.FOREIGN):
         what = "no JSON" if answer.status < 300 else f"status {answer.status}"  # noqa: PLR2004
         hint = f"; {_TLS_HINT}" if error.code == "http_400" and node.startswith("http:") else ""
-        return Refused(f"{node} is not a cqueue node: it answered with {what}{hint}")
+        return Refused(f"{node} is not a cqueue node: it responded with {what}{hint}")
     hint = f"; {_TOKEN_HINT}" if answer.status == 401 else ""  # noqa: PLR2004
     kinds: dict[int, type[CqueueError]] = {503: Unavailable, 504: OutcomeUnknown}
     return kinds.get(answer.status, Refused)(f"{error.detail}{hint} ({error.code})", code=error.code)
@@ -439,7 +439,7 @@ class AdminClient(Client):
         try:
             return super().run(call if call.method == "GET" else call._replace(again=RetryMode.NEVER))
         except msgspec.DecodeError as error:
-            raise Refused(f"{self._policy.preferred} is not a cqueue node: its answer is not JSON") from error
+            raise Refused(f"{self._policy.preferred} is not a cqueue node: its response is not JSON") from error
         except OutcomeUnknown as error:
             if error.code == retry.NO_ANSWER and call.method != "GET":
                 error.detail += "; the request may or may not have taken effect"

@@ -28,8 +28,8 @@ _STATES: Final = {"self": "this node"}
 _DIGESTS: Final = {
     "equal": "equal",
     "differs": "DIFFERS",
-    "busy": "has no digest: it was at another, or could not compute one",
-    "silent": "did not answer in time",
+    "busy": "no digest: busy with another comparison, or the computation failed",
+    "silent": "did not respond in time",
 }
 _RESULTS: Final = {
     "equal": ("all members hold the same state", Exit.DONE),
@@ -38,13 +38,13 @@ _RESULTS: Final = {
 }
 """For each result of `cqueue cluster verify`: the sentence to print, and the exit code."""
 _WARNING: Final = """\
-This makes {members} the whole cluster, whatever other nodes there were.
- - What only the others had is lost, though it was acknowledged: jobs, leases, conclusions.
- - What {node} has and was never acknowledged may become part of the queue.
- - Nodes that are added keep a backup of what they had, in their data directory.
+This makes {members} the whole cluster, and drops all other members.
+ - Data that only the other nodes had is lost, even if it was acknowledged: jobs, leases, conclusions.
+ - Unacknowledged writes in the log of {node} may take effect.
+ - Nodes that are added later keep a backup of their old data in their data directory.
 {log}
-Of all nodes that still have data, use the one whose log goes furthest: the highest term, then the highest index.
-If a term is in the millions because its node was forced by mistake, compare only the indexes."""
+Of all nodes that still have data, use the one with the most recent log: the highest term, then the highest index.
+If a term is in the millions because its node was bootstrapped by mistake, compare only the indexes."""
 _LOG: Final = "The log of {} goes up to index {}, of term {}."
 
 
@@ -102,24 +102,24 @@ def status(nodes: NodeOptions, *, as_json: bool) -> None:
 def _warnings(view: Cluster) -> Iterator[str]:
     """Yield a message for each problem that needs an operator, and for a cluster change that is in progress."""
     if view.node not in [member.id for member in view.members]:
-        yield f"{view.node}, which was asked, is not a member"
+        yield f"the responding node, {view.node}, is not a member"
     if view.leader is None:
         yield f"no leader is known; the log of {view.node} goes up to index {view.last_index}, of term {view.last_term}"
     if len({member.level_max for member in view.members} - {None}) > 1:
         yield "the upgrade is unfinished: the members run different versions"
     elif any(member.state == "self" and not member.version for member in view.members):
-        yield f"{view.node}, which was asked, runs a version before 0.8, and does not report the members' versions"
+        yield f"the responding node, {view.node}, runs a version before 0.8, and does not report the members' versions"
     if view.differing:
-        yield f"the data of {', '.join(view.differing)} differs from that of {view.node}; read /readyz of each node"
+        yield f"the data of {', '.join(view.differing)} differs from that of {view.node}; check /readyz on each node"
     if not view.accepts_jobs:
         yield "new jobs are refused: too few nodes have free disk space"
     if view.disk_low:
-        yield f"{view.node}, which was asked, is low on disk space"
+        yield f"the responding node, {view.node}, is low on disk space"
     offset_s = view.clock_offset_seconds or 0
     if abs(offset_s) > _CLOCK_OFF_S:
         yield f"the clock of {view.node} is {abs(offset_s):.0f} s {'ahead' if offset_s > 0 else 'behind'}"
     if view.change is not None:
-        yield f"under way: {view.change.verb} {view.change.node or ''} ({view.change.phase})"
+        yield f"in progress: {view.change.verb} {view.change.node or ''} ({view.change.phase})"
 
 
 @cluster.command(
@@ -149,7 +149,7 @@ def add(member: str, nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
 @node_option
 @json_option
 def remove(member: str, nodes: NodeOptions, *, as_json: bool) -> None:
-    """Remove the node HOST:PORT from the cluster, whether it runs or not.
+    """Remove the node HOST:PORT from the cluster, whether it is running or not.
 
     If the node is the leader, it transfers its leadership first. A removed node keeps running but refuses requests,
     so stop it. `cqueue cluster add` can bring it back later.
@@ -203,7 +203,7 @@ def verify(nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
         ),
         (
             "cqueue cluster bootstrap --force --node http://10.0.0.4:3000,http://10.0.0.5:3000",
-            "continue with the one that has more data, and add the other",
+            "continue with the node that has more data, and add the other node to it",
         ),
     ],
     ends=(*COMMON, Exit.DATA),
@@ -216,7 +216,8 @@ def verify(nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
     callback=lambda ctx, param, value: [
         _address(ctx, param, item.strip()) for item in (value or "").split(",") if item.strip()
     ],
-    help="Members of the new cluster; by default, only this node. With --data-dir, a single one is its new address.",
+    help="Members of the new cluster; by default, only this node. With --data-dir, a single address becomes the "
+    "node's new address.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @node_option
@@ -227,7 +228,7 @@ def bootstrap(
     """Recover a cluster after the permanent loss of a majority of its nodes or their data.
 
     Makes one remaining node the whole cluster: a running one with --node, a stopped one with --data-dir. Name all nodes
-    that still run, separated by commas: the one whose log goes furthest is chosen, and the others are added to it.
+    that still run, separated by commas: the one with the most recent log is chosen, and the others are added to it.
     """
     if not force:
         raise click.UsageError("data that only the other nodes had will be lost: add --force if they are gone for good")
@@ -247,9 +248,9 @@ def bootstrap(
 )
 @click.option("--data-dir", required=True, metavar="DIR", help="Data directory of the member, which may be running.")
 def rejoin(data_dir: str) -> None:
-    """Give a member the data of the other members, at its next start.
+    """Make a member fetch the data of the other members at its next start.
 
-    This repairs a member whose data is damaged, or differs from that of its cluster. The member moves its present data
+    This repairs a member whose data is damaged, or differs from that of its cluster. The member moves its current data
     into DIR/set-aside-N, and deletes nothing. Repair one member at a time, while the others have a leader.
     """
     _require_server()
@@ -257,8 +258,8 @@ def rejoin(data_dir: str) -> None:
 
     request(Path(data_dir))
     output.words(
-        "restart the node if the other members are ready: it will set its data aside, and get theirs. "
-        f"To cancel, delete the file {Path(data_dir) / 'rejoin'}"
+        "restart the node once the other members are ready: it will set its own data aside and fetch a copy from "
+        f"them. To cancel, delete the file {Path(data_dir) / 'rejoin'}"
     )
 
 
@@ -275,7 +276,9 @@ def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
     found = forced_bootstrap.inspect(directory)
     wanted = members or [found.node]
     if not is_address(wanted[0]):
-        raise click.UsageError(f"{directory} belongs to no member of a cluster: name its --raft-addr with --members")
+        raise click.UsageError(
+            f"{directory} does not belong to a cluster member: pass the node's --raft-addr in --members"
+        )
     output.words("If the other members have a leader, this splits the cluster: use `cqueue cluster rejoin` instead.")
     _confirm(found.node, wanted, _LOG.format(found.node, found.last_index, found.last_term), yes=yes)
     return Members(tuple(forced_bootstrap.force(directory, wanted).members), None)
@@ -294,7 +297,8 @@ def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
     origins = {view.origin for view, _ in found.values() if "cluster-" in view.origin}
     if len(origins) > 1:
         raise Refused(
-            f"the data of these nodes has different origins ({', '.join(sorted(origins))}): name nodes of one"
+            f"the data of these nodes has different origins ({', '.join(sorted(origins))}): specify only nodes with "
+            "the same origin"
         )
     first, *others = sorted(found, key=lambda node: (found[node][0].last_term, found[node][0].last_index), reverse=True)
     log = "\n".join(_LOG.format(node, found[node][0].last_index, found[node][0].last_term) for node in (first, *others))

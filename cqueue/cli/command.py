@@ -31,7 +31,7 @@ class Exit(IntEnum):
         return made
 
     DONE = 0, "done"
-    REFUSED = 1, "refused: the same call would be refused again; of many jobs, at least one was refused"
+    REFUSED = 1, "refused, and retrying will not help; with several jobs, at least one was refused"
     USAGE = 2, "wrong usage, or an invalid setting: no request was sent"
     PORT = 3, "an address or port that cannot be used"
     DATA = 4, "a data directory that cannot be used"
@@ -39,10 +39,7 @@ class Exit(IntEnum):
     NOTHING = 66, "there was no job"
     UNAVAILABLE = (
         69,
-        (
-            "nothing was done, and later it may succeed: no node answered, none could just now, or a file that a "
-            "setting names cannot be used yet"
-        ),
+        ("temporary failure, nothing was done: no node was available, or a configured file is not usable yet"),
     )
     UNKNOWN = 75, "the request may or may not have taken effect"
     INTERRUPTED = 130, "stopped by Ctrl-C"
@@ -136,7 +133,10 @@ def has_server() -> bool:
 
 def needs_server(what: str) -> Unusable:
     """The error for a command or an option that needs the server."""
-    return Unusable(f"{what} needs the server: {_INSTALL}, or git+URL of its repository", exit_code=Exit.USAGE)
+    return Unusable(
+        f"{what} needs the server: {_INSTALL} (or install it from its repository with git+URL)",
+        exit_code=Exit.USAGE,
+    )
 
 
 def check_version() -> None:

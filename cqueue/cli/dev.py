@@ -22,7 +22,7 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
     default="127.0.0.1",
     show_default=True,
     metavar="ADDRESS",
-    help="Address to listen on. Programs that reach it need no token.",
+    help="Address to listen on. Clients are not authenticated.",
 )
 @number_option("--nodes", "Number of nodes.", 3, 1, 9, metavar="N")
 @log_level_option("warning")

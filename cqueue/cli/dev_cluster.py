@@ -257,14 +257,15 @@ class _Terminal:
         first = self._nodes[0].settings.port
         cqueue = "cqueue" if which("cqueue") else f"{sys.executable} -m cqueue"
         self._echo(
-            f"\n{len(self._nodes)} nodes, one queue. Any node takes any call:\n"
+            "\n"
+            f"{len(self._nodes)} nodes, one queue. Any node accepts any request:\n"
             f"  curl -X PUT localhost:{first}/jobs/enqueue\n"
             f"  curl -X POST localhost:{first + len(self._nodes) - 1}/jobs/dequeue\n"
             "Try this in another terminal, and watch that nothing is lost:\n"
-            f"  kill -9 {leader.pid}    # the leader, {leader.name}: the others go on, and it comes back\n"
+            f"  kill -9 {leader.pid}    # the leader, {leader.name}: the others continue, and it restarts\n"
             f"  {cqueue} top --node localhost:{first}\n"
             f"  {cqueue} dev clock +7d{self._clock_options}    # a week later\n"
-            "Ctrl-C ends all.\n"
+            "Ctrl-C stops all nodes.\n"
         )
         if self._with_demo:
             self._demo = self._fork(partial(_demonstrate, self._addresses), self._count, ignore_interrupt=True)
@@ -276,7 +277,7 @@ class _Terminal:
             if each.pid and os.waitpid(each.pid, os.WNOHANG)[0]:
                 each.pid = 0
                 if not self._stopping:
-                    self._say(each, f"died; it starts again in {RESTART_S:.0f} s")
+                    self._say(each, f"died; restarting in {RESTART_S:.0f} s")
                     each.restart_at_s = time.monotonic() + RESTART_S
 
     def _kill(self, number: signal.Signals) -> None:
@@ -328,7 +329,7 @@ class _SharedClock(SystemClock):
         if seconds < 0:
             raise ValueError("the clock cannot run backwards")
         if self.ahead_s + seconds > _DAYS_MAX * 86_400:
-            raise ValueError(f"at most {_DAYS_MAX:,} days ahead")
+            raise ValueError(f"the clock can be moved at most {_DAYS_MAX:,} days ahead")
         self._ahead[:] = _AHEAD.pack(self.ahead_s + seconds)
 
     def wall_ms(self) -> int:
@@ -367,7 +368,9 @@ def move_clock(port: int, seconds: int) -> int:
             connection.sendall(str(seconds).encode())
             answer = connection.recv(_BYTES_MAX).decode()
     except OSError as error:
-        raise Unavailable(f"no `cqueue dev` runs on port {port}; --port names that of its first node") from error
+        raise Unavailable(
+            f"no `cqueue dev` is running on port {port}; set --port to the port of its first node"
+        ) from error
     if not answer.isdecimal():
         raise Unusable(answer)
     return int(answer)
@@ -418,7 +421,7 @@ class _Demo:
         with self._counting:
             added, open_now, lost = self._added, len(self._open), self._lost
         done = added - open_now - lost
-        return f"{added:,} enqueued, {done:,} done, {open_now:,} on their way, {lost:,} lost"
+        return f"{added:,} enqueued, {done:,} done, {open_now:,} pending, {lost:,} lost"
 
     def _ask_for(self, job_id: int) -> None:
         try:

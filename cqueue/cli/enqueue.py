@@ -35,7 +35,7 @@ def _encoding(_ctx: click.Context, param: click.Parameter, name: str | None) -> 
 def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -> str | None:
     separator = {"tab": "\t", "\\t": "\t"}.get(typed or "", typed)
     if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
-        raise click.BadParameter("takes one character, or tab", param=param)
+        raise click.BadParameter("expected a single character, or the word tab", param=param)
     return separator
 
 
@@ -56,7 +56,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
         ("cqueue enqueue --file people.csv --type welcome", "enqueue a job for each row of a table"),
         (
             "cqueue enqueue --file tickets.xlsx --as-payload --queue tickets",
-            "enqueue a job for each row, although columns are called like fields of a job",
+            "use each row as a payload, even if columns have the names of job fields",
         ),
         ("generate | cqueue enqueue --file - --queue mail", "enqueue the jobs that a program writes"),
     ],
@@ -73,7 +73,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
 @click.option(
     "--as-payload",
     is_flag=True,
-    help="Take each row, line or item of FILE as the payload of a job, whatever its fields are called.",
+    help="Use each row, line or item of FILE as the payload of a job, even if it contains job fields.",
 )
 @click.option(
     "--encoding",
@@ -103,7 +103,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
 @click.option(
     "--in-doubt",
     type=click.Choice(["add", "skip"]),
-    help="What to do with lines that may have been added, if --file resumes after ten minutes.",
+    help="What to do with lines that may already have been added, when --file resumes more than ten minutes later.",
 )
 @nodes_option
 @json_option
@@ -130,14 +130,14 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
     Adds a job for each PAYLOAD, a JSON value (- reads one from stdin); without PAYLOAD, one job with the payload
     null. Several jobs are added as a whole or not at all.
 
-    With --file, adds the jobs of a file in parts and prints their number. An option such as --queue applies to lines
+    With --file, adds the jobs of a file in batches and prints the count. An option such as --queue applies to lines
     that lack that field; a table that has a column for the same field is refused. To resume after an interruption, run
     the same command again: no job is added twice. See docs/reference/cli.md for details.
     """
     given: Any = {name: value for name, value in options.items() if value not in (None, {}, [])}
     if file is not None:
         if payloads or text or idempotency_key:
-            raise click.UsageError("--file has the payloads: it excludes PAYLOAD, --text and --idempotency-key")
+            raise click.UsageError("--file cannot be combined with PAYLOAD, --text or --idempotency-key")
         where = None if state is None and file == _STDIN else Path(state or f"{file}.state")
         how = Reading(encoding, separator, header_line or 1, json_cells, as_payload, sheet)
         enqueue_file.enqueue(nodes, file, where, given, in_doubt, how=how, as_json=as_json)
@@ -169,8 +169,8 @@ def _enqueue(nodes: NodeOptions, payloads: list[Any], given: Any, key: str | Non
         else:
             output.echo(one.id)
             if one.duplicate:
-                what = "it has this payload now" if one.replaced else "nothing was added"
-                output.words(f"job {one.id} has the unique key already: {what}")
+                what = "its payload was replaced" if one.replaced else "nothing was added"
+                output.words(f"job {one.id} already has this unique key: {what}")
 
 
 def typed_value(typed: str, where: str, *, text: bool) -> Any:

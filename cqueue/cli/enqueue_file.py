@@ -104,7 +104,9 @@ def enqueue(
         output.line(result)
     else:
         output.echo(run.jobs)
-    more = f"; {run.duplicates:,} more were there under their unique keys" if run.duplicates else ""
+    more = (
+        f"; {run.duplicates:,} duplicates skipped because their unique keys already existed" if run.duplicates else ""
+    )
     output.words(f"{run.jobs:,} jobs added in {seconds:.1f} s, {run.jobs / seconds:,.0f} a second{more}")
 
 
@@ -113,8 +115,8 @@ def _where(run: _Run, where: Path | None) -> str:
     state = run.state
     added = f"{state.line:,} lines are done"
     if state.lines:
-        added += f", and the {state.lines:,} after them may be"
-    return f"{added}; {'the same command goes on there' if where else f'go on with line {state.line + 1}'}"
+        added += f", and the next {state.lines:,} may have been added"
+    return f"{added}; {'run the same command again to resume' if where else f'continue with line {state.line + 1}'}"
 
 
 def _named(error: Refused | Unavailable, lines: Lines, part: Part) -> CqueueError:
@@ -148,7 +150,7 @@ def _opened(file: str) -> Iterator[BinaryIO]:
         try:
             files.lock(source.fileno())
         except OSError as error:
-            raise Unusable(f"{file}: another cqueue is adding it") from error
+            raise Unusable(f"{file}: another cqueue process is already enqueuing this file") from error
         yield source
 
 
@@ -235,8 +237,8 @@ class _Run:
         part = self._lines.part(state.line + 1, state.lines)
         if _digest(part) != state.digest:
             raise Unusable(
-                f"{self._lines.name}: lines {self._of(part)} were on their way, and are not what they were: "
-                f"neither file nor options may change; or remove {self._where} to begin anew",
+                f"{self._lines.name}: the file or the options have changed since lines {self._of(part)} were sent: "
+                f"undo the change, or delete {self._where} to start over",
                 exit_code=Exit.USAGE,
             )
         if 0 <= time.time() - state.sent_s <= sure_s or doubt == "add":
@@ -245,8 +247,8 @@ class _Run:
             self._done(part)
         else:
             raise OutcomeUnknown(
-                f"lines {self._of(part)} were sent too long ago for nodes to know whether they added them: look, "
-                "then use --in-doubt skip if they are there, or --in-doubt add"
+                f"lines {self._of(part)} were sent too long ago to detect duplicates: check whether their jobs "
+                "exist, then use --in-doubt skip if they do, or --in-doubt add if they do not"
             )
 
     def step(self) -> bool:
@@ -400,7 +402,9 @@ class Lines:
         else:
             there = sum(len(self._source.readline()) for _ in range(lines))
         if there != size:
-            raise Unusable(f"{self.name}: is not the file that was begun: it is shorter than what was added of it")
+            raise Unusable(
+                f"{self.name}: cannot resume: the file is now shorter than the part that was already enqueued"
+            )
 
     def part(self, first: int, exactly: int = 0) -> Part:
         """Read the next part. At the end of the file, the returned part has no lines.
@@ -445,7 +449,10 @@ class Lines:
         depends_on = self._decoded(_object, line, number).depends_on
         if b"position" in bytes(depends_on):
             # A position would count within the part, and where parts begin is not predictable.
-            raise Refused(f"{self.at(number)}: depends_on takes ids here: a file is not sent in one request")
+            raise Refused(
+                f"{self.at(number)}: depends_on must contain job ids, not positions, because a file is sent in "
+                "several requests"
+            )
         if not self._before:
             return line
         # Options come first: if a field occurs twice, nodes use the last one. Source:
@@ -463,4 +470,4 @@ class Lines:
             why = why_not_json(line, error).removeprefix("is not JSON: ")
             raise Refused(f"{self.at(number)}: {what}: {why}") from error
         except UnicodeDecodeError as error:
-            raise Refused(f"{self.at(number)}: is not UTF-8: save it as UTF-8, or set --encoding") from error
+            raise Refused(f"{self.at(number)}: not UTF-8: save it as UTF-8, or set --encoding") from error

@@ -39,12 +39,12 @@ _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
 )
 _OTHER_FILES: Final = {
-    b"\xd0\xcf\x11\xe0": "an old workbook, or one with a password: save the table as .xlsx or CSV",
+    b"\xd0\xcf\x11\xe0": "a legacy or password-protected workbook: save the table as .xlsx or CSV",
     b"BZh": "compressed with bzip2: unpack it, as in `bunzip2 -c FILE | cqueue enqueue --file -`",
     b"\xfd7zXZ": "compressed with xz: unpack it, as in `xz -dc FILE | cqueue enqueue --file -`",
     b"\x28\xb5\x2f\xfd": "compressed with Zstandard: unpack it, as in `zstd -dc FILE | cqueue enqueue --file -`",
     b"PAR1": "a Parquet file: save the table as CSV",
-    b"```": "in a Markdown code fence: leave out the lines with ```",
+    b"```": "in a Markdown code fence: remove the lines with ```",
     b"<!DOCTYPE": "a web page: save the table as CSV",
     b"<html": "a web page: save the table as CSV",
     b"<?xml": "XML: save the table as CSV",
@@ -93,7 +93,7 @@ class _Unpacked(RawIOBase):
         try:
             return self._unpack.readinto(buffer)
         except (EOFError, OSError, zlib.error) as error:
-            raise Refused(f"{self._name}: is a damaged or incomplete gzip file: {error}") from error
+            raise Refused(f"{self._name}: damaged or incomplete gzip file: {error}") from error
 
 
 def read(name: str, file: BinaryIO, how: Reading, options: Collection[str] = ()) -> Records:
@@ -146,7 +146,9 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
     if any(each in first for each in SEPARATORS):
         return "table"
     if text and not how.as_payload:
-        raise Refused(f"{name}: is neither JSON nor a table with several columns: set --separator , if it has one")
+        raise Refused(
+            f"{name}: neither JSON nor a table with several columns: for a single-column table, set --separator ,"
+        )
     return "lines"
 
 
@@ -166,9 +168,9 @@ def _checked(name: str, unit: str, encoding: str, lines: Iterable[str]) -> Itera
             yield line.rstrip("\r\n").encode() + b"\n"
             done += 1
     except UnicodeError as error:
-        fix = "save it as UTF-8, or name its encoding, such as --encoding cp1252"
+        fix = "save it as UTF-8, or specify its encoding, such as --encoding cp1252"
         what = encoding.removesuffix("-sig").upper()
-        raise Refused(f"{name}, {unit} {done + 1}: is not {what}: {fix}") from error
+        raise Refused(f"{name}, {unit} {done + 1}: not {what}: {fix}") from error
 
 
 # -- JSON ------------------------------------------------------------------------------------------
@@ -231,23 +233,23 @@ def json_items(name: str, text: TextIOBase) -> Iterator[str]:
     while (sign := values.sign()) and not (is_array and sign == "]"):
         if is_array and number:
             if sign != ",":
-                raise Refused(f"{name}, item {number}: no comma follows it")
+                raise Refused(f"{name}, item {number}: expected a comma after this item")
             values.at += 1
             if values.sign() == "]":
-                raise Refused(f"{name}, item {number}: is the last one, and a comma follows it: remove the comma")
+                raise Refused(f"{name}, item {number}: the array has a trailing comma: remove it")
         number += 1
         try:
             # Safe, because JSON strings cannot contain line breaks.
             yield values.take().replace("\r", " ").replace("\n", " ")
         except ValueError as error:
-            raise Refused(f"{name}, item {number}: is not JSON, or the file ends too early: {error}") from error
+            raise Refused(f"{name}, item {number}: invalid JSON, or the file is truncated: {error}") from error
     if not is_array:
         return
     if not sign:
-        raise Refused(f"{name}: ends too early: no ] ends the array after item {number}")
+        raise Refused(f"{name}: unexpected end of file: the closing ] is missing after item {number}")
     values.at += 1
     if values.sign():
-        raise Refused(f"{name}: there is more after the JSON array, which ends after item {number}")
+        raise Refused(f"{name}: unexpected data after the JSON array, which ends after item {number}")
 
 
 # -- text with separators --------------------------------------------------------------------------
@@ -272,7 +274,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
             yield Row(number, number, ())
         header = next(text, "")
         if not header:
-            raise Refused(f"{name}: has no header: its first line names the columns")
+            raise Refused(f"{name}: no header: the first line must contain the column names")
         number += 1
         header.encode()  # fails here if the encoding is wrong
         if number == 1 and header.lower().startswith("sep=") and separator is None:
@@ -290,9 +292,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
         try:
             cells = next(reader, None)
         except csv.Error as error:
-            raise Refused(
-                f"{name}, line {first}: cannot be read: {error}; is there a quote that does not end?"
-            ) from error
+            raise Refused(f"{name}, line {first}: cannot be read: {error}; check for an unclosed quote") from error
         if cells is None:
             return
         if found is None and number < first <= HEADER_LINE_MAX:
@@ -305,8 +305,8 @@ def _check_single(where: str, cells: list[str], option: str) -> None:
     other = next(filter(None, map(_SEPARATOR_IN_TEXT, cells)), None)
     if other is not None:
         raise Refused(
-            f"{where}: {other[0]!r} may separate columns, and the header has one: set {option} if this is the header, "
-            "or --separator , if there is one column"
+            f"{where}: this line contains the separator {other[0]!r}, but the header has only one column: set "
+            f"{option} if this line is the header, or --separator , if the table has a single column"
         )
 
 
@@ -314,7 +314,9 @@ def _separator_of(where: str, header: str) -> str | None:
     quoted_left_out = "".join(header.split('"')[::2])
     found = [each for each in SEPARATORS if each in quoted_left_out]
     if len(found) > 1:
-        raise Refused(f"{where}: {' and '.join(map(repr, found))} may separate its columns: choose with --separator")
+        raise Refused(
+            f"{where}: ambiguous column separator, found {' and '.join(map(repr, found))}: choose one with --separator"
+        )
     return found[0] if found else None
 
 
@@ -347,7 +349,7 @@ def workbook_rows(name: str, file: BinaryIO, how: Reading) -> Iterator[Row]:
     except CqueueError:
         raise
     except Exception as error:  # openpyxl raises whatever a malformed file leads to
-        raise Refused(f"{name}: is a damaged or incomplete workbook: {error}") from error
+        raise Refused(f"{name}: damaged or incomplete workbook: {error}") from error
 
 
 def _rows_of_sheet(name: str, source: BinaryIO, how: Reading) -> Iterator[Row]:
@@ -355,7 +357,9 @@ def _rows_of_sheet(name: str, source: BinaryIO, how: Reading) -> Iterator[Row]:
 
     with ZipFile(source) as archive:
         if _CONTENT not in archive.namelist():
-            raise Refused(f"{name}: is a zip file, but no .xlsx workbook: unpack it, or save the table as .xlsx or CSV")
+            raise Refused(
+                f"{name}: this zip file is not an .xlsx workbook: unpack it, or save the table as .xlsx or CSV"
+            )
     sheet = _sheet_of(name, load_workbook(source, read_only=True, data_only=True), how.sheet)
     formulas: Iterator[tuple[int, Any]] | None = None
     width = 0
@@ -385,7 +389,7 @@ def _sheet_of(name: str, book: Any, title: str | None) -> Any:
     elif title in sheets:
         return sheets[title]
     if not sheets:
-        raise Refused(f"{name}: has no header: its first row names the columns")
+        raise Refused(f"{name}: no header: the first row must contain the column names")
     names = ", ".join(map(repr, sheets))
     raise Refused(f"{name}: {f'has no sheet {title!r}' if title else 'has several sheets'}: set --sheet to {names}")
 

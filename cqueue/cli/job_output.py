@@ -24,8 +24,8 @@ from cqueue.text_output import escaped
 def output(nodes: NodeOptions, job_id: int, *, as_json: bool) -> None:
     """Follow the output of a job until the job has ended.
 
-    Prints texts as they are, with control characters escaped, and other values as lines of JSON. Printed text cannot be
-    taken back, so when the job replaces output, a notice follows, and then the whole output again. The exit code is 1
+    Prints strings as they are, with control characters escaped, and other values as lines of JSON. If the job replaces
+    output that was already printed, a notice is printed, followed by the whole new output. The exit code is 1
     unless the job is CONCLUDED.
     """
     texts: list[str] = []
@@ -40,11 +40,11 @@ def output(nodes: NodeOptions, job_id: int, *, as_json: bool) -> None:
                 if texts and not texts[-1].endswith("\n") and (event.kind != "end" or printing.for_person()):
                     click.echo()
                 if event.kind == "drop":
-                    printing.words("the job has replaced output, which now is:")
+                    printing.words("the job has replaced its output; the new output follows:")
                     del texts[event.keep :]
                     click.echo("".join(texts), nl=False)
                 elif event.kind == "cut":
-                    printing.words("the output is cut: chunks are missing")
+                    printing.words("the output is incomplete: chunks are missing")
             if event.status not in {None, "CONCLUDED"}:
                 raise click.ClickException(f"job {job_id} is {event.status}")
 

@@ -38,7 +38,7 @@ class QueueName(_TextType):
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:  # noqa: ARG002 - required by click
         """Warn of a comma, which is valid in a name, but is usually meant to separate several names."""
         if "," in value:
-            click.echo(f"warning: {value!r} is taken as one name; to name several, give each separately", err=True)
+            click.echo(f"warning: {value!r} is treated as a single name; pass several names separately", err=True)
         return value
 
     def shell_complete(
@@ -155,12 +155,16 @@ def status_option(name: str, text: str) -> Decorator:
     """Make a repeatable `--status` option, which matches any of the given statuses. `text` begins its help."""
     kind = click.Choice(STATUSES, case_sensitive=False)
     return click.option(
-        "--status", name, multiple=True, type=kind, metavar="STATUS", help=f"{text}; repeatable, for any of several."
+        "--status", name, multiple=True, type=kind, metavar="STATUS", help=f"{text}; repeat to match any of several."
     )
 
 
 types_option: Final = click.option(
-    "--type", "types", multiple=True, metavar="TYPE", help="Only jobs of this type; repeatable, for any of several."
+    "--type",
+    "types",
+    multiple=True,
+    metavar="TYPE",
+    help="Only jobs of this type; repeat to match any of several types.",
 )
 tag_option: Final = click.option(
     "--tag",
@@ -168,7 +172,7 @@ tag_option: Final = click.option(
     multiple=True,
     metavar="NAME:VALUE",
     callback=tags,
-    help="Only jobs with this tag; repeatable, for all of several.",
+    help="Only jobs with this tag; repeat to require several tags.",
 )
 _FILTERS: Final[Mapping[str, Decorator]] = {
     "queue": queue_option,
@@ -177,12 +181,18 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     "tags": tag_option,
     "tag_value": click.option("--tag-value", metavar="VALUE", help="Only jobs with this value in any tag."),
     "text": click.option("--text", metavar="TEXT", help="Only jobs with this text in their payload or errors."),
-    "consumer": click.option("--consumer", metavar="NAME", help="Only jobs that this consumer holds or held last."),
-    "failure": click.option("--failure", metavar="ID", help="Only jobs whose last error is in this group of failures."),
+    "consumer": click.option(
+        "--consumer", metavar="NAME", help="Only jobs whose current or most recent consumer has this name."
+    ),
+    "failure": click.option(
+        "--failure", metavar="ID", help="Only jobs whose last error is in this failure group (see `cqueue failures`)."
+    ),
     "dead_letter_source": click.option(
         "--dead-letter-source", type=QUEUE, metavar="NAME", help="Only dead letters of this queue."
     ),
-    "waiting_for": click.option("--waiting-for", metavar="NAME", help="Only jobs that sleep or wait under this name."),
+    "waiting_for": click.option(
+        "--waiting-for", metavar="NAME", help="Only jobs that are sleeping or waiting in the step with this name."
+    ),
     "unique_key": click.option("--unique-key", metavar="KEY", help="Only jobs with this unique key."),
     "fairness_key": click.option("--fairness-key", metavar="KEY", help="Only jobs with this fairness key."),
     "limit_key": click.option("--limit-key", metavar="KEY", help="Only jobs with this limit key."),

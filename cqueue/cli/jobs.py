@@ -162,14 +162,12 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
     if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if skipped := sum([each.skipped_children for each in outcomes]):
-        output.words(f"failed children that do not run again, because their clean-up has begun: {skipped:,}")
-        output.words(
-            "to run them all the same, find them with `cqueue list --parent-id`, and redrive them with --force"
-        )
+        output.words(f"failed children skipped because their clean-up has started: {skipped:,}")
+        output.words("to run them anyway, find them with `cqueue list --parent-id`, and redrive them with --force")
 
 
 _used_option: Final = click.option(
-    "--used", type=int, metavar="COST", help="Cost that the job has really had, which replaces its estimate."
+    "--used", type=int, metavar="COST", help="Actual cost of the job, which replaces the estimate."
 )
 conclude = _for_held(
     "conclude",
@@ -210,12 +208,14 @@ release = _for_held(
     Use - to read IDs from stdin.
     """,
     ("cqueue release 17:3", "return a job to its queue"),
-    ("cqueue release 17:3 --delay-seconds 60", "the same, for other consumers to get it in a minute"),
-    ("cqueue release 17:3 --wait-for approval", "let a job wait until `cqueue answer` gives it this step"),
+    ("cqueue release 17:3 --delay-seconds 60", "return a job to its queue with a delay of one minute"),
+    ("cqueue release 17:3 --wait-for approval", "make a job wait until `cqueue answer` answers the step `approval`"),
     options=[
-        _seconds_option("--delay-seconds", help="When the job can be handed out again, from now.  [default: 0]"),
+        _seconds_option("--delay-seconds", help="Delay before the job can be delivered again.  [default: 0]"),
         click.option(
-            "--wait-for", metavar="STEP", help="End the delay, by default a year, when the job has this step."
+            "--wait-for",
+            metavar="STEP",
+            help="Wait until this step is answered, or until the delay (by default a year) ends.",
         ),
         _seconds_option("--pause-seconds", help="The job was throttled: pause its limit for this long."),
         click.option("--pause-queue", is_flag=True, default=None, help="Pause the job's whole queue instead."),
@@ -243,17 +243,17 @@ end_lease = _for_held(
     """,
     ("cqueue end-lease 17:3", "let another consumer have a job now"),
     ("cqueue end-lease 17:3 --in-seconds 10", "hold a job for another ten seconds only"),
-    options=[_seconds_option("--in-seconds", help="When the lease ends, from now.  [default: 0]")],
+    options=[_seconds_option("--in-seconds", help="Time until the lease ends.  [default: 0]")],
 )
 
 
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue answer 17 approval true", "answer a job that waits for the step approval"),
-        ("cqueue answer 17 comment --text 'looks good'", "answer with a text"),
+        ("cqueue answer 17 approval true", "answer a job that waits for the step `approval`"),
+        ("cqueue answer 17 comment --text 'looks good'", "answer with a string"),
         ("cqueue answer --queue orders --unique-key order-4711 paid true", "answer the job that holds this key"),
-        ("cqueue answer --waiting-for stock stock true", "answer all jobs that wait for the step stock"),
+        ("cqueue answer --waiting-for stock stock true", "answer all jobs that wait for the step `stock`"),
     ],
 )
 @click.argument("ids", nargs=-1, metavar="[ID]", type=JOB_ID)
@@ -340,7 +340,9 @@ def _change(
     if bool(ids) == bool(which):
         raise click.UsageError("select jobs by ID, or with options such as --queue")
     if which and verb == "redrive" and fields.pop("force"):
-        raise click.UsageError("--force would repeat undone work of any job that matches: select the jobs by ID")
+        raise click.UsageError(
+            "--force requires job IDs: with a filter, it could rerun any job whose work a clean-up has undone"
+        )
     if len(ids) > 1:
         output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)
     with connect(nodes) as client:
@@ -359,7 +361,7 @@ def _confirm(client: Client, verb: str, which: dict[str, Any], *, is_forced: boo
     fits = ", ".join(f"{name} {output.shown(value)}" for name, value in which.items())
     number = _count(client, as_query(which), {} if "statuses" in which or is_forced else _DEFAULTS[verb])
     if not number:
-        output.words(f"no job to {verb} has {fits}")
+        output.words(f"nothing to {verb}: no job matches {fits}")
     output.sure(f"{verb} {number:,} job{'s' * (number != 1)} with {fits}?", yes=False)
 
 
@@ -407,16 +409,16 @@ def _changes_in(
     """Turn the options of `cqueue update` into request fields. Raises `UsageError` for conflicts or no change."""
     changes = {name: value for name, value in values.items() if value is not None}
     if new_tags and no_tags:
-        raise click.UsageError("--set-tag and --no-tags: use one of them")
+        raise click.UsageError("--set-tag and --no-tags cannot be combined")
     if new_tags or no_tags:
         changes["tags"] = new_tags
     for name in reset:
         if changes.setdefault(name.replace("-", "_")) is not None:
-            raise click.UsageError(f"--{name} and --reset {name}: use one of them")
+            raise click.UsageError(f"--{name} and --reset {name} cannot be combined")
     if to_queue is not None:
         changes["queue"] = to_queue
     if not changes:
-        raise click.UsageError("name a change, such as --priority or --delay-seconds")
+        raise click.UsageError("specify at least one change, such as --priority or --delay-seconds")
     return changes
 
 
@@ -428,7 +430,7 @@ update = _for_selected(
     """,
     ("cqueue update 17 --delay-seconds 0", "let a delayed job run now"),
     ("cqueue update 17 18 --priority 0 --max-attempts 10 --yes", "change two jobs"),
-    ("cqueue update 17 --reset max-attempts", "let the queue decide again how many attempts a job has"),
+    ("cqueue update 17 --reset max-attempts", "reset a job's maximum attempts to the setting of its queue"),
     ("cqueue update --queue mail --type receipt --priority 900 --yes", "change all waiting jobs of a type"),
     ("cqueue update --queue mail-dead --to-queue mail --yes", "move all waiting jobs to another queue"),
     options=[
@@ -443,7 +445,7 @@ update = _for_selected(
             multiple=True,
             metavar="NAME:VALUE",
             callback=tags,
-            help="New tag, instead of all present ones; repeatable.",
+            help="Tag that replaces all current tags; repeatable.",
         ),
         click.option("--no-tags", is_flag=True, help="Remove all tags."),
         _json_option("--backoff", "New backoff, a JSON object; see docs/reference/api/jobs.md#backoff."),
@@ -451,7 +453,7 @@ update = _for_selected(
             "--reset",
             multiple=True,
             type=click.Choice(("lease-seconds", "max-attempts", "expires-in-seconds", "backoff")),
-            help="Let the queue decide this again; repeatable.",
+            help="Reset this field to the queue's setting; repeatable.",
         ),
         click.option("--to-queue", type=QUEUE, metavar="NAME", help="Queue to move the jobs to."),
     ],
@@ -469,7 +471,7 @@ cancel = _for_selected(
 )
 redrive = _for_selected(
     "redrive",
-    """Restart jobs that ended without success, with all their attempts.
+    """Restart jobs that ended without success, and reset their attempt count.
 
     Dead letters return to their queue. Select jobs by ID (- reads IDs from stdin) or with options; with options, prints
     how many jobs matched. Without --status, these are the dead jobs and the dead letters.
@@ -481,7 +483,7 @@ redrive = _for_selected(
     ("cqueue list --status DEAD --type receipt --all | cqueue redrive --yes -", "retry the jobs of a list"),
     options=[
         _from_step_option,
-        click.option("--force", is_flag=True, help="Restart jobs even if their clean-up has begun; only with IDs."),
+        click.option("--force", is_flag=True, help="Restart jobs even if their clean-up has started; requires IDs."),
     ],
 )
 purge = _for_selected(
@@ -495,10 +497,10 @@ purge = _for_selected(
         "cqueue purge --queue mail --status CONCLUDED --created-before 2026-01-01T00:00:00Z",
         "delete old concluded jobs of a queue",
     ),
-    ("cqueue purge --queue mail --force", "delete all jobs of a queue, also those in progress"),
+    ("cqueue purge --queue mail --force", "delete all jobs of a queue, including those in progress"),
     options=[
         click.option(
-            "--force", is_flag=True, help="Also delete jobs that a consumer holds, or that their clean-up needs."
+            "--force", is_flag=True, help="Also delete jobs that are in progress, or that a clean-up still needs."
         )
     ],
 )

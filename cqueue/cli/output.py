@@ -115,7 +115,7 @@ header_option: Final = click.option(
     is_flag=True,
     expose_value=False,
     callback=lambda ctx, _param, is_wanted: ctx.meta.update({_HEADER: is_wanted}),
-    help="Begin with the names of the columns also without a terminal.",
+    help="Print the column names even if the output is not a terminal.",
 )
 """The `--header` option of commands that print a `table`. By default, piped output has only data rows, for scripts."""
 

@@ -114,15 +114,15 @@ def _record_of(queue: Queue) -> Pairs:
     return pairs + [(name, str(value) if isinstance(value, float) else value) for name, value in settings.items()]
 
 
-@click.command(cls=Command, examples=[("cqueue pause mail", "stop handing out jobs of a queue")])
+@click.command(cls=Command, examples=[("cqueue pause mail", "stop delivering jobs of a queue")])
 @click.argument("names", nargs=-1, type=QUEUE, required=True, metavar="QUEUE...")
 @change_options
 def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
-    """Pause queues: their jobs are not handed out to consumers. Other operations still work."""
+    """Pause queues: their jobs are not delivered to consumers. Other operations still work."""
     _change_each(nodes, names, calls.pause_queue, as_json=as_json)
 
 
-@click.command(cls=Command, examples=[("cqueue resume mail", "hand out jobs of a queue again")])
+@click.command(cls=Command, examples=[("cqueue resume mail", "deliver jobs of a queue again")])
 @click.argument("names", nargs=-1, type=QUEUE, required=True, metavar="QUEUE...")
 @change_options
 def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
@@ -165,7 +165,7 @@ def _warn_if_empty(client: Client, queue: Queue) -> None:
         ("cqueue configure mail expires_in_seconds=86400", "drop jobs that wait longer than a day"),
         (
             'cqueue configure mail \'dead_letter_queue="mail-dead"\' \'labels={"team": "ada"}\'',
-            "move jobs without attempts left to another queue, and label this one",
+            "move jobs that run out of attempts to a dead-letter queue, and set a label",
         ),
         ("cqueue configure mail 'fairness_weights={\"ada\": 3}'", "give a fairness key three jobs per turn"),
     ],
@@ -247,7 +247,7 @@ def push(
     given = {"push_url": "" if off else url, "push_secret": secret, **limits}
     settings: Any = {name: value for name, value in given.items() if value is not None}
     if not settings:
-        raise click.UsageError("name a URL, or a setting to change")
+        raise click.UsageError("specify a URL, or a setting to change")
     with connect(nodes) as client:
         client.run(calls.configure_queue(queue, **settings))
     if as_json:
@@ -273,7 +273,10 @@ def limit() -> None:
             "cqueue limit set payment-api --max-in-progress 10",
             "let ten jobs with --shared-limit payment-api run at a time",
         ),
-        ("cqueue limit set payment-api --rate-per-second 0.5", "hand out one such job every two seconds"),
+        (
+            "cqueue limit set payment-api --rate-per-second 0.5",
+            "deliver one job with this shared limit every two seconds",
+        ),
     ],
 )
 @click.argument("name", metavar="NAME")

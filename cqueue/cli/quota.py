@@ -27,7 +27,7 @@ _UNITS: Final = {"": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12} | {
 def _bytes_of(_context: click.Context, _parameter: click.Parameter, text: str) -> int:
     parts = re.fullmatch(r"([0-9]{1,16}(?:\.[0-9]+)?) ?([A-Z]*)", text.upper())
     if parts is None or parts[2] not in _UNITS:
-        raise click.BadParameter(f"{text!r} is no size such as 500MB, 2GiB or 1000000")
+        raise click.BadParameter(f"{text!r} is not a size such as 500MB, 2GiB or 1000000")
     return int(Decimal(parts[1]) * _UNITS[parts[2]])
 
 
@@ -39,7 +39,12 @@ def quota() -> None:
 @quota.command(
     "set",
     cls=Command,
-    examples=[("cqueue quota set 'shop-*' --max-bytes 2GiB", "limit the memory of all queues of the team shop")],
+    examples=[
+        (
+            "cqueue quota set 'shop-*' --max-bytes 2GiB",
+            "limit the total memory of all queues whose names start with shop-",
+        )
+    ],
 )
 @click.argument("pattern", type=QUEUE, metavar="PATTERN")
 @click.option("--max-bytes", required=True, callback=_bytes_of, metavar="SIZE", help="Size, such as 500MB or 2GiB.")
@@ -57,7 +62,7 @@ def set_quota(nodes: NodeOptions, pattern: str, max_bytes: int, *, as_json: bool
 @output.header_option
 @read_options
 def list_quotas(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """List the quotas. Of what is used, one part is in finished jobs, and one is reserved for unfinished jobs."""
+    """List the quotas and their usage, including memory used by finished jobs and reserved for unfinished jobs."""
     found = ask(nodes, calls.list_quotas(**freshness), as_json=as_json)
     if found is not None:
         output.table(COLUMNS, map(_row_of, found.quotas), wide="quota")

@@ -36,7 +36,7 @@ COUNT_S: Final = 5.0
     cls=Command,
     examples=[
         ("cqueue relay --print-schema | psql shop", "create the tables, with CQUEUE_DATABASE=postgresql:///shop"),
-        ("cqueue relay", "move the jobs that programs write there"),
+        ("cqueue relay", "enqueue the jobs that programs insert into the outbox table"),
         ("cqueue relay --database-file /run/secrets/db --metrics 0.0.0.0:9100", "read the URL from a file"),
     ],
 )
@@ -46,10 +46,10 @@ COUNT_S: Final = 5.0
     metavar="FILE",
     help=f"File with the URL of the database; by default, the URL in {DATABASE_VARIABLE}.",
 )
-@click.option("--queue", metavar="NAME", help="Queue for the position of the relay.  [default: cqueue-relay]")
+@click.option("--queue", metavar="NAME", help="Queue in which the relay stores its position.  [default: cqueue-relay]")
 @click.option("--print-schema", is_flag=True, help="Print the SQL that creates the tables, and exit.")
 @click.option("--until-empty", is_flag=True, help="Exit when no rows are left.")
-@click.option("--metrics", metavar="HOST:PORT", help="Serve metrics for Prometheus there.")
+@click.option("--metrics", metavar="HOST:PORT", help="Address on which to serve Prometheus metrics.")
 @nodes_option
 def relay(
     nodes: NodeOptions,
@@ -71,9 +71,7 @@ def relay(
         os.environ.get(DATABASE_VARIABLE, "") if database_file is None else secret_in(database_file, "--database-file")
     )
     if not url:
-        raise click.UsageError(
-            f"put the URL of the database into {DATABASE_VARIABLE}, or name its file: --database-file"
-        )
+        raise click.UsageError(f"set {DATABASE_VARIABLE} to the database URL, or use --database-file")
     kind = kind_of(url)
     if print_schema:
         output.echo(kind.schema.rstrip())
@@ -131,9 +129,9 @@ def _move(
 
 
 _METRICS: Final = {
-    "cqueue_outbox_rows": "Rows that wait for the relay.",
-    "cqueue_outbox_oldest_age_seconds": "Age of the oldest of them.",
-    "cqueue_outbox_rows_set_aside": "Rows with an error.",
+    "cqueue_outbox_rows": "Outbox rows that are waiting to be relayed.",
+    "cqueue_outbox_oldest_age_seconds": "Age of the oldest waiting outbox row.",
+    "cqueue_outbox_rows_set_aside": "Outbox rows that have an error.",
 }
 """The name and help text of each metric, in the order of the columns that `_Metrics.update` selects."""
 

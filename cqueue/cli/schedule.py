@@ -57,7 +57,7 @@ def schedule() -> None:
         ),
         (
             "cqueue schedule set hourly '{\"of\": \"all\"}' --cron '0 * * * *' --missed all",
-            "enqueue a job every hour, also for missed slots",
+            "enqueue a job every hour, and catch up on missed runs",
         ),
         ("cqueue schedule set nightly --cron '0 4 * * *'", "change when a schedule runs, and nothing else"),
     ],
@@ -100,7 +100,9 @@ def _settings(client: Client, name: str) -> dict[str, Any]:
     return {option: found[option] for option in calls.Timetable.__annotations__ if option in found}
 
 
-@schedule.command("list", cls=Command, examples=[("cqueue schedule list", "list all schedules with their next slots")])
+@schedule.command(
+    "list", cls=Command, examples=[("cqueue schedule list", "list all schedules with their next run times")]
+)
 @output.header_option
 @read_options
 def list_(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
@@ -109,7 +111,9 @@ def list_(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
     output.table(_COLUMNS, map(_row_of, found), wide="schedule", json=raw if as_json else None)
 
 
-@schedule.command(cls=Command, examples=[("cqueue schedule show nightly", "show a schedule and its next ten slots")])
+@schedule.command(
+    cls=Command, examples=[("cqueue schedule show nightly", "show a schedule and its next ten run times")]
+)
 @names_argument
 @read_options
 def show(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_json: bool) -> None:
@@ -126,7 +130,7 @@ def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
 
 
 @schedule.command(
-    cls=Command, examples=[("cqueue schedule resume nightly", "enqueue jobs again, from the next slot on")]
+    cls=Command, examples=[("cqueue schedule resume nightly", "enqueue jobs again, starting at the next run time")]
 )
 @names_argument
 @change_options

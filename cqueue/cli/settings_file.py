@@ -146,12 +146,14 @@ def body_of(path: Path, settings: dict[str, Any], environ: Mapping[str, str]) ->
     body = dict(settings)
     if "push_secret" in body:
         raise Mistake(
-            (*path, "push_secret"), f"a secret does not belong in this file: name its variable in {SECRET_KEY}"
+            (*path, "push_secret"),
+            "secrets must not be stored in this file: put the secret in an environment variable, and set "
+            f"{SECRET_KEY} to the variable's name",
         )
     if path[0] == "queues" and (body.get("push_url") or SECRET_KEY in body):
         variable = body.pop(SECRET_KEY, None)
         if not isinstance(variable, str) or not body.get("push_url"):
-            raise Mistake(path, f"push_url and {SECRET_KEY}, the name of an environment variable, belong together")
+            raise Mistake(path, f"push_url and {SECRET_KEY} (the name of an environment variable) must be set together")
         if secret := environ.get(variable, "").strip():
             body["push_secret"] = secret
     if isinstance(job := body.get("job"), dict):
@@ -164,7 +166,7 @@ def _job_of(path: Path, job: dict[str, Any]) -> dict[str, Any]:
         return job | ({"payload": Raw(_json_of(job["payload"]).encode())} if "payload" in job else {})
     text = job.pop("payload_json")
     if "payload" in job or not isinstance(text, str):
-        raise Mistake((*path, "payload_json"), "expected a string with JSON, instead of `payload`")
+        raise Mistake((*path, "payload_json"), "expected a string containing JSON; cannot be combined with `payload`")
     try:
         return job | {"payload": parse_json(text.encode(), msgspec.json.Decoder(Raw).decode)}
     except UnreadableText as error:

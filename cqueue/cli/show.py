@@ -143,7 +143,7 @@ def _brief(error: str | None) -> str | None:
     cls=Command,
     examples=[
         ("cqueue log 17", "print what the consumers of a job logged"),
-        ("cqueue log 17 --json | jq -r '.lines[].text'", "print only the texts"),
+        ("cqueue log 17 --json | jq -r '.lines[].text'", "print only the text of each line"),
     ],
 )
 @id_argument
@@ -210,7 +210,7 @@ def list_(
             rows = ((j.id, j.status, j.queue, j.type, j.attempt, j.created_at, value_of(j, last)) for j in page.jobs)
             output.table(columns, rows, wide=columns[-1], json=raw if as_json else None)
     if more:
-        output.words("there are more: --limit N or --all")
+        output.words("more jobs match: use --limit N or --all")
 
 
 @click.command(cls=Command, examples=[("cqueue explain 17", "show why job 17 is not running, and until when")])
@@ -236,7 +236,7 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
 def _why(found: Explanation, job: Job | None) -> str:
     """Explain in words why a job is not running. `job` is None unless the job is ready, or waits for its order key."""
     values = found.ahead, output.first(found.waits_for, 5), found.waits_for[-1] if found.waits_for else ""
-    kind = job and f"{job.type}{' (that of jobs without one)' if job.type == TYPE_DEFAULT else ''}"
+    kind = job and f"{job.type}{' (the default type)' if job.type == TYPE_DEFAULT else ''}"
     # That a job is next in line, or delayed, does not matter if there is a more specific reason.
     names = [name for name in found.reasons if name not in _READY] or list(found.reasons)
     names = names[1:] if {"throttled_again", "spawn_refused"} & set(names) else names
@@ -246,12 +246,12 @@ def _why(found: Explanation, job: Job | None) -> str:
     if found.held_by:
         reasons.append(f"the limit is held by job{'s' * (len(found.held_by) > 1)} {', '.join(map(str, found.held_by))}")
     if found.ahead and "behind" not in names:
-        reasons.append(f"{found.ahead} before it")
+        reasons.append(f"{found.ahead} ahead of it")
     if found.children is not None:
         reasons.append(f"children: {found.children}")
     reasons += [f"the queue {name} of its children is paused" for name in found.paused_queues]
     if found.unset_limit:
-        reasons.append(f"nothing limits it: there is no shared limit {found.unset_limit}")
+        reasons.append(f"its shared limit {found.unset_limit} does not exist, and so has no effect")
     return "; ".join(reasons)
 
 
@@ -262,32 +262,32 @@ _REASONS: Final = {
     "key_in_progress_limit": "its limit key {job.limit_key} has reached its limit of jobs in progress",
     "key_rate_limit": "its limit key {job.limit_key} has reached its rate limit",
     "shared_in_progress_limit": "its shared limit {job.shared_limit} has too few free units",
-    "shared_rate_limit": "its shared limit {job.shared_limit} has reached its rate",
+    "shared_rate_limit": "its shared limit {job.shared_limit} has reached its rate limit",
     "cost_limit": "its queue {job.queue} has reached its cost limit",
     "key_cost_limit": "its limit key {job.limit_key} has reached its cost limit",
     "shared_cost_limit": "its shared limit {job.shared_limit} has reached its cost limit",
-    "throttled": "a job was throttled, and has paused the queue {job.queue}",
-    "key_throttled": "a job was throttled, and has paused its limit key {job.limit_key}",
-    "shared_throttled": "a job was throttled, and has paused its shared limit {job.shared_limit}",
-    "throttled_again": "it was throttled several times in a row, and backs off; `cqueue resume` ends the wait",
-    "spawn_refused": "the jobs that it adds were refused: {refusal}",
-    "other_turn": "it is the turn of a consumer of other jobs at the limit of {limit}",
+    "throttled": "the queue {job.queue} is paused because a job was throttled",
+    "key_throttled": "its limit key {job.limit_key} is paused because a job was throttled",
+    "shared_throttled": "its shared limit {job.shared_limit} is paused because a job was throttled",
+    "throttled_again": "it was throttled several times in a row, and is backing off; `cqueue resume` ends the wait",
+    "spawn_refused": "the jobs that it tried to enqueue were refused: {refusal}",
+    "other_turn": "the next free capacity of {limit} is reserved for a consumer of other jobs",
     "cleanup_waits": "it is a clean-up, and starts when the children of the failed job have ended",
-    "step_errors": "it has errors of steps, so only workers of version 0.6 or later get it",
-    "next": "nothing is before it: it waits for a consumer that takes type {type} from queue {job.queue}",
-    "behind": "it waits for a consumer that takes type {type} from queue {job.queue}, with {0} before it",
+    "step_errors": "it has stored step errors, so it is delivered only to workers of version 0.6 or later",
+    "next": "it is next in line, and waits for a consumer that takes type {type} from queue {job.queue}",
+    "behind": "it waits for a consumer that takes type {type} from queue {job.queue}, with {0} ahead of it",
     "no_consumer": (
         "no consumer has taken a job from queue {job.queue} for a minute: it waits for one that takes type {type}"
     ),
     "blocked": "it waits for {1}",
-    "order": "jobs with its order key {job.order_key} run one at a time: {2} is before it",
-    "parent_failed": "one of those has failed: redrive that one, or this one to run without it",
+    "order": "jobs with its order key {job.order_key} run one at a time: {2} is ahead of it",
+    "parent_failed": "a dependency has failed: redrive the dependency, or redrive this job to run without it",
     "queue_paused": "its queue is paused",
-    "expires_first": "it expires before that",
+    "expires_first": "it will expire before it can run",
     "delayed": "it is delayed",
     "asleep": "it waits for an answer, or sleeps",
     "children": "it waits for its children",
-    "backing_off": "an attempt failed; it waits for the next",
+    "backing_off": "an attempt failed; the job is waiting for its retry",
     "held": "a consumer holds it",
     "cancel_requested": "its consumer was asked to stop",
     "finished": "it is finished",
@@ -400,7 +400,7 @@ def graph(nodes: NodeOptions, job_id: int, freshness: Any, *, as_json: bool) -> 
         columns = ("id", "status", "type", "queue", "depends on", *(("parent", "children") if has_children else ()))
         output.table(columns, [_row_of(node)[: len(columns)] for node in found.jobs])
     if not found.complete:
-        output.words("there are more: these are the nearest")
+        output.words("the graph is truncated: only the nearest jobs are shown")
 
 
 def _row_of(node: Node) -> tuple[Any, ...]:

@@ -47,7 +47,7 @@ _SEEDS_PER_TASK = 8
 )
 @click.option("--scenario", metavar="NAME", help="Run this scenario instead of random faults; all runs every scenario.")
 @click.option("--without", metavar="FIX", help="Switch off a fix, to check that the simulator detects the bug.")
-@click.option("--safety-only", is_flag=True, help="Skip the check that every job gets its turn, which saves time.")
+@click.option("--safety-only", is_flag=True, help="Skip the check that no job starves, which saves time.")
 @number_option("--jobs", "Number of processes; 0 uses one per core.", 0, 0, 256)
 @click.option("--story", "trace", is_flag=True, help="Print the events of every run, not only of the first failed one.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -67,7 +67,7 @@ def simulate(  # noqa: PLR0917 - click passes them by name
 ) -> None:
     """Test replicas on a simulated network, disk and clock with random faults.
 
-    Checks that no job is lost or duplicated, and that every job gets its turn. Runs are deterministic: the same seed
+    Checks that no job is lost or duplicated, and that no job starves. Runs are deterministic: the same seed
     reproduces the same events.
     """
     from cqueue.simulation.mutations import FIXES, RULES, TURNS  # noqa: PLC0415
@@ -76,12 +76,12 @@ def simulate(  # noqa: PLR0917 - click passes them by name
     kinds = KINDS if faults == "all" else frozenset(name for name in faults.split(",") if name != "none")
     unknown = sorted(kinds - KINDS)
     if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is none of {', '.join(sorted(KINDS))}", param_hint="--faults")
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(sorted(KINDS))}", param_hint="--faults")
     if without is not None and without not in (names := (*FIXES, *RULES, *TURNS)):
-        raise click.BadParameter(f"{without!r} is none of {', '.join(names)}", param_hint="--without")
+        raise click.BadParameter(f"{without!r} is not one of {', '.join(names)}", param_hint="--without")
     if scenario is not None:
         if scenario not in {"all", *SCENARIOS}:
-            raise click.BadParameter(f"{scenario!r} is none of {', '.join(SCENARIOS)}", param_hint="--scenario")
+            raise click.BadParameter(f"{scenario!r} is not one of {', '.join(SCENARIOS)}", param_hint="--scenario")
         first = _seeds_in(seed)[0] if seed else 0
         sys.exit(_run_scenarios(scenario, first, without, as_json=as_json, trace=trace))
     seeds = _seeds_in(seed) if seed else fresh(count)
@@ -114,7 +114,7 @@ def _report(verdicts: list[Verdict], nodes: int, seconds: float, *, as_json: boo
         )
     if failed and not trace:
         again = f"--seed {failed[0].seed} --nodes {nodes} --seconds {seconds:g}"
-        click.echo(f"see one again: cqueue simulate {again} --story", err=True)
+        click.echo(f"to reproduce a failure: cqueue simulate {again} --story", err=True)
     return bool(failed)
 
 

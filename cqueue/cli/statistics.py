@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue status", "show each problem, since when it exists, and what to do next"),
+        ("cqueue status", "show each problem, when it started, and what to do next"),
         ("cqueue status --json | jq -r '.problems[]?.code'", "print only the codes of the problems"),
     ],
 )
@@ -95,7 +95,7 @@ _type_option: Final = click.option("--type", metavar="NAME", help="Only jobs of 
 )
 @queue_option
 @_type_option
-@click.option("--by", type=click.Choice(["queue", "type"]), help="Show the sums of each queue or type instead.")
+@click.option("--by", type=click.Choice(["queue", "type"]), help="Show the totals for each queue or type instead.")
 @output.header_option
 @read_options
 def history(nodes: NodeOptions, over: str, freshness: Any, *, as_json: bool, **which: str | None) -> None:
@@ -139,7 +139,7 @@ def _seconds(times: Times | None) -> tuple[float | None, float | None]:
 )
 @queue_option
 @_type_option
-@click.option("--frequent", is_flag=True, help="Show the most frequent ones first, not those that fail now.")
+@click.option("--frequent", is_flag=True, help="Sort by frequency, instead of showing current failures first.")
 @number_option("--limit", "Maximum number.", LIST_DEFAULT, 1, metavar="N")
 @output.header_option
 @read_options
@@ -182,7 +182,7 @@ def _groups(client: Client, order: str, **which: Any) -> Iterator[tuple[object, 
         yield from pages(client, queries.failures, "failures", order=order, **which)
 
 
-_MORE: Final = "there are more: raise --limit"
+_MORE: Final = "more failure groups exist: raise --limit"
 _LATELY_MINUTES: Final = 10
 _QUEUES_SHOWN_MAX: Final = 3
 
@@ -218,7 +218,7 @@ def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: st
         output.echo(f"  newest job {group.jobs[0]}; {retry}")
 
 
-@click.command(cls=Command, examples=[("cqueue consumers", "show who holds jobs, and who waits for some")])
+@click.command(cls=Command, examples=[("cqueue consumers", "show which consumers hold jobs, and which are waiting")])
 @output.header_option
 @read_options
 def consumers(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:

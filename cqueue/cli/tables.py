@@ -116,7 +116,7 @@ class Table:
         """Convert a row to a job or a payload in JSON."""
         names, fields, json_cells = self._names, self._fields, self._how.json_cells
         if len(cells) < len(names) or any(map(str.strip, cells[len(names) :])):
-            raise Refused(f"{where}: has {len(cells)} cells, and the header has {len(names)}{hint}")
+            raise Refused(f"{where}: the row has {len(cells)} cells, but the header has {len(names)}{hint}")
         job: dict[str, Any] = {}
         payload: dict[str, Any] = {}
         for at, (column, cell) in enumerate(zip(names, cells, strict=False), 1):
@@ -126,12 +126,12 @@ class Table:
             elif column:
                 payload[column] = _value(cell) if json_cells else cell
             elif cell.strip():
-                raise Refused(f"{where}: has a value in column {at}, which has no name{hint}")
+                raise Refused(f"{where}: column {at} has a value, but no name in the header{hint}")
         if self._how.as_payload:
             return _encode(payload).decode()
         if "" in cells and _TOTAL(str(next(filter(None, payload.values()), "")).strip()):
             raise Refused(
-                f"{where}: is it a sum of other rows? Remove it, or set --as-payload to take rows as they are"
+                f"{where}: this looks like a totals row: remove it, or set --as-payload to enqueue all rows as they are"
             )
         if "payload" not in fields:
             job["payload"] = payload
@@ -144,8 +144,8 @@ def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[s
         field = _nearly(name)
         if field is not None:
             raise Refused(
-                f"{where}: the column {name!r} is nearly the field {field!r}: call it {field} to set the field, or set "
-                "--as-payload to take all columns as data"
+                f"{where}: the column {name!r} looks like the job field {field!r}: rename it to {field} to set the "
+                "field, or set --as-payload to take all columns as data"
             )
         if name in _FIELDS and name in options:
             option = _OPTIONS.get(name, f"--{name.replace('_', '-')}")
@@ -157,8 +157,8 @@ def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[s
     data = next((name for name in names if name and name not in _FIELDS), None)
     if "payload" in fields and data is not None:
         raise Refused(
-            f"{where}: the column 'payload' is the whole payload, and {data!r} has no place in it: leave one out, or "
-            "set --as-payload to take all columns as data"
+            f"{where}: the column 'payload' is the whole payload, so the column {data!r} cannot be included: remove "
+            "one of the two, or set --as-payload to take all columns as data"
         )
     return fields
 
@@ -198,7 +198,7 @@ def _field(row: str, column: str, cell: str, *, json_cells: bool) -> Any:
             # Spreadsheets and data frames write 3 as 3.0 if another cell of the column is empty.
             value = int(value) if value is not None and value.is_integer() else value
     if value is None:
-        raise Refused(f"{row}: {column} takes {_EXPECTED.get(column, 'a number')}, not {cell[:60]!r}")
+        raise Refused(f"{row}: {column} must be {_EXPECTED.get(column, 'a number')}, not {cell[:60]!r}")
     return value
 
 
@@ -206,7 +206,7 @@ def _json(row: str, cell: str) -> msgspec.Raw:
     try:
         return parse_json(cell.encode(), _any).copy()
     except UnreadableText as error:
-        raise Refused(f"{row}: payload {error}; text that begins like this needs --as-payload") from error
+        raise Refused(f"{row}: payload {error}; if the cell is plain text, set --as-payload") from error
 
 
 def _pairs(cell: str) -> dict[str, str] | None:

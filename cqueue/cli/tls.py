@@ -38,10 +38,10 @@ def _hosts(_ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
         hosts = [host.strip() for host in value.split(",") if host.strip()]
         for host in hosts:
             if not _is_host(host):
-                raise click.BadParameter(f"{host!r} is neither a name nor an address")
+                raise click.BadParameter(f"{host!r} is neither a host name nor an IP address")
         name = re.sub(r"[^A-Za-z0-9.-]", "_", hosts[0]) if hosts else _CA
         if name == _CA or name in found:
-            raise click.BadParameter(f"{value!r} names no host, or files that another certificate has")
+            raise click.BadParameter(f"{value!r} contains no host, or would overwrite the files of another certificate")
         found[name] = hosts
     return found
 
@@ -84,7 +84,8 @@ def dev_ca(directory: Path, certificates: dict[str, list[str]], *, force: bool) 
     there = [path for path, _, _ in files if os.path.lexists(path)]
     if there and not force:
         raise Unusable(
-            f"{there[0]}: exists already; --force replaces it, and clients that trust the old one refuse the new one"
+            f"{there[0]} already exists; --force replaces it, but clients that trust the old CA will reject the new "
+            "certificates"
         )
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -111,7 +112,10 @@ def _tell(directory: Path, certificates: dict[str, list[str]]) -> None:
         output.echo(f"cqueue serve --tls-cert {cert} --tls-key {key}")
         output.echo(f"curl --cacert {ca} https://{shown}:3000/jobs/stats")
         output.echo(f"cqueue cluster status --ca {ca} --node https://{shown}:3000")
-    output.echo(f"for development only: keep {directory / _CA}.key to yourself, and trust {ca} nowhere else", err=True)
+    output.echo(
+        f"for development only: keep {directory / _CA}.key private, and trust {ca} only in the programs that you test",
+        err=True,
+    )
 
 
 def _is_host(text: str) -> bool:

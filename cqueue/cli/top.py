@@ -226,7 +226,7 @@ def drawn(sample: Sample | None, trouble: str, size: ConsoleDimensions, first: i
             parts.append(Text(f"{first + 1} to {first + len(shown)} of {len(worst)}", style="dim"))
         parts.append(Text())
         parts += [_failures(sample.failures), Text()] if sample.failures else []
-    keys = Text("arrows scroll, q or Ctrl-C leaves", style="dim")
+    keys = Text("arrows scroll, q or Ctrl-C quits", style="dim")
     return Group(*parts, Text(escaped(trouble), style="bold red") if trouble else keys)
 
 
@@ -286,7 +286,7 @@ def _failures(failures: Sequence[Failure]) -> Table:
             f"{each.attempts:,}",
             output.age(max((now - each.last_at).total_seconds(), 0)),
             output.shown(each.type),
-            ((output.shown(each.error) or "no text, or its lease expired", "red"),),
+            ((output.shown(each.error) or "no error text, or lease expired", "red"),),
         )
         for each in failures
     ]

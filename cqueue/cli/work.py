@@ -53,7 +53,11 @@ if TYPE_CHECKING:
 @number_option(
     "--grace", "Time for running jobs to finish after SIGTERM, SIGHUP or Ctrl-C.", 18.0, 0, 86_400, metavar="SECONDS"
 )
-@click.option("--until-empty", is_flag=True, help="Exit when no job is ready; waits for those that a limit holds back.")
+@click.option(
+    "--until-empty",
+    is_flag=True,
+    help="Exit when no job is ready, but wait for jobs that are only held back by a limit.",
+)
 @log_level_option("info")
 @nodes_option
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -90,7 +94,7 @@ def work(  # noqa: PLR0917 - click passes them by name
 
     program = shutil.which(command[0])
     if program is None:
-        raise click.BadParameter(f"{command[0]}: there is no such program", param_hint="COMMAND")
+        raise click.BadParameter(f"{command[0]}: command not found", param_hint="COMMAND")
     logs.configure(log_level, "auto")
     try:
         worker = Worker(
@@ -137,7 +141,7 @@ def _run(worker: Worker, *, until_empty: bool) -> int:
     except CqueueError as error:
         raise Unusable(error.detail, exit_code=Exit.of(error)) from error
     except OSError as error:
-        raise Unusable(f"a file for TLS cannot be used: {error}") from error
+        raise Unusable(f"a TLS file cannot be used: {error}") from error
     return Exit.DONE
 
 

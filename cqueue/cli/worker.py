@@ -67,14 +67,16 @@ def _shared_options(command: Function) -> Function:
     cls=Command,
     examples=[
         ("cqueue worker shop.tasks:app", "run the tasks of `app` in the module shop.tasks"),
-        ("cqueue worker shop.tasks:app --reload", "the same, and restart when a source file changes"),
+        ("cqueue worker shop.tasks:app --reload", "run the tasks, and restart when a source file changes"),
         ("cqueue worker shop.tasks:app --queue billing --processes 4", "take one queue only, in four processes"),
     ],
     ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.INTERRUPTED),
 )
 @click.argument("target", metavar="MODULE:NAME")
 @_shared_options
-@_setting("--no-schedules", "no_schedules", "Do not set the schedules of the tasks.", is_flag=True)
+@_setting(
+    "--no-schedules", "no_schedules", "Do not create or update the schedules that the tasks declare.", is_flag=True
+)
 @_setting("--reload", "reload", "Restart when a Python file changes; for development.", is_flag=True)
 @_setting(
     "--log-level",
@@ -82,8 +84,14 @@ def _shared_options(command: Function) -> Function:
     "Minimum severity of log messages, unless the module sets up logging; by default, info.",
     type=click.Choice(logs.LOG_LEVELS, case_sensitive=False),
 )
-@click.option("--node", metavar="URL", help="Nodes, separated by commas; by default, those of the code or CQUEUE_NODE.")
-@click.option("--token-file", metavar="FILE", help="File with the token; by default, that of the code or CQUEUE_TOKEN.")
+@click.option(
+    "--node", metavar="URL", help="Nodes, separated by commas; by default, as set in the code or in CQUEUE_NODE."
+)
+@click.option(
+    "--token-file",
+    metavar="FILE",
+    help="File with the token; by default, the token set in the code or in CQUEUE_TOKEN.",
+)
 def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, **options: Any) -> None:
     """Run the tasks of a Python module, until Ctrl-C or SIGTERM.
 

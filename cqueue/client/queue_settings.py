@@ -60,7 +60,7 @@ class Settings(TypedDict, total=False):
     """Settings of a queue; those not given stay unchanged."""
 
     paused: bool
-    """Whether no jobs are handed out."""
+    """Whether delivery of jobs is paused."""
     require_lease_token: bool
     """Whether reports on a job need its `lease_token`."""
     lease_seconds: WholeSeconds
@@ -68,11 +68,11 @@ class Settings(TypedDict, total=False):
     max_attempts: int
     """The number of attempts, for jobs without their own `max_attempts`."""
     backoff: BackoffOptions
-    """The wait after a failed attempt, for jobs without their own."""
+    """The backoff after a failed attempt, for jobs without their own `backoff`."""
     priorities: Mapping[str, int]
-    """Priorities by job type, for jobs without their own."""
+    """Priorities by job type, for jobs without their own `priority`."""
     max_depth: int
-    """How many jobs may wait; beyond it nothing can be enqueued. 0: no limit."""
+    """The maximum number of waiting jobs; further enqueues are refused. 0: no limit."""
     retention_jobs: int
     """How many finished jobs stay readable."""
     retention_seconds: Seconds
@@ -80,9 +80,9 @@ class Settings(TypedDict, total=False):
     max_in_progress: int
     """How many jobs may be in progress at a time. 0: no limit."""
     rate_per_second: float
-    """How many jobs are handed out per second. 0: no limit."""
+    """How many jobs are delivered per second. 0: no limit."""
     rate_burst: int
-    """How many jobs are handed out at once after a pause. 0: as many as in one second."""
+    """How many jobs may be delivered in a burst after an idle period. 0: one second's worth."""
     key_max_in_progress: int
     """`max_in_progress` for each `limit_key`."""
     key_rate_per_second: float
@@ -90,38 +90,38 @@ class Settings(TypedDict, total=False):
     key_rate_burst: int
     """`rate_burst` for each `limit_key`."""
     fairness_weights: Mapping[str, int]
-    """The share of each `fairness_key` in the jobs that are handed out; 1 for other keys."""
+    """The weight of each `fairness_key`, which sets its share of deliveries. Unlisted keys have weight 1."""
     ageing_seconds: Seconds
-    """The priority of a waiting job improves by one per this many seconds. 0: never."""
+    """The waiting time, in seconds, after which a job's priority improves by one. 0: never."""
     push_url: str
-    """Where jobs are pushed; empty: consumers take them."""
+    """The URL that jobs are pushed to. If it is empty, consumers dequeue the jobs."""
     push_secret: str
-    """Signs the pushes: `whsec_` and the Base64 of 24 to 64 bytes."""
+    """The secret that signs pushed jobs: `whsec_` followed by 24 to 64 bytes in Base64."""
     push_timeout_seconds: WholeSeconds
     """How long the push target may take for a job."""
     push_concurrency: int
     """How many jobs are pushed at a time."""
     delay_seconds: Seconds
-    """The delay of jobs without their own."""
+    """The default delay of new jobs."""
     expires_in_seconds: Seconds
     """How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit."""
     wait_seconds: Seconds
     """How long a dequeue without a `wait` waits for a job. The clients always send `wait`."""
     accept_late_conclude: bool
-    """Whether a job can be concluded after its lease, until it is handed out again."""
+    """Whether a job can be concluded after its lease has expired, until it is delivered again."""
     dead_letter_queue: str
-    """The queue that gets the jobs that would be DEAD here; empty: none."""
+    """The queue to which jobs move instead of becoming DEAD; empty: none."""
     labels: Mapping[str, str | None]
-    """Texts about the queue, for people and programs."""
+    """Free-form metadata about the queue, as names and values."""
     cost_per_second: float
-    """How much `cost` of jobs is allowed per second. 0: no limit."""
+    """The maximum total `cost` of jobs per second. 0: no limit."""
     cost_burst: int
-    """How much unused `cost` is saved up. 0: as much as in one second."""
+    """How much unused `cost` can accumulate for a burst. 0: one second's worth."""
     key_cost_per_second: float
     """`cost_per_second` for each `limit_key`."""
     key_cost_burst: int
     """`cost_burst` for each `limit_key`."""
     output_retention_seconds: WholeSeconds
-    """How long the output of a job stays after its end."""
+    """How long a job's output is kept after the job has ended."""
     max_steps_bytes: int
     """How many bytes all steps of one job may store."""

@@ -44,7 +44,7 @@ def check(files: TlsFiles, now: datetime, uses: Iterable[x509.ObjectIdentifier])
         raise files.wrong(KEY, f"is not the key of the certificate in {files.cert}")
     missing = [use for use in uses if not _is_for_use(own, use)]
     if missing:
-        raise files.wrong(CERT, f"is not for {' and '.join(use._name for use in missing)}: see extendedKeyUsage")
+        raise files.wrong(CERT, f"is not valid for {' and '.join(use._name for use in missing)}: see extendedKeyUsage")
     return Chain(own, between, authorities)
 
 
@@ -81,16 +81,16 @@ def _certificates(files: TlsFiles, which: int) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(files.read(which))
     except ValueError as error:
-        raise files.wrong(which, f"holds no certificate in PEM: {error}") from error
+        raise files.wrong(which, f"contains no PEM certificate: {error}") from error
 
 
 def _key(files: TlsFiles) -> Any:
     try:
         return serialization.load_pem_private_key(files.read(KEY), None)
     except TypeError as error:
-        raise files.wrong(KEY, "is encrypted, and there is nobody to ask for its password") from error
+        raise files.wrong(KEY, "is encrypted: provide a key without a password") from error
     except ValueError as error:
-        raise files.wrong(KEY, f"holds no private key in PEM: {error}") from error
+        raise files.wrong(KEY, f"contains no PEM private key: {error}") from error
 
 
 def _is_for_use(certificate: x509.Certificate, use: x509.ObjectIdentifier) -> bool:

@@ -75,7 +75,7 @@ def unknown_memory() -> str | None:
         return None
     # In version 2 the real root has no `memory.max`, so that file is the top of a container's own view.
     if (MOUNTS / "memory.max").exists():
-        return "the container has no memory limit of its own, and cannot see the limit of a task or pod around it"
+        return "the container has no memory limit of its own, and cannot see the limit of the enclosing task or pod"
     is_in_group = _group_of("memory") != "/" or _group_of("") != "/"
     if is_in_group and not any((MOUNTS / name).exists() for name in ("cgroup.controllers", "memory")):
         return f"the limits of the control group are not in {MOUNTS}"

@@ -108,9 +108,9 @@ def _faults(file: _File) -> Iterator[str]:
             yield f"{numbers[cluster.number]} and {name} have the same number {cluster.number}"
         for node in cluster.nodes:
             if not is_origin(node) or not node.startswith(("http://", "https://")):
-                yield f"{name}: {node!r} is no node: write it as https://node1.example:3000, without a path"
+                yield f"{name}: {node!r} is not a node URL: write it as https://node1.example:3000, without a path"
             if node in nodes:
-                yield f"the node {node} is there twice, in {nodes[node]} and {name}"
+                yield f"the node {node} is listed twice, in {nodes[node]} and {name}"
             nodes[node] = name
     yield from _faults_of_queues(file)
 
@@ -119,9 +119,9 @@ def _faults_of_queues(file: _File) -> Iterator[str]:
     for pattern, to in file.queues.items():
         for name in _listed(to):
             if name not in file.clusters:
-                yield f"the queues {pattern!r} are in {name!r}, which is not one of the clusters"
+                yield f"the queue pattern {pattern!r} refers to the unknown cluster {name!r}"
             if _listed(to).count(name) > 1:
-                yield f"the queues {pattern!r} name a cluster twice"
+                yield f"the queue pattern {pattern!r} lists a cluster twice"
     if list(file.queues)[-1:] != [EVERY_QUEUE]:
         yield f'the last rule of [queues] must be "{EVERY_QUEUE}" = …, for all queues that no other rule matches'
 

@@ -79,37 +79,45 @@ class Settings:
         see="reference/operations.md#the-log",
     )
     access_log: bool = _setting(default=False, text="Log each request, which can halve the throughput.")
-    workers: int = _setting(0, "Web processes; 0 means one up to two cores, then cores - 1.", low=0, high=256)
+    workers: int = _setting(
+        0, "Number of web processes; 0 means the number of cores minus one, but at least one.", low=0, high=256
+    )
     clusters: str = _setting(
         "",
-        "TOML file with all clusters that answer as one, and their queues, the same on every node; needs --cluster.",
+        "TOML file that lists the clusters of a multi-cluster setup and their queues; identical on every node; "
+        "requires --cluster.",
         metavar="FILE",
         see="reference/clusters.md",
     )
-    cluster: str = _setting("", "The cluster in that file that this node is in.", metavar="NAME")
+    cluster: str = _setting("", "Name of this node's cluster in the --clusters file.", metavar="NAME")
     raft_addr: str = _setting(
-        "", "This node's own host:port for the other nodes.", metavar="HOST:PORT", see="reference/operations.md#members"
+        "",
+        "The host:port at which the other nodes reach this node.",
+        metavar="HOST:PORT",
+        see="reference/operations.md#members",
     )
     peers: tuple[str, ...] = _setting(
-        (), "The other nodes' host:port, comma-separated; none: a single node.", metavar="HOST:PORT,..."
+        (), "The other nodes' host:port, comma-separated; omit for a single node.", metavar="HOST:PORT,..."
     )
     cluster_secret: str = _setting(
         "",
-        f"Secret all nodes share, at least {SECRET_CHARS_MIN} characters, needed with --peers; prefer the file.",
+        f"Secret shared by all nodes, at least {SECRET_CHARS_MIN} characters; required with --peers. Prefer "
+        "--cluster-secret-file.",
         metavar="SECRET",
         see="reference/links.md",
     )
     cluster_secret_file: str = _setting("", "File with the cluster secret.", metavar="FILE")
     cluster_secret_fallback: str = _setting(
         "",
-        "A second secret that this node accepts, while the cluster secret is changed; prefer the file.",
+        "A second secret that this node accepts while the cluster secret is rotated. Prefer "
+        "--cluster-secret-fallback-file.",
         metavar="SECRET",
         see="how-to/change-the-cluster-secret.md",
     )
-    cluster_secret_fallback_file: str = _setting("", "File with that second secret.", metavar="FILE")
+    cluster_secret_fallback_file: str = _setting("", "File with the fallback cluster secret.", metavar="FILE")
     raft_tls_cert: str = _setting(
         "",
-        "PEM file with this node's certificate, for TLS between nodes; needs key and CA too.",
+        "PEM file with this node's certificate, for TLS between nodes; requires --raft-tls-key and --raft-tls-ca.",
         metavar="FILE",
         see="reference/links.md#tls",
     )
@@ -117,14 +125,14 @@ class Settings:
     raft_tls_ca: str = _setting("", "PEM file with the CA that signed the certificates of all nodes.", metavar="FILE")
     tls_cert: str = _setting(
         "",
-        "PEM file with the HTTP port's certificate; it then speaks TLS; needs its key, too.",
+        "PEM file with the certificate that enables TLS on the HTTP port; requires --tls-key.",
         metavar="FILE",
         see="reference/security.md#tls",
     )
     tls_key: str = _setting("", "PEM file with the key of --tls-cert.", metavar="FILE")
     tls_client_ca: str = _setting(
         "",
-        "PEM file with the CA that must have signed the certificates of HTTP clients; none: they need none.",
+        "PEM file with the CA for verifying HTTP client certificates; if unset, clients need no certificate.",
         metavar="FILE",
         see="reference/security.md#certificates-of-clients",
     )
@@ -136,17 +144,20 @@ class Settings:
     )
     tokens: str = _setting(
         "",
-        "TOML file with the API tokens of callers; this or JWTs are required if others can reach --addr.",
+        "TOML file with the API tokens. Tokens or JWTs are required if --addr is reachable from other machines.",
         metavar="FILE",
         see="reference/security.md#api-tokens",
     )
     jwt_issuer: str = _setting(
-        "", "Issuer of the JWTs of callers; needs audience and JWKS.", metavar="URL", see="reference/security.md#jwts"
+        "",
+        "Required issuer of JWTs; also set --jwt-audience and --jwt-jwks.",
+        metavar="URL",
+        see="reference/security.md#jwts",
     )
-    jwt_audience: str = _setting("", "Audience that those JWTs must name.", metavar="TEXT")
-    jwt_jwks: str = _setting("", "JWKS file with the public keys they are signed with.", metavar="FILE")
-    jwt_role_claim: str = _setting("cqueue_roles", "Their claim with the caller's roles.", metavar="NAME")
-    jwt_queues_claim: str = _setting("cqueue_queues", "Their claim with the caller's queues.", metavar="NAME")
+    jwt_audience: str = _setting("", "Required audience of JWTs.", metavar="TEXT")
+    jwt_jwks: str = _setting("", "JWKS file with the public keys for verifying JWTs.", metavar="FILE")
+    jwt_role_claim: str = _setting("cqueue_roles", "JWT claim that lists the caller's roles.", metavar="NAME")
+    jwt_queues_claim: str = _setting("cqueue_queues", "JWT claim that lists the caller's queues.", metavar="NAME")
     insecure: bool = _setting(
         default=False,
         text="Serve without authentication on an address that others can reach: every caller may do everything.",
@@ -154,20 +165,20 @@ class Settings:
     )
     data_dir: str = _setting(
         "",
-        "Directory for journal and snapshots, made if it is missing; without it the queue lives in memory.",
+        "Directory for journal and snapshots, created if missing; without it the queue lives in memory.",
         metavar="DIR",
         see="reference/consistency.md#modes",
     )
     fsync: str = _setting(
         "always",
-        "When the journal is synced to disk: always before answering, at an interval of a second, or never.",
+        "When to sync the journal to disk: always (before each response), interval (once a second), or never.",
         choices=FSYNC_MODES,
         see="reference/consistency.md#modes",
     )
     disk_reserve_bytes: int = _setting(
         0,
-        "Bytes that stay free on the disk of --data-dir, beside space for the next snapshot; with less, new jobs get "
-        "503. 0: a twentieth of the disk, between 16 MiB and 1 GiB.",
+        "Bytes to keep free on the disk of --data-dir, in addition to space for the next snapshot; below that, "
+        "enqueue gets 503. 0 means 5% of the disk, between 16 MiB and 1 GiB.",
         low=0,
         high=999_999_999_999,
         see="reference/operations.md#full-disks",
@@ -177,24 +188,27 @@ class Settings:
     )
     max_jobs: int = _setting(
         constants.JOBS_MAX_DEFAULT,
-        "Maximum number of unfinished jobs; beyond it, enqueue gets 503. The leader's setting counts.",
+        "Maximum number of unfinished jobs; beyond it, enqueue gets 503. The leader's setting applies.",
         low=1,
         high=1_000_000_000,
     )
     max_bytes: int = _setting(
         0,
-        "Bytes all jobs may take up; beyond them finished jobs are forgotten, then enqueue gets 503. 0 means what fits "
-        "into the memory of the smallest node, up to 8 GiB. The leader's setting counts.",
+        "Memory limit for all jobs, in bytes; beyond it, finished jobs are evicted, then enqueue gets 503. 0 means "
+        "what fits into the memory of the smallest node, up to 8 GiB. The leader's setting applies.",
         low=0,
         high=512 * 1024 * 1024 * 1024,
         see="reference/deployment.md#memory-and-disk",
     )
     events_max: int = _setting(
-        100_000, "Newest changes of jobs this node keeps for GET /events; 0: none.", low=0, high=10_000_000
+        100_000,
+        "Number of recent job events that this node keeps for GET /events; 0 disables events.",
+        low=0,
+        high=10_000_000,
     )
     metrics_labels_max: int = _setting(
         LABELS_MAX_DEFAULT,
-        "Queues, and pairs of queue and type, with labels of their own in metrics; the rest are together `other`.",
+        "Maximum number of queues and queue/type pairs with their own metric labels; the rest are labelled `other`.",
         low=1,
         high=100_000,
     )
@@ -206,64 +220,66 @@ class Settings:
     )
     waiting_max: int = _setting(
         10_000,
-        "Requests that may wait on this node, for a job or for its end; further ones get 503.",
+        "Maximum number of requests waiting on this node for a job or a result; further requests get 503.",
         low=1,
         high=1_000_000,
     )
     overload_ms: int = _setting(
         250,
-        "How far behind this node may be, in ms, before it answers new work 503; 0: for ever.",
+        "Maximum processing lag of this node, in ms, before it refuses new work with 503; 0 means no limit.",
         low=0,
         high=60_000,
         see="reference/operations.md#overload",
     )
     read_timeout_s: int = _setting(
         10,
-        "Seconds a client may take to send the head of a request, and its body, which gets more time as it comes.",
+        "Seconds a client may take to send a request's headers, and again for its body; the body's timeout grows "
+        "as data arrives.",
         low=1,
         high=300,
     )
     keepalive_timeout_s: int = _setting(
         75,
-        "Seconds a connection may be idle between two requests; a proxy in front must close its own sooner.",
+        "Seconds a connection may be idle between two requests; a reverse proxy needs a shorter idle timeout.",
         low=1,
         high=86_400,
     )
     request_rate: int = _setting(
         0,
-        "Requests a second from one caller, by its token's name or else its address, per web process; 0: any number.",
+        "Maximum requests per second for each caller (token name, or else IP address) and web process; 0 means no "
+        "limit.",
         low=0,
         high=1_000_000,
         see="reference/security.md#too-many-requests",
     )
     trusted_proxies: tuple[str, ...] = _setting(
         (),
-        "Addresses or networks of proxies in front, such as 10.0.0.0/8, comma-separated: they say in X-Forwarded-For "
-        "which address a client has. None: that header is ignored.",
+        "Addresses or networks of reverse proxies whose X-Forwarded-For header is trusted, such as 10.0.0.0/8, "
+        "comma-separated. If unset, the header is ignored.",
         metavar="ADDRESS,...",
         see="reference/security.md#behind-a-proxy",
     )
     node_urls: tuple[str, ...] = _setting(
         (),
-        "Where browsers reach all nodes' HTTP ports, such as https://node1.example:3000, comma-separated, the same on "
-        "every node: the page at /ui goes on from another node, and pages of these origins may call this one.",
+        "URLs at which browsers reach the nodes, such as https://node1.example:3000, comma-separated and identical "
+        "on every node. The page at /ui uses them for failover, and they are allowed as origins.",
         metavar="URL,...",
         see="how-to/use-the-web-page.md",
     )
     push_hosts: tuple[str, ...] = _setting(
         (),
-        "Hosts that queues may push jobs to, comma-separated: names, *.example.com, or * for all; and addresses that "
-        "are not public, such as 10.0.0.0/8. None: nothing is pushed.",
+        "Hosts that queues may push jobs to, comma-separated: names, *.example.com, or * for all. Private "
+        "addresses must be listed explicitly, such as 10.0.0.0/8. If unset, pushing is disabled.",
         metavar="HOST,...",
         see="reference/security.md#whom-a-node-calls",
     )
-    connections_max: int = _setting(10_000, "Open HTTP connections per web process.", low=1, high=1_000_000)
+    connections_max: int = _setting(
+        10_000, "Maximum number of open HTTP connections per web process.", low=1, high=1_000_000
+    )
     stream_silence_s: int = _setting(
         20, "Seconds without traffic after which the node checks whether a WebSocket is alive.", low=1, high=3600
     )
-    request_timeout_s: int = _setting(
-        10, "Seconds until a request without an outcome is answered 503 or 504.", low=1, high=300
-    )
+    request_timeout_s: int = _setting(10, "Seconds after which a request times out with 503 or 504.", low=1, high=300)
     election_ms_min: int = _setting(500, "Minimum election timeout, in ms.", low=100, high=60_000)
     election_ms_max: int = _setting(1000, "Maximum election timeout, in ms.", low=150, high=120_000)
     heartbeat_ms: int = _setting(100, "Interval of the leader's heartbeats, in ms.", low=10, high=10_000)
@@ -359,7 +375,7 @@ def _parse(spec: Mapping[str, Any], kind: type, source: str, value: Any) -> Any:
             raise _wrong(f"{source}: {value!r} is not {spec['metavar']}")
         return tuple(item.strip() for item in items if item.strip())
     if not isinstance(value, str):
-        raise _wrong(f"{source}: {value!r} is not text")
+        raise _wrong(f"{source}: {value!r} is not a string")
     text = value.strip()
     if spec["choices"]:
         text = text.lower()
@@ -398,18 +414,18 @@ def _is_network(text: str) -> bool:
     return True
 
 
-_PLAIN_ORIGIN: Final = "lower case, no path, no slash at the end, no default port"
+_PLAIN_ORIGIN: Final = "use lower case, and omit the path, trailing slash and default port"
 
 _FORMS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "raft_addr": (is_address, "is not host:port"),
     "peers": (is_address, "is not host:port"),
     "allowed_origins": (
         lambda text: text == ANY_ORIGIN or is_origin(text),
-        f"is not an origin as browsers send it, such as https://app.example or http://localhost:8080: {_PLAIN_ORIGIN}",
+        f"is not a valid origin, such as https://app.example or http://localhost:8080: {_PLAIN_ORIGIN}",
     ),
     "node_urls": (
         lambda text: is_origin(text) and text.startswith(("http://", "https://")),
-        f"is not where a browser reaches a node, such as https://node1.example:3000: {_PLAIN_ORIGIN}",
+        f"is not a valid node URL, such as https://node1.example:3000: {_PLAIN_ORIGIN}",
     ),
     "push_hosts": (is_host, "is not a host, *.example.com, *, address or network such as 10.0.0.0/8"),
     "trusted_proxies": (_is_network, "is neither an address nor a network such as 10.0.0.0/8"),
@@ -424,15 +440,13 @@ def _check(settings: Settings) -> Settings:
             if text and not is_valid(text):
                 raise _wrong(f"{flag_of(name)}: {text!r} {why}")
     if ANY_ORIGIN in settings.allowed_origins and len(settings.allowed_origins) > 1:
-        raise _wrong(f"--allowed-origins: {ANY_ORIGIN} allows all; name it alone, or leave it out")
+        raise _wrong(f"--allowed-origins: {ANY_ORIGIN} allows all origins, and cannot be combined with other values")
     if len(set(settings.peers)) != len(settings.peers) or settings.raft_addr in settings.peers:
-        raise _wrong("--peers: names a node twice, or this node itself; list only the others, once each")
+        raise _wrong("--peers: contains a duplicate, or this node's own address; list each of the other nodes once")
     if settings.heartbeat_ms * 3 >= settings.election_ms_min or settings.election_ms_min >= settings.election_ms_max:
         raise _wrong("--election-ms-min must be above three heartbeats and below --election-ms-max")
     _check_tls(settings)
-    _check_together(
-        settings, ("clusters", "cluster"), "clusters that answer as one need a file, and this node's cluster"
-    )
+    _check_together(settings, ("clusters", "cluster"), "a multi-cluster setup requires both --clusters and --cluster")
     _check_together(
         settings, ("jwt_issuer", "jwt_audience", "jwt_jwks"), "JWTs require an issuer, an audience and a JWKS file"
     )
@@ -445,7 +459,9 @@ def _with_secrets(settings: Settings) -> Settings:
         raise _wrong(f"--cluster-secret-fallback: a secret needs at least {SECRET_CHARS_MIN} characters")
     if settings.is_cluster:
         if not settings.raft_addr:
-            raise _wrong("--raft-addr is needed with --peers: the host:port the other nodes reach this one at")
+            raise _wrong(
+                "--raft-addr is needed with --peers: set it to the host:port at which the other nodes reach this node"
+            )
         if len(secret) < SECRET_CHARS_MIN:
             raise Unusable(
                 f"a cluster needs a secret of at least {SECRET_CHARS_MIN} characters, the same on every node: "

@@ -49,7 +49,7 @@ def slots(rule: Rule, after_ms: int) -> Iterator[int]:
         yield from itertools.count((after_ms // rule.every_ms + 1) * rule.every_ms, rule.every_ms)
         return
     if rule.zone not in _zones():
-        raise UnreadableRule(f"no time zone {rule.zone!r} is known")
+        raise UnreadableRule(f"unknown time zone {rule.zone!r}")
     zone = UTC if rule.zone == "UTC" else _zone(rule.zone)
     begin = _EPOCH + after_ms * _MS
     a_day_before = (begin - _DAY).astimezone(zone)
@@ -109,9 +109,9 @@ def why_no_cron(rule: Rule, now_ms: int) -> str | None:
     try:
         first_ms = next(slots(rule, now_ms), None)
     except UnreadableRule as error:
-        return f"it is not a cron expression: {error}"
+        return f"invalid cron expression: {error}"
     if first_ms is None or (_EPOCH + first_ms * _MS).year > (_EPOCH + now_ms * _MS).year + YEARS_MAX:
-        return f"it matches no time of the next {YEARS_MAX} years"
+        return f"the expression matches no time in the next {YEARS_MAX} years"
     return None
 
 

@@ -106,13 +106,13 @@ def _one_of(*words: str) -> Meta:
 NodeId = Annotated[
     str,
     Meta(
-        description="a node's `host:port` for the other nodes",
+        description="a node's Raft address, as `host:port`",
         examples=["127.0.0.1:4001"],
         extra_json_schema={"pattern": "^[^:/]+:[0-9]{1,5}$"},
     ),
 ]
-Index = Annotated[int, Meta(ge=0, description="of an entry of the log", examples=[3])]
-Level = Annotated[int, Meta(ge=1, description="what a version reads, see docs/reference/versions.md", examples=[1])]
+Index = Annotated[int, Meta(ge=0, description="the index of a log entry", examples=[3])]
+Level = Annotated[int, Meta(ge=1, description="a feature level; see docs/reference/versions.md", examples=[1])]
 Role = Annotated[str, _one_of("leader", "follower", "candidate")]
 Mode = Annotated[str, _one_of("memory", "replicated-memory", "durable")]
 
@@ -333,7 +333,7 @@ class FrameReader:
         if len(data) >= _LENGTH.size:
             frame_bytes = _LENGTH.unpack_from(data)[0] + _LENGTH.size
             if not self._header.size <= frame_bytes <= FRAME_BYTES_MAX:
-                raise FrameError(f"a frame of {frame_bytes} bytes")
+                raise FrameError(f"invalid frame size: {frame_bytes} bytes")
             self._needed = frame_bytes
 
 

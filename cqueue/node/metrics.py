@@ -64,37 +64,39 @@ def _of_jobs(text: str) -> Metric:
 METRICS: Final[dict[str, Metric]] = {
     "cqueue_jobs": _of_queues("gauge", "Jobs that are stored.", "state"),
     "cqueue_jobs_enqueued_total": _of_queues("counter", "Jobs that were enqueued."),
-    "cqueue_jobs_dequeued_total": _of_queues("counter", "Jobs handed out, including repeats."),
+    "cqueue_jobs_dequeued_total": _of_queues("counter", "Jobs delivered to consumers, including redeliveries."),
     "cqueue_jobs_concluded_total": _of_queues("counter", "Jobs that were concluded."),
     "cqueue_jobs_failed_total": _of_queues("counter", "Attempts that consumers reported as failed."),
     "cqueue_jobs_retried_total": _of_queues("counter", "Attempts that ended without success and will be retried."),
     "cqueue_jobs_dead_total": _of_queues("counter", "Jobs that died."),
     "cqueue_leases_expired_total": _of_queues("counter", "Attempts whose lease expired."),
-    "cqueue_queue_oldest_job_age_seconds": _of_queues(
-        "gauge", "Longest time for which a job has been ready to be handed out, or 0."
-    ),
+    "cqueue_queue_oldest_job_age_seconds": _of_queues("gauge", "Waiting time of the oldest ready job, or 0."),
     "cqueue_queue_runnable_jobs": _of_queues(
-        "gauge", "Jobs that run now, or that pauses and limits let start within a minute."
+        "gauge", "Jobs that are running, or that could start within a minute given pauses and limits."
     ),
-    "cqueue_queue_bytes": _of_queues("gauge", "Memory that the jobs of the queue take."),
+    "cqueue_queue_bytes": _of_queues("gauge", "Memory used by the jobs of the queue."),
     "cqueue_quota_used_bytes": Metric(
-        "gauge", "Memory under a quota, without finished jobs that can be deleted.", ("quota",), of="queue", known=()
+        "gauge",
+        "Memory counted against a quota, excluding finished jobs that can be evicted.",
+        ("quota",),
+        of="queue",
+        known=(),
     ),
     "cqueue_quota_allowed_bytes": Metric("gauge", "The size of a quota.", ("quota",), of="queue", known=()),
     "cqueue_queue_depth_allowed": _of_queues("gauge", "The `max_depth` of the queue, if it has one."),
     "cqueue_queue_paused": _of_queues("gauge", "Whether the queue is paused: 1 or 0."),
     "cqueue_queue_push_failing": _of_queues(
-        "gauge", "Whether the push target of the queue fails, asked for a pause or may not be called: 1 or 0."
+        "gauge", "Whether the push target of the queue is failing, has asked for a pause or is not allowed: 1 or 0."
     ),
     "cqueue_schedules": Metric(
         "gauge", "Number of schedules.", ("state",), of="queue", known=(("active",), ("paused",))
     ),
     "cqueue_schedule_oldest_slot_age_seconds": Metric(
-        "gauge", "Age of the oldest slot that is overdue, or 0.", of="queue"
+        "gauge", "Age of the oldest overdue scheduled run, or 0.", of="queue"
     ),
     "cqueue_schedule_slots_total": Metric(
         "counter",
-        "Slots of schedules that came due, by outcome.",
+        "Scheduled runs that came due, by outcome.",
         ("outcome",),
         known=tuple((outcome,) for outcome in SLOT_OUTCOMES),
     ),
@@ -106,13 +108,13 @@ METRICS: Final[dict[str, Metric]] = {
     ),
     "cqueue_deduplicated_total": Metric(
         "counter",
-        "Jobs not added because their unique key was taken, and requests answered from their Idempotency-Key.",
+        "Jobs not added because their unique key was taken, and requests deduplicated by their Idempotency-Key.",
         ("by",),
         known=(("idempotency_key",), ("unique_key",)),
     ),
-    "cqueue_job_wait_seconds": _of_jobs("Time from when a job is ready until it is first handed out."),
+    "cqueue_job_wait_seconds": _of_jobs("Time from when a job is ready until it is first delivered."),
     "cqueue_job_run_seconds": _of_jobs(
-        "Run time of concluded jobs: as their consumer reported it, or else the time since the last hand-out."
+        "Run time of concluded jobs: as their consumer reported it, or else the time since the last delivery."
     ),
     "cqueue_job_consumer_wait_seconds": _of_jobs(
         "Time that concluded jobs were held without running, if their consumer reported the run time."
@@ -133,27 +135,32 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_raft_is_leader": Metric("gauge", "Whether the node considers itself the leader: 1 or 0."),
     "cqueue_raft_has_leader": Metric("gauge", "Whether the node knows a leader: 1 or 0."),
     "cqueue_raft_term": Metric("gauge", "The Raft term."),
-    "cqueue_raft_commit_index": Metric("gauge", "The newest log entry known to be on a majority."),
-    "cqueue_raft_applied_index": Metric("gauge", "The newest log entry in the node's state."),
+    "cqueue_raft_commit_index": Metric("gauge", "Index of the newest log entry known to be committed."),
+    "cqueue_raft_applied_index": Metric("gauge", "Index of the newest log entry that the node has applied."),
     "cqueue_raft_leader_changes_total": Metric("counter", "Changes of the leader seen by the node."),
     "cqueue_raft_commit_seconds": Metric(
         "histogram", "Time from the proposal of a batch until it is applied.", bounds=SHORT_S
     ),
     "cqueue_raft_batch_operations": Metric("histogram", "Operations in a batch.", bounds=OPERATIONS),
-    "cqueue_journal_sync_seconds": Metric("histogram", "Duration of a transaction of the journal.", bounds=SHORT_S),
+    "cqueue_journal_sync_seconds": Metric("histogram", "Duration of a journal transaction.", bounds=SHORT_S),
     "cqueue_disk_free_bytes": Metric("gauge", "Free space of the file system with the data directory.", known=()),
     "cqueue_disk_size_bytes": Metric("gauge", "Size of the file system with the data directory.", known=()),
-    "cqueue_node_excluded": Metric("gauge", "Whether the node serves nothing, as a majority has other data: 1 or 0."),
-    "cqueue_members_differing": Metric("gauge", "Members whose data has another origin or state than this node's."),
-    "cqueue_disk_required_bytes": Metric(
-        "gauge", "Free space needed for new jobs: the reserve, and the next snapshot.", known=()
+    "cqueue_node_excluded": Metric(
+        "gauge", "Whether the node refuses requests because its data differs from the majority's: 1 or 0."
     ),
-    "cqueue_disk_low": Metric("gauge", "Whether less space than that is free: 1 or 0."),
+    "cqueue_members_differing": Metric("gauge", "Members whose data differs from this node's in origin or state."),
+    "cqueue_disk_required_bytes": Metric(
+        "gauge", "Free space needed for new jobs: the reserve plus the size of the next snapshot.", known=()
+    ),
+    "cqueue_disk_low": Metric("gauge", "Whether the node has too little free disk space for new jobs: 1 or 0."),
     "cqueue_accepts_jobs": Metric("gauge", "Whether enough nodes have free disk space for new jobs: 1 or 0."),
     "cqueue_capacity_used": Metric(
-        "gauge", "How much is used of a limit at which requests are refused.", ("limit",), known=()
+        "gauge",
+        "Current usage of a capacity limit; requests are refused when the limit is reached.",
+        ("limit",),
+        known=(),
     ),
-    "cqueue_capacity_allowed": Metric("gauge", "How much that limit allows.", ("limit",), known=()),
+    "cqueue_capacity_allowed": Metric("gauge", "Maximum usage that a capacity limit allows.", ("limit",), known=()),
     "cqueue_clock_offset_seconds": Metric(
         "gauge", "How far the node's clock is ahead of the other members' clocks; negative if behind.", known=()
     ),
@@ -161,16 +168,18 @@ METRICS: Final[dict[str, Metric]] = {
         "gauge", "When the node's certificate for the port `http` or `raft` expires, as Unix time.", ("port",), known=()
     ),
     "cqueue_token_expiry_timestamp_seconds": Metric(
-        "gauge", "When the next API token expires, as Unix time. Missing if no valid token has an end.", known=()
+        "gauge",
+        "When the next API token expires, as Unix time. Missing if no valid token has an expiry date.",
+        known=(),
     ),
     "cqueue_problems": Metric(
         "gauge", "How many problems with this code `cqueue status` lists at this node.", ("code", "severity"), known=()
     ),
     "cqueue_reload_failed": Metric("gauge", "Whether the last reload of certificates, tokens and keys failed: 1 or 0."),
     "cqueue_snapshot_seconds": Metric(
-        "histogram", "Duration of making a snapshot, in the background.", bounds=SNAPSHOT_S
+        "histogram", "Time taken to create a snapshot in the background.", bounds=SNAPSHOT_S
     ),
-    "cqueue_build_info": Metric("gauge", "1, with the version.", ("version",), known=()),
+    "cqueue_build_info": Metric("gauge", "Always 1; the label contains the version.", ("version",), known=()),
 }
 
 

@@ -178,9 +178,9 @@ def _needs_restart(settings: Settings, read_again: Callable[[], Settings]) -> bo
     try:
         changed = [name for name, value in asdict(read_again()).items() if value != getattr(settings, name)]
     except Unusable as error:
-        why = f"the node could not start with its present settings: {error.detail}"
+        why = f"the current settings would prevent the node from starting: {error.detail}"
     else:
-        why = f"a reload does not apply {', '.join(changed)}: restart the node" if changed else ""
+        why = f"a reload cannot change {', '.join(changed)}: restart the node" if changed else ""
     if why:
         log.error("settings_kept", why=why)
     return bool(why)
@@ -307,7 +307,7 @@ def bind(settings: Settings) -> socket.socket:
         found = socket.getaddrinfo(settings.addr, settings.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise Unusable(
-            f"--addr: {settings.addr!r} is not a name or address: {error}", exit_code=EXIT_PORT_TAKEN
+            f"--addr: {settings.addr!r} is not a valid host name or IP address: {error}", exit_code=EXIT_PORT_TAKEN
         ) from error
     family, kind, number, _, address = found[0]
     _check_exposure(settings, str(address[0]))
@@ -333,9 +333,9 @@ def _check_exposure(settings: Settings, address: str) -> None:
         return
     if not settings.insecure:
         raise Unusable(
-            f"--addr: others can reach {settings.addr}, and authentication is off: create tokens (cqueue token new) "
-            "and set --tokens FILE, or set --jwt-jwks; or set --insecure (CQUEUE_INSECURE=1) if every caller may do "
-            "everything",
+            f"--addr: {settings.addr} is reachable from other machines, and authentication is off: create tokens "
+            "(cqueue token new) and set --tokens FILE, or set --jwt-jwks; or set --insecure (CQUEUE_INSECURE=1) to "
+            "give every caller full access",
             exit_code=EXIT_CONFIG,
         )
     log.warning("node_open", addr=settings.addr)

@@ -78,6 +78,8 @@ class TlsFiles(Struct, frozen=True):
 def reason_of(error: ssl.SSLError) -> str:
     """Why a handshake failed, from the point of view of this end."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate does not count: {error.verify_message}"
+        return f"the peer's certificate is not trusted: {error.verify_message}"
     reason = str(error.reason or error).lower().replace("_", " ")
-    return f"it refused the TLS handshake: {reason}" if "alert" in reason else f"the TLS handshake failed: {reason}"
+    return (
+        f"the peer refused the TLS handshake: {reason}" if "alert" in reason else f"the TLS handshake failed: {reason}"
+    )

@@ -67,14 +67,16 @@ _CAUSES: Final = {
     "again: nothing is lost",
     errno.EDQUOT: "the disk quota is used up. Raise it, or delete files outside the data directory, and start the "
     "node again: nothing is lost",
-    errno.EFBIG: "a file reached the size that this process may write. Raise the limit (ulimit -f, or LimitFSIZE of "
+    errno.EFBIG: "a file reached the file size limit of this process. Raise the limit (ulimit -f, or LimitFSIZE of "
     "systemd) and start the node again: nothing is lost",
-    errno.EROFS: "the file system is read-only. If it was not mounted so, the kernel found errors of the disk: dmesg",
-    errno.EIO: "the disk has an I/O error: dmesg. If it is failing, move the directory to another disk",
-    errno.EMFILE: "this process may open no more files. Raise the limit: ulimit -n, or LimitNOFILE of systemd",
-    errno.ENFILE: "this machine may open no more files. Raise the limit: sysctl fs.file-max",
+    errno.EROFS: "the file system is read-only. Unless it was mounted that way, the kernel has detected disk "
+    "errors: check dmesg",
+    errno.EIO: "the disk has an I/O error: check dmesg. If the disk is failing, move the directory to another disk",
+    errno.EMFILE: "this process has too many open files. Raise the limit: ulimit -n, or LimitNOFILE of systemd",
+    errno.ENFILE: "this machine has too many open files. Raise the limit: sysctl fs.file-max",
     errno.ENOMEM: "there is not enough memory",
-    errno.EBUSY: "another program has it open, a backup or the sqlite3 shell. End that and start the node again",
+    errno.EBUSY: "locked by another program, such as a backup tool or the sqlite3 shell. Stop that program and "
+    "start the node again",
 }
 _OF_SQLITE: Final = {
     sqlite3.SQLITE_FULL: errno.ENOSPC,
@@ -191,7 +193,7 @@ def set_aside(directory: Path) -> Path | None:
 def rejoin_advice(directory: Path) -> str:
     """What an operator does to give a member the data of the other members, as a part of a sentence."""
     command = f"cqueue cluster rejoin --data-dir {shlex.quote(str(directory.absolute()))}"
-    return f"run `{command}` on its machine, and restart it. Its present data is set aside, not deleted"
+    return f"run `{command}` on its machine, and restart it. Its current data is set aside, not deleted"
 
 
 def restrict_files(directory: Path) -> None:
@@ -302,7 +304,7 @@ class Damaged(Unusable):
             )
         else:
             command = f"cqueue restore FILE --data-dir {shlex.quote(str(directory))} --force"
-            advice = f"To go back to a backup, run `{command}`, which sets the present files aside"
+            advice = f"To go back to a backup, run `{command}`, which sets the current files aside"
         return Unusable(f"{what}. {advice}", exit_code=self.exit_code)
 
 
@@ -385,13 +387,13 @@ def _whose(path: Path) -> str:
     try:
         status = path.stat()
     except OSError:
-        return f"permission denied: this node runs as user {me}, who may not enter {path.parent}"
+        return f"permission denied: this node runs as user {me}, who may not access {path.parent}"
     owner = _name(status.st_uid)
     if owner != me:
         directory = path if path.is_dir() else path.parent
         return (
             f"permission denied: {path} belongs to user {owner}, and this node runs as {me}. Run it as {owner}, or "
-            f"give {me} all that is there: chown -R {me} {directory}"
+            f"change the owner: chown -R {me} {directory}"
         )
     return f"permission denied: {me} may not read and write {path}, whose mode is {status.st_mode & 0o777:o}"
 

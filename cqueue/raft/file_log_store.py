@@ -137,8 +137,9 @@ class FileStore(Store):
             self.meta, self._first_index = contents.meta, contents.meta.first
         if ANY_NODE not in {node_id, self.meta.node} and node_id != self.meta.node:
             raise Unusable(
-                f"{self._directory}: belongs to node {self.meta.node!r}, this is {node_id!r}. Correct --data-dir, "
-                f"or --raft-addr and --peers. {_FOR_SINGLE if self.meta.node == SINGLE else _FOR_MEMBER}",
+                f"{self._directory}: belongs to node {self.meta.node!r}, but this node is {node_id!r}. Correct "
+                "--data-dir, or --raft-addr and --peers. "
+                f"{_FOR_SINGLE if self.meta.node == SINGLE else _FOR_MEMBER}",
                 exit_code=data_directory.EXIT_DATA,
             )
         if earlier is not None:
@@ -422,7 +423,7 @@ def read_journal(directory: Path, *, is_new: bool = False) -> Contents:
             _repeat(record, entries, segment.path)
             note_indexes(segments[: position + 1], record.cut, record.entries)
     if meta is not None and (meta.first, meta.last) != ((entries[0].index, entries[-1].index) if entries else (0, 0)):
-        raise damaged_file(directory, f"entries {meta.first} to {meta.last} are not all there")
+        raise damaged_file(directory, f"some of the entries {meta.first} to {meta.last} are missing")
     return Contents(meta, entries, segments, leftovers)
 
 
@@ -437,9 +438,9 @@ def _segments(directory: Path, *, is_new: bool) -> tuple[list[Segment], list[Pat
         segments.append(segment)
     count = len(segments)
     if any(later is not None and later.synced_end for later in found[count:]) or (paths and not count and not is_new):
-        raise damaged_file(paths[count], "what comes before it is missing")
+        raise damaged_file(paths[count], "the preceding part of the journal is missing")
     if segments and segments[-1].is_followed:
-        raise damaged_file(segments[-1].path, "the file after it is missing")
+        raise damaged_file(segments[-1].path, "the next journal file is missing")
     return segments, paths[count:]
 
 

@@ -69,8 +69,8 @@ def force(directory: Path, members: list[str]) -> NodeData:
         if store.meta.node not in members:
             if len(members) > 1:
                 raise Unusable(
-                    f"--members: {directory} is the directory of {store.meta.node}, which is not among them. If its "
-                    "address has changed, name only the new one"
+                    f"--members: {directory} is the directory of {store.meta.node}, which is not listed. If its "
+                    "address has changed, specify only the new address"
                 )
             store.meta.node = members[0]
         node = store.meta.node
@@ -98,7 +98,7 @@ def _found(node: str, journal: Journal) -> NodeData:
 @contextmanager
 def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
     if not any((directory / name).exists() for name in (JOURNAL, SQLITE_JOURNAL)):
-        raise Unusable(f"--data-dir: {directory}: no node ever kept a journal there", exit_code=EXIT_DATA)
+        raise Unusable(f"--data-dir: {directory}: the directory contains no journal", exit_code=EXIT_DATA)
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
     journal = Journal(store)
     try:
@@ -148,8 +148,8 @@ class Histories(Elections):
             return True
         kept = message["commit_index"]
         if self.commit_index - kept > kept:
-            lengths = f"its log has {self.commit_index} entries, and that of the cluster {kept}"
-            self._refuse(node, f"would give up more data than the cluster has: {lengths}. {ADD_AGAIN}")
+            lengths = f"its log has {self.commit_index} entries, and the cluster's log has {kept}"
+            self._refuse(node, f"would have to discard more data than the cluster has: {lengths}. {ADD_AGAIN}")
             return True
         self._accept_leader(node, message)
         return False
@@ -174,8 +174,8 @@ class Histories(Elections):
             if not self._journal.may_forget:
                 raise damaged(
                     f"the log differs from that of {node.id} at index {index}, which is committed: one of the two "
-                    "nodes holds the data of another cluster, or has lost some. So keep this node's data, which may "
-                    "have confirmed jobs that the others lack"
+                    "nodes holds the data of another cluster, or has lost data. Keep this node's data, which may "
+                    "contain acknowledged jobs that the others lack"
                 )
             if not self._needs_replacement:
                 log.error("entries_lost", index=index, leader=node.id)

@@ -360,15 +360,16 @@ class Membership(LogReplication):
         if wanted <= level:
             return None
         return (
-            f"it needs level {wanted}, and the members have agreed on {level}: upgrade those that run an older version"
+            f"the request needs feature level {wanted}, but the cluster is at level {level}: upgrade the members "
+            "that run an older version"
         )
 
     def _check_level(self) -> None:
         level = self._configuration.level
         if level > self.level_max:
             raise UnreadableEntry(
-                f"the members have agreed on level {level}, and this version reads up to {self.level_max}: "
-                "start the version that the others run"
+                f"the cluster is at feature level {level}, but this version only supports up to level "
+                f"{self.level_max}: run the same version as the other members"
             )
 
     def _raise_level(self) -> None:
@@ -391,8 +392,8 @@ class Membership(LogReplication):
         if reads >= level:
             return None
         return (
-            f"the version on {peer.id} reads up to level {reads}, and the members have agreed on {level}: "
-            "install theirs; it was not added"
+            f"{peer.id} only supports up to feature level {reads}, but the cluster is at level {level}: upgrade the "
+            "node; it was not added"
         )
 
     # -- changes, on the leader ----------------------------------------------------------------
@@ -417,7 +418,7 @@ class Membership(LogReplication):
         if (order.verb == ADD and node in members) or (order.verb == TRANSFER and node == me):
             done(None)
         elif order.verb != ADD and node is not None and node not in members:
-            done(Failure("not_found", f"{node} is not a member of the cluster; they are {', '.join(members)}"))
+            done(Failure("not_found", f"{node} is not a member of the cluster; the members are {', '.join(members)}"))
         elif order.verb != ADD and len(members) == 1:
             done(Failure("last_member", f"{me} is the only member"))
         elif self._change is not None:
@@ -533,8 +534,8 @@ class Membership(LogReplication):
             self._end_change(
                 Failure(
                     "no_majority",
-                    f"of the new members ({', '.join(configuration.members)}) these are not running: {who}; "
-                    "the change could stop the cluster. Start them, or remove them first",
+                    "the change could stop the cluster, because some of the resulting members "
+                    f"({', '.join(configuration.members)}) are not running: {who}. Start them, or remove them first",
                 )
             )
 
@@ -564,7 +565,10 @@ class Membership(LogReplication):
         node = change.order.node
         seconds = f"{change.order.wait_ms / 1000:g} s"
         if catch_up.index:
-            why = f"{node} got to index {catch_up.index} of {self.last_index} within {seconds}, too slowly to keep up"
+            why = (
+                f"{node} is too slow to catch up: it reached index {catch_up.index} of {self.last_index} within "
+                f"{seconds}"
+            )
         else:
             why = (
                 f"{node} did not respond within {seconds}: it has to run with --raft-addr {node}, with the "
@@ -626,7 +630,9 @@ class Membership(LogReplication):
 
     def _why_not_forced(self, members: list[str]) -> Failure | None:
         if self._leader is not None:
-            return Failure("leader_known", f"{self._leader.id} leads this cluster: add and remove members instead")
+            return Failure(
+                "leader_known", f"{self._leader.id} is the leader of this cluster: add and remove members instead"
+            )
         if self._me.id not in members:
             return Failure("not_found", f"this node, {self._me.id}, is not among the new members")
         return None

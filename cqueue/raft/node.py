@@ -377,7 +377,7 @@ class Consensus(Origins):
             if command[:1] == REGULAR:
                 self._on_apply(index, command[1:])
             elif command[:1] not in {NO_OP, MEMBERS}:
-                raise log_entry.UnreadableEntry(f"log entry {index} has kind {command[0]}")
+                raise log_entry.UnreadableEntry(f"log entry {index} has the unknown kind {command[0]}")
         if self.applied_index != applied:
             self._unsent_commit = True
             self.compaction.applying_s += self._clock.monotonic_s() - begun_s

@@ -183,7 +183,7 @@ class Origins(Outages):
     def _why_odd(self) -> str | None:
         advice = f"To give this node the data of the majority, {self.repair}"
         if self._journal.origin.has_diverged:
-            return f"this node serves nothing, because its state differs from that of a majority. {advice}"
+            return f"this node refuses all requests because its state differs from that of a majority. {advice}"
         strangers = {
             peer.id: str(claim) for peer, claim in self._claims.items() if peer not in self._connected and claim
         }
@@ -196,8 +196,8 @@ class Origins(Outages):
                         f"docs/how-to/recover-a-cluster.md#a-member-has-other-data. Otherwise {self.repair}"
                     )
                 return (
-                    f"this node serves nothing, because its data has the origin {self.origin_name}, and that of the "
-                    f"majority ({', '.join(sorted(sharing))}) has the origin {name}. {advice}"
+                    f"this node refuses all requests because its data has the origin {self.origin_name}, but the "
+                    f"data of the majority ({', '.join(sorted(sharing))}) has the origin {name}. {advice}"
                 )
         return None
 
@@ -208,7 +208,7 @@ class Origins(Outages):
         if claim is None or peer in self._connected:
             return super()._why_not_added(peer)
         return (
-            f"the data of {peer.id} has the origin {claim}, and that of this cluster has the origin "
+            f"the data of {peer.id} has the origin {claim}, but the data of this cluster has the origin "
             f"{self.origin_name}. {ADD_AGAIN}; it was not added"
         )
 
@@ -220,8 +220,8 @@ class Origins(Outages):
             if failure is None and (term, index) > (own_term, self.last_index):
                 failure = Failure(
                     "more_data_elsewhere",
-                    f"{peer.id} has data that this node lacks, and that a bootstrap here would discard: its log goes "
-                    f"up to index {index} of term {term}, and this node's up to index {self.last_index} of term "
-                    f"{self.last_term}. Name the HTTP address of that member in --node instead",
+                    f"{peer.id} has data that this node lacks, and that a bootstrap here would discard: its log "
+                    f"goes up to index {index} of term {term}, and this node's up to index {self.last_index} of "
+                    f"term {self.last_term}. Pass the HTTP address of that member in --node instead",
                 )
         return failure

@@ -48,8 +48,8 @@ def carry_out(directory: Path, clock: Clock, *, is_cluster: bool) -> None:
             return
         if not is_cluster:
             raise Unusable(
-                f"--data-dir: {directory}: `cqueue cluster rejoin` was run here, but this node has no --peers to get "
-                f"data from. Add --peers, or delete the file {directory / REJOIN} to keep the present data",
+                f"--data-dir: {directory}: `cqueue cluster rejoin` was run here, but this node has no --peers to "
+                f"get data from. Add --peers, or delete the file {directory / REJOIN} to keep the current data",
                 exit_code=EXIT_DATA,
             )
         with closing(DirectoryLock(directory)):

@@ -117,7 +117,7 @@ class Link:
     def seal(self, message: Message) -> bytes:
         """Encrypt a message into a frame; frames must be sent in the order in which they were sealed."""
         if self._sealer is None:
-            raise RuntimeError("sealed before the link was open")
+            raise RuntimeError("cannot encrypt a frame before the handshake is complete")
         sealed = self._sealer.encrypt(_COUNT.pack(0, self._seal_count), _encode(message), None)
         self._seal_count += 1
         return _frame(sealed)
@@ -133,9 +133,11 @@ class Link:
         while len(buffer) >= _LENGTH.size:
             length = _LENGTH.unpack_from(buffer)[0]
             if buffer[0] in TLS_RECORDS and not self.is_open:
-                raise LinkRefused("it speaks TLS, and this node does not: --raft-tls-cert is for all nodes or none")
+                raise LinkRefused(
+                    "the peer uses TLS, but this node does not: set --raft-tls-cert on all nodes or on none"
+                )
             if length > (self._frame_bytes_max if self.is_open else HANDSHAKE_BYTES_MAX):
-                raise LinkRefused(f"a frame of {length} bytes")
+                raise LinkRefused(f"invalid frame size: {length} bytes")
             if len(buffer) < _LENGTH.size + length:
                 return
             body = bytes(memoryview(buffer)[_LENGTH.size : _LENGTH.size + length])
@@ -153,7 +155,7 @@ class Link:
         """On the accepting end: check the connecting node's id, and answer with a proof of the cluster secret."""
         key, peer = self._split(body, 0)
         if peer not in self._peers:
-            raise LinkRefused("it claims to be a node that is not a member")
+            raise LinkRefused("the peer identifies itself as a node that is not a member")
         self._transcript = _transcript(key, peer, self._public_key, self._me)
         self._unsent += _frame(MAGIC + self._public_key + self._proof(b"acceptor") + self._me.encode())
         self._claimed = peer, key
@@ -166,14 +168,14 @@ class Link:
         if self._fallback_secret and not hmac.compare_digest(proof, self._proof(b"acceptor")):
             self._key = _key_of(self._fallback_secret)
         if peer != expected or not hmac.compare_digest(proof, self._proof(b"acceptor")):
-            raise LinkRefused("it does not know the cluster secret, or is another node")
+            raise LinkRefused("the peer does not know the cluster secret, or is not the expected node")
         self._unsent += _frame(self._proof(b"connector"))
         self._become_open(peer, key, b"connector", b"acceptor")
 
     def _on_proof(self, body: bytes) -> None:
         """On the accepting end: check the other end's proof of the cluster secret, and open the link."""
         if not hmac.compare_digest(body, self._proof(b"connector")):
-            raise LinkRefused("it does not know the cluster secret")
+            raise LinkRefused("the peer does not know the cluster secret")
         self._become_open(*self._claimed, b"acceptor", b"connector")
 
     def _become_open(self, peer: str, key: bytes, mine: bytes, theirs: bytes) -> None:
@@ -185,7 +187,7 @@ class Link:
         try:
             shared = self._private_key.exchange(X25519PublicKey.from_public_bytes(key))
         except ValueError as error:  # a point of low order, which a correct implementation never sends
-            raise LinkRefused("its public key is invalid") from error
+            raise LinkRefused("the peer's public key is invalid") from error
         self._sealer = AESGCM(_derive(self._key + shared, self._transcript, b"cqueue link " + mine))
         self._opener = AESGCM(_derive(self._key + shared, self._transcript, b"cqueue link " + theirs))
         self.peer = peer
@@ -194,7 +196,7 @@ class Link:
         key = body[len(MAGIC) : len(MAGIC) + KEY_BYTES]
         name = body[len(MAGIC) + KEY_BYTES + proof_bytes :]
         if not body.startswith(MAGIC) or not name or key == self._public_key:
-            raise LinkRefused("it does not speak this version of the protocol")
+            raise LinkRefused("the peer does not support this protocol version")
         return key, name.decode(errors="replace")
 
     def _proof(self, side: bytes) -> bytes:
@@ -202,15 +204,15 @@ class Link:
 
     def _open(self, body: bytes) -> Message:
         if self._opener is None:
-            raise RuntimeError("opened before the link was open")
+            raise RuntimeError("cannot decrypt a frame before the handshake is complete")
         try:
             message = _decode(self._opener.decrypt(_COUNT.pack(0, self._open_count), body, None))
         except InvalidTag as error:
-            raise LinkRefused("a frame was changed, repeated or is missing") from error
+            raise LinkRefused("a frame was modified, replayed or lost") from error
         except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
-            raise LinkRefused(f"a frame is no message: {error}") from error
+            raise LinkRefused(f"a frame does not contain a valid message: {error}") from error
         if not isinstance(message, dict):
-            raise LinkRefused("a frame is no message")
+            raise LinkRefused("a frame does not contain a valid message")
         self._open_count += 1
         return message
 

@@ -99,7 +99,7 @@ class Segment:
             name, its_format, is_followed, number, previous_end, synced_end = _FIELDS.unpack_from(header)
             if name == NAME and _CRC.unpack_from(header, _FIELDS.size)[0] == zlib.crc32(header[: _FIELDS.size]):
                 if its_format != FORMAT:
-                    raise damaged_file(path, f"format {its_format}, this version reads {FORMAT}")
+                    raise damaged_file(path, f"unsupported format {its_format}, this version reads format {FORMAT}")
                 return cls(path, number, previous_end, synced_end, is_followed=is_followed)
         raise damaged_file(path, "its header is damaged")
 

@@ -237,14 +237,14 @@ class Check:
             UnreadableImage: it is truncated, damaged, or of an unknown format.
         """
         if self.bytes < HEADER_BYTES:
-            raise UnreadableImage(f"{self.bytes} bytes are no snapshot")
+            raise UnreadableImage(f"not a snapshot ({self.bytes} bytes)")
         magic, index, term, length = _FIELDS.unpack_from(self._header)
         if magic != MAGIC:
             raise UnreadableImage("another format")
         if self.bytes < HEADER_BYTES + length:
-            raise UnreadableImage(f"it is cut off after {self.bytes} of {HEADER_BYTES + length} bytes")
+            raise UnreadableImage(f"the file is truncated after {self.bytes} of {HEADER_BYTES + length} bytes")
         if self._digest.digest() != self._header[_FIELDS.size :]:
-            raise UnreadableImage("its digest does not fit")
+            raise UnreadableImage("its checksum does not match")
         return index, term, length
 
 

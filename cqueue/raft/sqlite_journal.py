@@ -84,11 +84,11 @@ def read(directory: Path) -> Earlier | None:
     if header[_ID_PLACE] == _BARRIER_ID.to_bytes(4):
         return None
     if len(header) < _HEADER_BYTES:
-        raise damaged_file(path, "it is cut off")  # SQLite would treat it as a new, empty database
+        raise damaged_file(path, "the file is truncated")  # SQLite would treat it as a new, empty database
     if sqlite3.sqlite_version_info < SQLITE_MIN:
         raise Unusable(
             f"--data-dir: {path}, which an earlier version wrote, needs SQLite {'.'.join(map(str, SQLITE_MIN))} or "
-            f"newer, and this Python comes with {sqlite3.sqlite_version}: use another Python. The data is as it was",
+            f"newer, and this Python comes with {sqlite3.sqlite_version}: use another Python. The data is unchanged",
             exit_code=EXIT_DATA,
         )
     try:
@@ -120,7 +120,7 @@ def _read(path: Path, db: sqlite3.Connection) -> Earlier:
             raise damaged_file(path, f"entry {entries[-1].index + 1} is missing")
         entries.append(Entry(command, index, term))
     if (meta.first, meta.last) != ((entries[0].index, entries[-1].index) if entries else (0, 0)):
-        raise damaged_file(path, f"entries {meta.first} to {meta.last} are not all there")
+        raise damaged_file(path, f"some of the entries {meta.first} to {meta.last} are missing")
     return Earlier(Meta(*structs.astuple(meta)), entries)
 
 
@@ -134,8 +134,9 @@ def check_room(directory: Path, earlier: Earlier) -> None:
     free = shutil.disk_usage(directory).free
     if free < needed:
         raise Unusable(
-            f"{directory / SQLITE_JOURNAL}: cannot be converted to today's format: that takes {needed:,} bytes, and "
-            f"{free:,} are free. Make room and start the node again. Until then, the earlier version can use it",
+            f"{directory / SQLITE_JOURNAL}: cannot be converted to the current format: the conversion needs "
+            f"{needed:,} bytes, and {free:,} are free. Free up disk space and start the node again. Until then, the "
+            "earlier version can use it",
             exit_code=EXIT_DATA,
         )
 

@@ -82,7 +82,9 @@ class Certificates:
         if not any(is_issued_by(one, authority) for one in (own, *between) for authority in authorities):
             raise files.wrong(CERT, f"is not signed by the CA in {files.ca}")
         if not is_for(own, self._host):
-            raise files.wrong(CERT, f"is not for {self._host!r}, this node's host in --raft-addr: see subjectAltName")
+            raise files.wrong(
+                CERT, f"is not valid for {self._host!r}, this node's host in --raft-addr: see subjectAltName"
+            )
         acceptor, connector = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for context in (acceptor, connector):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -134,7 +136,7 @@ class Tls:
             LinkRefused: the other end does not use TLS, or has no acceptable certificate.
         """
         if not self._has_heard and data[0] not in TLS_RECORDS:
-            raise LinkRefused("it does not speak TLS, as this node does: --raft-tls-cert is for all nodes or none")
+            raise LinkRefused("this node uses TLS, but the peer does not: set --raft-tls-cert on all nodes or on none")
         self._has_heard = True
         self._incoming.write(data)
         plain = bytearray()
@@ -158,9 +160,9 @@ class Tls:
         try:
             fits = der is not None and is_for(x509.load_der_x509_certificate(der), host)
         except (ValueError, x509.DuplicateExtension) as error:
-            raise LinkRefused(f"its certificate cannot be read: {error}") from error
+            raise LinkRefused(f"the peer's certificate cannot be read: {error}") from error
         if not fits:
-            raise LinkRefused(f"its certificate is not for {host}")
+            raise LinkRefused(f"the peer's certificate is not valid for {host}")
 
     def _shake_hands(self) -> bool:
         """Continue the handshake; True once it is complete."""

@@ -121,7 +121,7 @@ class TcpTransport(HoldingTransport):
         """Close the connection to `node`, and open no new one."""
         for connections in (self._links, self._attempts):
             if node.id in connections:
-                connections[node.id].close("it is no longer a member", quietly=True)
+                connections[node.id].close("the peer is no longer a member", quietly=True)
         self._nodes.pop(str(node.id), None)
 
     def _has_link(self, node_id: str) -> bool:
@@ -142,13 +142,13 @@ class TcpTransport(HoldingTransport):
         self.poller.unsubscribe(self._listener.fileno())
         self._listener.close()
         for each in (*self._links.values(), *self._attempts.values(), *self._unauthenticated):
-            each.close("this node stops", quietly=True)
+            each.close("this node is shutting down", quietly=True)
 
     def _on_tick(self) -> None:
         now_s = self._settings.clock.monotonic_s()
         for each in (*self._attempts.values(), *self._unauthenticated):
             if now_s >= each.give_up_s:
-                each.close("it did not authenticate in time", quietly=not each.is_reached)
+                each.close("the peer did not authenticate in time", quietly=not each.is_reached)
         for node_id in self._nodes:
             if node_id < self._me and node_id not in self._links and node_id not in self._attempts:
                 self._connect(node_id, now_s)
@@ -234,11 +234,11 @@ class TcpTransport(HoldingTransport):
         self._unauthenticated.pop(connection, None)
         self._attempts.pop(peer, None)
         if peer not in self._nodes:
-            connection.close("it is no longer a member")
+            connection.close("the peer is no longer a member")
             return
         older = self._links.get(peer)
         if older is not None:
-            older.close("a newer connection replaces it", quietly=True)
+            older.close("replaced by a newer connection", quietly=True)
         self._links[peer] = connection
         log.info("link_opened", peer=peer)
         self._onNodeConnected(self._nodes[peer])
@@ -275,7 +275,7 @@ def _listen(node_id: str, address: str | None) -> socket.socket:
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
-        why = "it is taken" if error.errno == errno.EADDRINUSE else error.strerror
+        why = "the address is already in use" if error.errno == errno.EADDRINUSE else error.strerror
         raise Unusable(f"--raft-addr: cannot listen on {node_id}: {why}", exit_code=EXIT_PORT_TAKEN) from error
     listener.setblocking(False)
     return listener
@@ -326,7 +326,7 @@ class Connection:
             return
         self._queue(self.link.seal(message))
         if len(self._unwritten) > self._owner.buffer_bytes_max:
-            self.close("it does not keep up")
+            self.close("the peer is reading too slowly")
 
     def write(self) -> None:
         """Write as much as the socket takes; the rest follows when it is writable again."""
@@ -376,7 +376,7 @@ class Connection:
             self._hung_up(str(error.strerror))
             return
         if not size:
-            self._hung_up("it closed the connection")
+            self._hung_up("the peer closed the connection")
             return
         try:
             self._take(_RECEIVED[:size])

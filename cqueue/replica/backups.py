@@ -96,7 +96,7 @@ class Backups:
             log.info("backup_made", index=self._index)
             request.answer(ipc.RESULT, self._index, b"")
         elif request.done or self._until_s <= now_s:
-            self._give_up(request, "it did not finish in time")
+            self._give_up(request, "the backup timed out")
 
     def stop(self, request: Request, index: int) -> None:  # noqa: ARG002 - required by the interface
         """Abort the request's backup, and answer that this node is shutting down."""
@@ -176,6 +176,6 @@ def _check_empty(directory: Path, *, force: bool) -> None:
     if there and not force:
         raise Unusable(
             f"--data-dir: {directory}: not empty: it holds {', '.join(there[:3])}{' …' if len(there) > 3 else ''}; "  # noqa: PLR2004
-            "choose an empty one, or add --force, which sets the data of a node aside",
+            "choose an empty directory, or add --force to set the existing node data aside",
             exit_code=EXIT_DATA,
         )

@@ -136,9 +136,9 @@ def _why_origins_differ(consensus: Consensus) -> str | None:
     if consensus.leader_id is None and consensus.other_origins and not consensus.recovering:
         others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
         return (
-            f"no leader is known, and the data of the members has different origins: this node has "
-            f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them run, see "
-            "docs/how-to/recover-a-cluster.md#a-member-has-other-data"
+            "no leader is known, and the data of the members has different origins: this node has "
+            f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them are running, "
+            "see docs/how-to/recover-a-cluster.md#a-member-has-other-data"
         )
     return None
 
@@ -146,23 +146,29 @@ def _why_origins_differ(consensus: Consensus) -> str | None:
 def _why_no_majority(consensus: Consensus) -> str:
     if not consensus.is_member:
         members = ", ".join(consensus.members)
-        return f"this node is no member of the cluster: it was removed, or not added yet; the members are {members}"
+        return f"this node is not a member of the cluster: it was removed, or not added yet; the members are {members}"
     if consensus.is_majority_without_data:
         return _why_without_data(consensus)
     if consensus.recovering:
         return "this node started without its data, or is new, and waits for the members to bring it up to date"
     if consensus.leader_id is None and not any(is_linked for _, is_linked in consensus.peer_states):
-        return "no other member can be reached: they may be down or have another secret, or this node was removed"
+        return (
+            "no other member can be reached: they may be down or have a different cluster secret, or this node was "
+            "removed"
+        )
     if consensus.leader_id is None:
-        return "no leader is known: an election is under way, or a majority of the nodes is out of reach"
-    return "the cluster did not answer in time"
+        return "no leader is known: an election is in progress, or a majority of the nodes is unreachable"
+    return "the cluster did not respond in time"
 
 
 def _why_without_data(consensus: Consensus) -> str:
     behind = ", ".join(consensus.without_data)
     if consensus.leader_id is not None:
-        return f"too few members have all data; still being brought up to date: {behind}"
-    why = f"too few members have their data; started without it, or with older data: {behind}. Start the others"
+        return f"too few members are up to date; these are still catching up: {behind}"
+    why = (
+        f"too few members have their data; these started with missing or outdated data: {behind}. Start the other "
+        "members"
+    )
     if consensus.recovering or consensus.last_index == 1:
         return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
     return (
@@ -288,7 +294,7 @@ class AdminCommands:
             self._answer(
                 opened.request,
                 ipc.UNKNOWN,
-                Failure("outcome_unknown", "the leader did not confirm it in time: see GET /cluster"),
+                Failure("outcome_unknown", "the leader did not confirm the change in time: see GET /cluster"),
             )
 
     def _answer(self, request: Request, outcome: int, body: Failure | Ordered) -> None:
@@ -412,7 +418,7 @@ class ConsistencyCheck:
                 if has_majority and member.state == "differs":
                     self._exclude(member.id, comparison.number)
         else:
-            nothing = Failure("no_leader", "the log entry at which to compare was not committed in time", 1)
+            nothing = Failure("no_leader", "the log entry that starts the comparison was not committed in time", 1)
             comparison.request.answer(ipc.UNAVAILABLE, index, ipc.encode(nothing))
 
     def _exclude(self, node_id: str, number: int) -> None:

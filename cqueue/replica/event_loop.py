@@ -178,7 +178,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
     timing = Timing(settings.election_ms_min / 1000, settings.election_ms_max / 1000, settings.heartbeat_ms / 1000)
     store: Store = Store()
     snapshots = Snapshots()
-    repair = "restart it. That discards its present data, which `cqueue backup --stale` can save first"
+    repair = "restart it. That discards its current data, which `cqueue backup --stale` can save first"
     if settings.data_dir:
         directory = Path(settings.data_dir)
         repair = rejoin_advice(directory)

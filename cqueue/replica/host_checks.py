@@ -238,10 +238,11 @@ class Bounds:
         given = number_of(state.next_id)
         if self._number not in {None, given} and state.next_id > 1:
             raise Unusable(
-                f"--cluster: it has the number {self._number}, but its jobs have ids of the number {given}, up to "
-                f"{state.next_id - 1}. Give it the number {given} in the file of --clusters. If another cluster has "
-                "that one: start this one without --clusters until its queues are empty, save its settings and "
-                "schedules with `cqueue export`, and then start all its nodes with new data directories",
+                f"--cluster: this cluster is configured with the number {self._number}, but its job ids belong to "
+                f"the number {given} (up to id {state.next_id - 1}). Set its number to {given} in the --clusters "
+                "file. If another cluster already uses that number, run this cluster without --clusters until its "
+                "queues are empty, save its settings and schedules with `cqueue export`, and then start all its "
+                "nodes with new data directories",
                 exit_code=EXIT_DATA,
             )
 
@@ -251,7 +252,7 @@ class Bounds:
         Returns None if the log has that id, or cannot get it before other members are upgraded.
         """
         is_soon = state.next_id < self.first_id and not consensus.why_not_yet(SetBounds(*self.settings, self.first_id))
-        return "the cluster gets its first job id now" if is_soon else None
+        return "the cluster is still setting up its range of job ids" if is_soon else None
 
     def keep(self, consensus: Consensus, machine: StateMachine, now_s: float, wanted: SetBounds) -> None:
         """On the leader: propose the `wanted` limits if those in the log differ."""
@@ -403,7 +404,7 @@ class DiskReserve:
         if free_bytes < 4 * self.required_bytes + SNAPSHOT_LEAVES_BYTES:
             size = sum(map(len, state()))
             if free_bytes < size + SNAPSHOT_LEAVES_BYTES:
-                raise OSError(f"the disk is nearly full: it takes {size} bytes, and {free_bytes} are free")
+                raise OSError(f"the disk is nearly full: the snapshot needs {size} bytes, and {free_bytes} are free")
         return state()
 
     def _on_space(self, node_id: str, message: dict[str, Any]) -> None:

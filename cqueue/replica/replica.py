@@ -56,7 +56,9 @@ _THAW_S: Final = 3.0
 """For how long a member that was frozen refuses requests: those that have waited in its sockets arrive by then."""
 _ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
 """The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
-_OUTCOME_UNKNOWN: Final = Failure("outcome_unknown", "it may have been applied; this node cannot tell")
+_OUTCOME_UNKNOWN: Final = Failure(
+    "outcome_unknown", "the outcome is unknown: the request may or may not have been applied"
+)
 
 
 class Replica:
@@ -208,7 +210,9 @@ class Replica:
             self._thawed_s = now_s
         self._active_s, self._why_unfit = now_s, None
         if now_s < self._thawed_s + _THAW_S:
-            self._why_unfit = "this node was frozen for minutes, and refuses requests that may be as old"
+            self._why_unfit = (
+                "this node was frozen for minutes, and briefly refuses requests because they may be outdated"
+            )
         elif consensus.is_behind_disk and consensus.lacks_committed:
             self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries
 
@@ -227,7 +231,9 @@ class Replica:
         if too_new := self._consensus.why_not_yet(operation):
             return Failure("not_upgraded", too_new, 5)
         if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
-            return Failure("not_ready", "the cluster has no job ids yet: its members must have started this version", 1)
+            return Failure(
+                "not_ready", "the cluster cannot assign job ids yet: all members must run this version first", 1
+            )
         return self._host_checks.why_no_room(operation, self.machine)
 
     def cancel(self, request: Request) -> None:
@@ -320,7 +326,9 @@ class Replica:
         if request.done:
             self._waiting.settle(request)
         elif request.proposed and request.kind == ipc.OPERATE:
-            self._fail(request, ipc.UNKNOWN, Failure("outcome_unknown", "no outcome within the time allowed"))
+            self._fail(
+                request, ipc.UNKNOWN, Failure("outcome_unknown", "the request timed out before its outcome was known")
+            )
         else:
             self._fail(
                 request, ipc.UNAVAILABLE, Failure("no_leader", cluster_commands.why_no_leader(self._consensus), 1)
@@ -529,7 +537,9 @@ class LongOperation(Struct, eq=False):
             else:
                 self.request.answer(ipc.RESULT, index, ipc.encode(EncodedOutcomes(self.outcomes)))
         elif self.outcomes:
-            why = f"it was done for the first {len(self.outcomes)} jobs, and may have been for others"
+            why = (
+                f"the request was applied to the first {len(self.outcomes)} jobs; the outcome for the others is unknown"
+            )
             self.request.answer(ipc.UNKNOWN, index, ipc.encode(Failure("outcome_unknown", why)))
         else:
             self.request.answer(outcome, index, body)

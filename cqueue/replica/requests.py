@@ -84,7 +84,7 @@ class InvalidRequest(Exception):
 
 def _path(body: bytes) -> str:
     if not body.startswith(b"/") or b"\0" in body:
-        raise ValueError("it is not the path of a file")
+        raise ValueError("expected the path of a file")
     return body.decode()
 
 
@@ -107,7 +107,7 @@ def _tally(body: bytes) -> metrics.Tally:
             raise ValueError(f"there is no metric {series}")
     for series, histogram in tally.histograms.items():
         if histogram.bounds != metrics.METRICS[series[0]].bounds or len(histogram.counts) != len(histogram.bounds) + 1:
-            raise ValueError(f"{series[0]} has other buckets")
+            raise ValueError(f"the histogram buckets of {series[0]} do not match")
     return tally
 
 
@@ -141,7 +141,7 @@ def decode_request(kind: int, body: bytes) -> Any:
     """
     decode = _DECODERS.get(kind)
     if decode is None:
-        raise InvalidRequest(f"there is no kind {kind}")
+        raise InvalidRequest(f"unknown request kind {kind}")
     try:
         return decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:

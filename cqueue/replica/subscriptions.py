@@ -74,7 +74,13 @@ class Subscriptions:
             self._refuse(request, index, Failure("events_off", "this node keeps no events: --events-max is 0"))
         elif len(self.open) >= SUBSCRIPTIONS_MAX:
             self._refuse(
-                request, index, Failure("too_many_followers", f"{SUBSCRIPTIONS_MAX} clients already wait for events", 1)
+                request,
+                index,
+                Failure(
+                    "too_many_followers",
+                    f"{SUBSCRIPTIONS_MAX} clients are already waiting for events, which is the maximum",
+                    1,
+                ),
             )
         else:
             begun_s = self._clock.monotonic_s()

@@ -176,7 +176,7 @@ class Replay:
         if self._body_of(query, self.machine.query(query, _now_ms(result, request.body))) != request.body:
             self.violations.append(f"query {request.number} does not show the state at index {request.index}")
         if show(result) != answer(self.model, query, getattr(result, "next", None)):
-            self.violations.append(f"query {request.number} has another response than in the model")
+            self.violations.append(f"query {request.number} got a response that differs from the model's")
 
     def _check_empty_dequeue(self, request: Request, dequeue: Dequeue) -> None:
         """Accept an empty dequeue that is not in the log, if there was no job at its index."""
@@ -256,7 +256,7 @@ def _check_operation(request: Request, replay: Replay, *, is_unique: bool) -> li
     answers = replay.answers.get((request.number, request.index))
     if answers is None:
         return [f"{who} was answered with index {request.index}"]
-    return [] if request.body in answers else [f"{who} was answered with another result"]
+    return [] if request.body in answers else [f"{who} was answered with a different result"]
 
 
 def _check_real_time(answered: list[Request]) -> list[str]:

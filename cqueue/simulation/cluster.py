@@ -346,7 +346,7 @@ class Cluster:
             self._end_after(node, error)
             return
         if node.consensus._journal.origin.has_diverged and not node.is_stray and not self.unexcused:
-            self._violate(f"{node.id} takes its state for diverged")
+            self._violate(f"{node.id} considers its state diverged")
         if node.consensus.is_leader and not node.is_stray:
             self._note_leader(node)
         if self._has_left(node):

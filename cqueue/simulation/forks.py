@@ -135,12 +135,12 @@ def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool
             return False
         if consensus.bootstrap([node_id]) is not None:
             return False
-    cluster.world.log(f"an operator makes {node_id} the whole cluster, with what it has up to index {applied}")
+    cluster.world.log(f"an operator makes {node_id} the whole cluster, with its data up to index {applied}")
     gone = [index for index, data in forked.items() if index > applied and held.get(index) != data]
     for other, entries in others.items():
         missed = [index for index in gone if entries.get(index) == forked[index]]
         if missed:
-            cluster.violations.append(f"{node_id} was forced without entry {missed[0]}, which {other} has")
+            cluster.violations.append(f"{node_id} was bootstrapped without entry {missed[0]}, which {other} has")
     first = min(gone, default=max([applied, *forked]) + 1)
     forked.fork(node_id, first, consensus.term)
     cluster.log_time.fork(consensus.term)

@@ -64,7 +64,7 @@ def _ids_ascend(machine: StateMachine) -> Iterator[str]:
     state = machine.state
     for before, after in pairwise((0, *(job.id for job in state.jobs), state.next_id)):
         if before >= after:
-            yield f"id {before} stands before id {after}"
+            yield f"id {before} is listed before id {after}"
     for job in state.jobs:
         if state.jobs.get(job.id) is not job:
             yield f"job {job.id} is not found under its id"
@@ -91,7 +91,7 @@ def _counts_add_up(machine: StateMachine) -> Iterator[str]:
         ("bytes in ready jobs", sum(map(carried, ready)), sum(carried_by_ready(ready))),
     ):
         if is_n != says_n:
-            yield f"there are {is_n} {what}, their number says {says_n}"
+            yield f"there are {is_n} {what}, but the counter says {says_n}"
 
 
 def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
@@ -123,7 +123,7 @@ def _memory_adds_up(machine: StateMachine) -> Iterator[str]:
     for name in ("bytes", "histories", "later_bytes"):
         taken, said = getattr(counted, name), getattr(machine.state.usage, name)
         if taken != said:
-            yield f"beyond their size, the jobs take {taken} {name}, their number says {said}"
+            yield f"beyond their size, the jobs take {taken} {name}, but the counter says {said}"
 
 
 def _indexes_match(machine: StateMachine) -> Iterator[str]:
@@ -153,13 +153,13 @@ def _ready_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
             in_all += len(order)
             for before, after in pairwise(order):
                 if before >= after:
-                    yield f"(priority, id) {before} is to be handed out before {after}"
+                    yield f"(priority, id) {before} is to be delivered before {after}"
             if len(order) != len(line):
-                yield f"a line of queue {queue.name} has {len(order)} jobs, its number says {len(line)}"
+                yield f"a line of queue {queue.name} has {len(order)} jobs, but the counter says {len(line)}"
         if in_all != len(queue.ready):
-            yield f"{in_all} jobs of queue {queue.name} are ready, their number says {len(queue.ready)}"
+            yield f"{in_all} jobs of queue {queue.name} are ready, but the counter says {len(queue.ready)}"
         if queue.with_step_errors != sum(map(queue.ready.size_of, filter(_has_errors, queue.ready.all_types()))):
-            yield f"the number of ready jobs with errors of steps is wrong in queue {queue.name}"
+            yield f"the number of ready jobs with step errors is wrong in queue {queue.name}"
 
 
 def _has_errors(ready_type: str) -> bool:
@@ -201,7 +201,10 @@ def _times_have_passed(machine: StateMachine) -> Iterator[str]:
     now_ms, index = machine.now_ms, machine.applied_index
     for job in machine.state.jobs:
         if max(job.created_ms, job.started_ms, job.finished_ms) > now_ms:
-            yield f"job {job.id} is of {job.created_ms}, {job.started_ms} and {job.finished_ms}, later than {now_ms}"
+            yield (
+                f"job {job.id} has the timestamps {job.created_ms}, {job.started_ms} and {job.finished_ms}, later "
+                f"than {now_ms}"
+            )
         if max(job.created_index, job.started_index, job.finished_index) > index:
             yield f"job {job.id} was changed by an entry above {index}"
         if (job.status in FINISHED) != (job.finished_index > 0):
@@ -334,7 +337,7 @@ def _queues_are_needed(machine: StateMachine) -> Iterator[str]:
         if name != queue.name:
             yield f"queue {queue.name} is stored under the name {name}"
         if not any(queue.counts.values()) and queue.settings == DEFAULTS:
-            yield f"queue {queue.name} is stored without need"
+            yield f"queue {queue.name} is stored although it is unused"
     for name in sorted({job.queue for job in machine.state.jobs} - machine.state.queues.keys()):
         yield f"queue {name} has jobs, but it is not stored"
 
@@ -350,7 +353,7 @@ def _finished_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
             ended = [job for job in ended if not (job.details and (job.details.is_parent or job.details.origin))]
             for before, after in pairwise(ended):
                 if before.finished_index > after.finished_index or before.finished_ms > after.finished_ms:
-                    yield f"job {before.id} stands before job {after.id}, but finished later"
+                    yield f"job {before.id} is listed before job {after.id}, but finished later"
         if queue.kept and not queue.retention_due_ms:
             yield f"queue {queue.name} has finished jobs, but no check of them is scheduled"
 
@@ -361,7 +364,7 @@ def _deletable_bytes_add_up(machine: StateMachine) -> Iterator[str]:
     listed = state.jobs.find([job_id for queue in state.queues.values() for job_id in queue.finished_ids()])
     taken = job_memory.memory_of([job for job in listed if job is not None])
     if taken != state.deletable_bytes:
-        yield f"deletable jobs take {taken} bytes, their number says {state.deletable_bytes}"
+        yield f"deletable jobs take {taken} bytes, but the counter says {state.deletable_bytes}"
 
 
 def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
@@ -383,7 +386,7 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
         taken += sum(size for name, size in state.schedules.memory() if reaches((pattern,), name))
         finished = [sum(account.finished_bytes[line] for account in own) for line in range(LINES)]
         if (taken, finished, len(own)) != (quota.bytes, quota.finished_bytes, len(quota.queues)):
-            yield f"the queues of the quota {pattern} take {taken} bytes, its number says {quota.bytes}"
+            yield f"the queues of the quota {pattern} take {taken} bytes, but the counter says {quota.bytes}"
 
 
 def _searches_are_current(machine: StateMachine) -> Iterator[str]:
@@ -396,7 +399,7 @@ def _searches_are_current(machine: StateMachine) -> Iterator[str]:
                 ranks = found if isinstance(found, Lines) else [rank for row in found.rows.values() for rank in row]
                 expected = [job.id for job in ready if search.fits(job) and (job.group_keys is not None) == keyed]
                 if sorted([job_id for _, job_id in ranks]) != expected:
-                    yield f"a search for {search} in queue {queue.name} knows other jobs than {expected}"
+                    yield f"a search for {search} in queue {queue.name} does not match the expected jobs {expected}"
 
 
 def _rate_limits_hold(machine: StateMachine) -> Iterator[str]:
@@ -405,14 +408,14 @@ def _rate_limits_hold(machine: StateMachine) -> Iterator[str]:
         if (queue.bucket is not None) != (queue.settings.rate_milli > 0):
             yield f"queue {queue.name} has {'no' if queue.bucket is None else 'a'} token bucket, against its settings"
         if queue.bucket is not None and queue.bucket.parts < 0:
-            yield f"queue {queue.name} has handed out more than its rate allows"
+            yield f"queue {queue.name} has delivered more than its rate allows"
         if queue.refill_due_ms != queue.opens_ms:
-            yield f"queue {queue.name} may hand out again at another time than {queue.refill_due_ms}"
+            yield f"queue {queue.name} may deliver again at another time than {queue.refill_due_ms}"
     for queue, limiter in limiters(machine.state):
         if limiter.is_forgettable:
-            yield f"limit key {limiter.key} of queue {queue.name} is stored without need"
+            yield f"limit key {limiter.key} of queue {queue.name} is stored although it is unused"
         if limiter.bucket is not None and limiter.bucket.parts < 0:
-            yield f"limit key {limiter.key} of queue {queue.name} has handed out more than its rate allows"
+            yield f"limit key {limiter.key} of queue {queue.name} has delivered more than its rate allows"
 
 
 def _balances_are_bounded(machine: StateMachine) -> Iterator[str]:
@@ -528,7 +531,7 @@ def _idempotency_keys_are_ordered(machine: StateMachine) -> Iterator[str]:
     remembered, sessions = machine.keys.dump(), machine.keys.dump_sessions()
     for before, after in pairwise(remembered):
         if before.since_ms > after.since_ms:
-            yield f"key {before.key} stands before the older key {after.key}"
+            yield f"key {before.key} is listed before the older key {after.key}"
     for session in sessions:
         numbers = [session.awaited, *(each.number for each in session.keys)]
         if numbers != sorted(numbers):

@@ -117,14 +117,14 @@ class OrderChecker:
         key = job.queue, job.order_key
         begun = self._begun.get(key, job.id)
         if begun != job.id:
-            yield f"job {job.id} was handed out before job {begun} with the order key {key} had finished"
+            yield f"job {job.id} was delivered before job {begun} with the order key {key} had finished"
         if key not in self._begun:
             alike = [other for other in machine.state.jobs if (other.queue, other.order_key) == key]
             place = job.cleanup.failed_id or job.id  # a clean-up takes the place of the job that has failed
             earlier = [other.id for other in alike if other.id < place and other.status not in FINISHED]
             skipped = [job_id for job_id in earlier if not _joined_later(machine.state.jobs[job_id])]
             if skipped:
-                yield f"job {job.id} with the order key {key} was handed out before the jobs {skipped}"
+                yield f"job {job.id} with the order key {key} was delivered before the jobs {skipped}"
         self._begun[key] = job.id
 
 
@@ -173,7 +173,7 @@ class Unfinished:
             if isinstance(operation, Dequeue) and isinstance(result, Dequeued):
                 queues = operation.queues
                 others = [job for job in result.jobs if job.queue not in queues]
-                yield from (f"job {job.id} of {job.queue} was handed out to a consumer of {queues}" for job in others)
+                yield from (f"job {job.id} of {job.queue} was delivered to a consumer of {queues}" for job in others)
 
 
 def _meets_other_quota(machine: StateMachine, job: Job) -> bool:
@@ -233,7 +233,7 @@ class SharedLimits:
             for since_ms, units in _too_fast(
                 [*paid, (machine.now_ms, min(group_keys.weight, burst))], rate_milli, burst
             ):
-                yield f"{units} units of the shared limit {limit.name} were handed out since {since_ms}"
+                yield f"{units} units of the shared limit {limit.name} were delivered since {since_ms}"
             paid.append((machine.now_ms, group_keys.weight))
 
 
@@ -321,7 +321,7 @@ class Policies:
                 paid = self._handed_out.setdefault(whose, [])
                 paid.append((machine.now_ms, 1))
                 for since_ms, jobs in _too_fast(paid, rate_milli, burst):
-                    yield f"{jobs} jobs of {whose} were handed out since {since_ms}"
+                    yield f"{jobs} jobs of {whose} were delivered since {since_ms}"
 
     def _turns(self, machine: StateMachine, ready: list[Job], new: list[Job], *, is_filtered: bool) -> Iterator[str]:
         waiting = {(job.id, job.lease_token): (job.queue, job.fairness_key) for job in ready}
@@ -378,7 +378,7 @@ class Balances:
                 paid = self._paid.setdefault(name, [])
                 saved = (burst or rate_milli // 1_000) + self._refunds[name]
                 for since_ms, cost in _too_fast([*paid, (machine.now_ms, 0)], rate_milli, saved):
-                    yield f"job {job.id} was handed out although {name} has paid {cost} since {since_ms}"
+                    yield f"job {job.id} was delivered although {name} has paid {cost} since {since_ms}"
                 paid.append((machine.now_ms, job.cost))
 
 

@@ -45,4 +45,4 @@ if __name__ == "__main__":
         raise SystemExit(not is_ready())
     except OSError as error:
         # One line for `docker inspect`, instead of a traceback every five seconds.
-        raise SystemExit(f"no answer: {error}") from None
+        raise SystemExit(f"no response: {error}") from None

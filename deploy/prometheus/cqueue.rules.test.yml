@@ -38,7 +38,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: queue}
             exp_annotations:
-              summary: No node of queue knows a leader, or none can be scraped; the queue takes no jobs.
+              summary: No node of queue knows a leader, or none can be scraped; the queue accepts no jobs.
               runbook: docs/reference/operations.md#cqueuenoleader
 
   - name: one node of three is cut off
@@ -81,7 +81,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, queue: mail}
             exp_annotations:
-              summary: Jobs of the queue mail of queue die.
+              summary: Jobs of the queue mail of queue are dying.
               runbook: docs/reference/operations.md#cqueuedeadjobsgrow
       - alertname: CqueueJobsWaitTooLong
         eval_time: 10m
@@ -147,7 +147,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: queue, quota: shop-*}
             exp_annotations:
-              summary: The quota shop-* of queue is used to 85%.
+              summary: The quota shop-* of queue is 85% full.
               runbook: docs/reference/operations.md#cqueuequotanear
       - {alertname: CqueueLimitNear, eval_time: 5m}
       - {alertname: CqueueDepthNear, eval_time: 5m}

@@ -28,7 +28,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: No node of {{ $labels.job }} knows a leader, or none can be scraped; the queue takes no jobs.
+          summary: No node of {{ $labels.job }} knows a leader, or none can be scraped; the queue accepts no jobs.
           runbook: docs/reference/operations.md#cqueuenoleader
 
       - alert: CqueueNodeWithoutLeader
@@ -61,7 +61,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Jobs of the queue {{ $labels.queue }} of {{ $labels.job }} die.
+          summary: Jobs of the queue {{ $labels.queue }} of {{ $labels.job }} are dying.
           runbook: docs/reference/operations.md#cqueuedeadjobsgrow
 
       - alert: CqueueJobsWaitTooLong
@@ -126,7 +126,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The quota {{ $labels.quota }} of {{ $labels.job }} is used to {{ $value | humanizePercentage }}."
+          summary: "The quota {{ $labels.quota }} of {{ $labels.job }} is {{ $value | humanizePercentage }} full."
           runbook: docs/reference/operations.md#cqueuequotanear
 
       - alert: CqueueDepthNear

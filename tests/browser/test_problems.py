@@ -164,7 +164,9 @@ def a_quota_refuses_children(scene):
     scene.q.release(parent, delay_seconds=3600)
     yield "default"
     assert (
-        scene.type("cqueue explain 2").rows[0][2].startswith("the jobs that it adds were refused: the quota 'default'")
+        scene.type("cqueue explain 2")
+        .rows[0][2]
+        .startswith("the jobs that it tried to enqueue were refused: the quota 'default'")
     )
     scene.type("cqueue quota set default --max-bytes 1MB")
     scene.q.advance(3600)

@@ -195,7 +195,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         expect(steps).to_have_text(
             [
                 re.compile(r'^charge.* · took 12 s · attempt 1\{"id":"ch_3"\}$'),
-                re.compile("^cooling-off.* · after 1 dthe time was over$"),
+                re.compile("^cooling-off.* · after 1 dtimed out$"),
                 re.compile(r"^reserve.*\[0,1,2,.*…"),
             ]
         )
@@ -210,7 +210,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
             assert shown.evaluate("element => element.scrollWidth <= element.clientWidth")
         dialog.get_by_label("Value").fill("yes")
         dialog.get_by_role("button", name="Answer").click()
-        expect(dialog.get_by_role("alert")).to_contain_text("the value is no valid JSON")
+        expect(dialog.get_by_role("alert")).to_contain_text("the value is not valid JSON")
         dialog.get_by_label("Value").fill(f'{{"by": {BIG}}}')
         dialog.get_by_role("button", name="Answer").click()
         expect_status(page, "Queued")
@@ -234,12 +234,12 @@ def test_a_job_goes_on_from_a_chosen_step(open_page: OpenPage) -> None:
         page = open_page(f"http://{queue.address}/ui#/jobs/1")
         dialog = page.get_by_role("dialog")
         page.get_by_role("button", name="Redrive…").click()
-        dialog.get_by_label("Go on from").select_option("thank")
+        dialog.get_by_label("Continue from").select_option("thank")
         dialog.get_by_role("button", name="Redrive").click()
         expect_status(page, "Queued")
         assert names() == ["charge", "pack", "ship"]
         page.get_by_role("button", name="Change…").click()
-        dialog.get_by_label("Go on from").select_option("pack")
+        dialog.get_by_label("Continue from").select_option("pack")
         dialog.get_by_role("button", name="Save").click()
         expect(page.get_by_role("region", name="Steps").get_by_role("listitem")).to_have_count(1)
         page.get_by_role("button", name="Cancel…").click()
@@ -385,11 +385,11 @@ def test_a_schedule_can_be_created_run_paused_changed_and_deleted(start_node: St
     page.get_by_label("Time zone").fill("Europe/Berlin")
     page.get_by_label("Job", exact=True).fill(f'{{"queue": "reports", "payload": {BIG}, "max_attempts": 2}}')
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_role("alert")).to_contain_text("not a cron expression")
+    expect(page.get_by_role("alert")).to_contain_text("invalid cron expression")
     page.get_by_label("Cron").fill("0 3 * * *")
     page.get_by_role("button", name="Save").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("nightly")
-    expect(page.get_by_role("region", name="Next times").locator("tbody tr")).to_have_count(10)
+    expect(page.get_by_role("region", name="Next runs").locator("tbody tr")).to_have_count(10)
 
     complaints = errors_of(page)
     page.get_by_role("button", name="Run now").click()
@@ -403,7 +403,7 @@ def test_a_schedule_can_be_created_run_paused_changed_and_deleted(start_node: St
     page.get_by_text("More").click()
     page.get_by_label("While the last job is unfinished").select_option("skip")
     page.get_by_role("button", name="Save").click()
-    expect(settings).to_contain_text("no other job")
+    expect(settings).to_contain_text("skip the run")
     changed = node.call("GET", "/schedules/nightly")
     assert (changed.body["cron"], changed.body["paused"], changed.body["job"]["max_attempts"]) == ("0 3 * * *", True, 2)
     assert BIG.encode() in changed.data
@@ -591,7 +591,7 @@ def test_the_page_recovers_when_a_single_node_restarts(start_node: StartNode, op
     page = open_ui(open_page, node)
     expect(page.locator(".tile-value").first).to_have_text("0")
     node.kill()
-    expect(page.locator("#notice")).to_contain_text("does not answer")
+    expect(page.locator("#notice")).to_contain_text("does not respond")
     expect(page.locator(".health")).to_have_text("Unreachable")
     node.start_ready()
     node.call("PUT", "/jobs/enqueue", [{}] * 5)

@@ -507,7 +507,7 @@ def test_a_job_says_first_that_it_lacks_a_consumer(start_node: StartNode, user: 
     open_ui(user.page, node, "#/jobs/2")
     expect(user.page.locator(".callout")).to_have_text(
         "No consumer has taken a job from the queue default for a minute. It waits for one that takes the type "
-        "NOT_TIME_CRITICAL (that of jobs without one). 1 job will be handed out before it."
+        "NOT_TIME_CRITICAL (the default type). 1 job will be delivered before it."
     )
 
 

@@ -129,8 +129,8 @@ def test_a_changed_schedule_stays_paused(q):
             ":5: schedules.s.job.payload_json: it is not JSON",
         ),
         (HOOKS, ":5: queues.hooks.push_secret_env: the environment variable SECRET is not set"),
-        (HOOKS.replace("_env", ""), ":5: queues.hooks.push_secret: a secret does not belong"),
-        ('[queues.b]\ndead_letter_queue = "c"\n[queues.c]\ndead_letter_queue = "b"', "in a circle"),
+        (HOOKS.replace("_env", ""), ":5: queues.hooks.push_secret: secrets must not be stored"),
+        ('[queues.b]\ndead_letter_queue = "c"\n[queues.c]\ndead_letter_queue = "b"', "form a cycle"),
     ],
 )
 def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, message):
@@ -143,7 +143,7 @@ def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, messa
 def test_a_circle_through_a_stored_queue_is_named_at_the_table_that_closes_it(q):
     apply(q, '[queues.a]\ndead_letter_queue = "b"')
     said = apply(q, '[queues.other]\n[queues.b]\ndead_letter_queue = "a"')
-    assert ":3: queues.b.dead_letter_queue: dead letters would go in a circle" in said.stderr
+    assert ":3: queues.b.dead_letter_queue: the dead-letter queues would form a cycle" in said.stderr
 
 
 @pytest.mark.parametrize("text", ["", "# nothing\n", "[queues"])
@@ -157,7 +157,7 @@ def test_a_secret_comes_from_the_environment_is_never_shown_and_can_be_replaced(
     assert "a new push secret" in apply(q, HOOKS, SECRET=SECRET).stdout
     assert export(q) == HOOKS.replace('"SECRET"', '"PUSH_SECRET_HOOKS"')
     assert apply(q, HOOKS, SECRET=SECRET).stdout == ""
-    assert "the secret stays" in apply(q, HOOKS).stderr
+    assert "the secret is left unchanged" in apply(q, HOOKS).stderr
     assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == "change queues.hooks\n  + a new push secret\n"
     assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == ""
     assert apply(q, "[queues.hooks]").exit_code == 0

@@ -85,6 +85,17 @@ def test_inspect_summarises_a_backup(tmp_path: Path) -> None:
     assert "QUEUED 2, IN_PROGRESS 1" in shown
 
 
+def test_inspect_and_restore_warn_of_a_backup_without_jobs(tmp_path: Path) -> None:
+    """Both commands still succeed, because an idle cluster may have no jobs."""
+    (tmp_path / "empty").write_bytes(images.encode(INDEX, TERM, StateMachine().snapshot()))
+    given_backup(tmp_path / "full")
+    inspected = run("inspect", tmp_path / "empty", "--json")
+    for done in (inspected, run("restore", tmp_path / "empty", "--data-dir", tmp_path / "data")):
+        assert (done.returncode, b"contains no jobs" in done.stderr) == (0, True)
+    assert json.loads(inspected.stdout)["jobs"] == 0
+    assert run("inspect", tmp_path / "full").stderr == b""
+
+
 def test_inspect_and_restore_read_a_backup_from_stdin(tmp_path: Path) -> None:
     """If the file name is `-`."""
     backup = given_backup(tmp_path / "b")
@@ -99,7 +110,7 @@ def test_inspect_and_restore_read_a_backup_from_stdin(tmp_path: Path) -> None:
     [
         "empty",
         "short header",
-        "cut off",
+        "truncated",
         "one byte more",
         "flipped",
         "flipped magic",
@@ -114,7 +125,7 @@ def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], dam
     damaged = {
         "empty": b"",
         "short header": backup[:40],
-        "cut off": backup[:-1],
+        "truncated": backup[:-1],
         "one byte more": backup + b"\x00",
         "flipped": backup[:middle] + bytes([backup[middle] ^ 1]) + backup[middle + 1 :],
         "flipped magic": bytes([backup[0] ^ 1]) + backup[1:],
@@ -126,7 +137,7 @@ def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], dam
 
     done = run(*(tmp_path / "data" if word == "data" else word for word in command), path)
 
-    is_refused(done, 1, path, "no usable backup")
+    is_refused(done, 1, path, "not a usable backup")
     assert not (tmp_path / "data").exists()
 
 

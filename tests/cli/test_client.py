@@ -51,7 +51,7 @@ def test_an_invalid_node_url_is_wrong_usage(url: str) -> None:
 def test_an_empty_list_of_nodes_is_refused(words: Sequence[str]) -> None:
     """The command does not fall back to the node on localhost."""
     done = run(*words, "--node", ",")
-    assert (done.exit_code, "names no node" in done.stderr) == (Exit.USAGE, True)
+    assert (done.exit_code, "expected at least one node URL" in done.stderr) == (Exit.USAGE, True)
 
 
 def test_jobs_of_a_lost_answer_return_to_their_queue() -> None:
@@ -90,9 +90,9 @@ def test_files_saved_on_windows_are_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("nodes = 'a'", "there is no 'nodes'"),
+        ("nodes = 'a'", "unknown key 'nodes'"),
         ("node = 1", "node: expected a string"),
-        ("node = ['a', 1]", "node: expected a string, or a list of them"),
+        ("node = ['a', 1]", "node: expected a string or a list of strings"),
         ("retry = 'long'", "retry: expected a number"),
         ("retry = true", "retry: expected a number"),
         ("ca = ", "config.toml"),

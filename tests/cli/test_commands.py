@@ -97,7 +97,7 @@ def test_a_waiting_duplicate_can_get_the_new_payload(q: LocalQueue) -> None:
     good(at(q, "enqueue", 1, *debounce))
     said = at(q, "enqueue", 2, *debounce)
     assert (said.exit_code, said.stdout) == (Exit.DONE, "1\n")
-    assert "it has this payload now" in said.stderr
+    assert "its payload was replaced" in said.stderr
     assert q.get(1).payload == 2
     replaced = {"id": 1, "duplicate": True, "replaced": True}
     assert good(at(q, "enqueue", 3, *debounce, "--json")).values == [replaced]
@@ -318,7 +318,7 @@ def test_an_update_can_leave_values_to_the_queue_again(q: LocalQueue) -> None:
     good(at(q, "update", 1, "--lease-seconds", 20, "--reset", "max-attempts"))
     assert q.get(1).max_attempts == 5
     said = at(q, "update", 1, "--max-attempts", 3, "--reset", "max-attempts")
-    assert (said.exit_code, "use one of them" in said.stderr) == (Exit.USAGE, True)
+    assert (said.exit_code, "cannot be combined" in said.stderr) == (Exit.USAGE, True)
 
 
 def test_purge_deletes_jobs_in_progress_with_force(q: LocalQueue) -> None:
@@ -360,7 +360,7 @@ def test_waiting_jobs_are_changed_by_id_or_by_filter(q: LocalQueue) -> None:
     assert good(at(q, "update", 1, 3, "--priority", 9, "--yes")).rows == [["1", "QUEUED"], ["3", "QUEUED"]]
     for words, hint in (
         ([], "--priority"),
-        (["--no-tags", "--set-tag", "a:1"], "one of them"),
+        (["--no-tags", "--set-tag", "a:1"], "cannot be combined"),
         (["--payload", "x"], "x"),
     ):
         said = at(q, "update", 1, *words)
@@ -455,20 +455,23 @@ def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
     whys = [row[2] for row in good(at(q, "explain", 1, 2, 3, 4)).rows]
     assert whys == [
         "no consumer has taken a job from queue default for a minute: it waits for one that takes type T",
-        "no consumer has taken a job from queue default for a minute: it waits for one that takes type T; 1 before it",
+        (
+            "no consumer has taken a job from queue default for a minute: it waits for one that takes type T; "
+            "1 ahead of it"
+        ),
         "it is delayed",
-        "jobs with its order key k run one at a time: 2 is before it",
+        "jobs with its order key k run one at a time: 2 is ahead of it",
     ]
     q.dequeue()
     q.enqueue(type="T")
     whys = [row[2] for row in good(at(q, "explain", 2, 5)).rows]
     assert whys == [
-        "nothing is before it: it waits for a consumer that takes type T from queue default",
-        "it waits for a consumer that takes type T from queue default, with 1 before it",
+        "it is next in line, and waits for a consumer that takes type T from queue default",
+        "it waits for a consumer that takes type T from queue default, with 1 ahead of it",
     ]
     q.enqueue(queue="mail")
     [[*_, why, _]] = good(at(q, "explain", 6)).rows
-    assert why.endswith("it waits for one that takes type NOT_TIME_CRITICAL (that of jobs without one)")
+    assert why.endswith("it waits for one that takes type NOT_TIME_CRITICAL (the default type)")
 
 
 def test_graph_prints_one_job_per_line_without_a_terminal(q: LocalQueue) -> None:
@@ -554,7 +557,7 @@ def test_an_argument_that_is_not_utf8_is_refused(q: LocalQueue) -> None:
     for words in (["enqueue", "--text", "caf\udce9"], ["enqueue", "--queue", "caf\udce9"]):
         said = at(q, *words)
         assert said.exit_code == Exit.USAGE
-        assert r"caf\udce9: is not UTF-8" in said.stderr
+        assert r"caf\udce9 is not valid UTF-8" in said.stderr
 
 
 def test_cluster_commands_use_the_next_node_if_one_is_unreachable(q: LocalQueue, ports: Ports) -> None:

@@ -92,8 +92,8 @@ def test_duplicates_by_unique_key_are_counted_separately(q: LocalQueue, tmp_path
         ('{"payload": "\\ud800"}', "JSON"),
         ('{"typ": 1}', "unknown field"),
         ('{"priority": -1}', "priority"),
-        ('{"payload": NaN}', "not a JSON object: JSON has neither NaN nor Infinity"),
-        ('{"depends_on": [{"position": 0}]}', "takes ids here"),
+        ('{"payload": NaN}', "not a JSON object: JSON does not allow NaN or Infinity"),
+        ('{"depends_on": [{"position": 0}]}', "must contain job ids"),
     ],
 )
 def test_an_import_resumes_after_an_invalid_line_is_corrected(
@@ -173,9 +173,9 @@ def test_an_import_does_not_resume_with_a_changed_file_or_other_options(q: Local
     given_file(tmp_path, {"payload": 1}, {"payload": 3})
     said = added(q, file)
     assert said.exit_code == Exit.USAGE
-    assert "lines 1 to 2 were on their way, and are not what they were" in said.stderr
+    assert "have changed since lines 1 to 2 were sent" in said.stderr
     Path(f"{file}.state").write_bytes(enqueue_file.msgspec.json.encode(enqueue_file.State("run", line=9, offset=999)))
-    assert "shorter than what was added" in added(q, file).stderr
+    assert "shorter than the part that was already enqueued" in added(q, file).stderr
     assert q.stats().total == 0
 
 

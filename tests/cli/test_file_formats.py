@@ -66,15 +66,15 @@ def test_items_and_lines_can_be_payloads(monkeypatch: pytest.MonkeyPatch, conten
 @pytest.mark.parametrize(
     ("content", "words"),
     [
-        ('[{}, {"payload": 1]', "item 2: is not JSON"),
-        ("[{}, {}", "ends too early: no ] ends the array after item 2"),
-        ("[{} {}]", "item 1: no comma follows it"),
-        ("[{}, {},]", "item 2: is the last one, and a comma follows it"),
-        ("[{}] {}", "more after the JSON array"),
+        ('[{}, {"payload": 1]', "item 2: invalid JSON"),
+        ("[{}, {}", "unexpected end of file: the closing ] is missing after item 2"),
+        ("[{} {}]", "item 1: expected a comma after this item"),
+        ("[{}, {},]", "item 2: the array has a trailing comma"),
+        ("[{}] {}", "unexpected data after the JSON array"),
         ("[{}, 1]", "item 2: not a JSON object"),
         ('{}\n{"payload": }', "line 2: not a JSON object"),
-        ("// jobs\n{}", "line 1: not a JSON object: JSON has no comments"),
-        ('{}\n{"payload": NaN}', "line 2: not a JSON object: JSON has neither NaN nor Infinity"),
+        ("// jobs\n{}", "line 1: not a JSON object: JSON does not allow comments"),
+        ('{}\n{"payload": NaN}', "line 2: not a JSON object: JSON does not allow NaN or Infinity"),
     ],
 )
 def test_invalid_json_is_refused(content: str, words: str) -> None:
@@ -101,7 +101,7 @@ def test_files_can_be_compressed_with_gzip(name: str, content: str) -> None:
     """In each format. A part of such a file is refused."""
     packed = gzip.compress(content.encode())
     assert payloads_in(packed, name) == [{"to": "ada"}]
-    with pytest.raises(Refused, match="is a damaged or incomplete gzip file"):
+    with pytest.raises(Refused, match="damaged or incomplete gzip file"):
         jobs_in(packed[:-9], name)
 
 
@@ -110,9 +110,12 @@ def test_files_can_be_compressed_with_gzip(name: str, content: str) -> None:
     [
         (bz2.compress(b"{}"), "is compressed with bzip2: unpack it"),
         (lzma.compress(b"{}"), "is compressed with xz: unpack it"),
-        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "is an old workbook, or one with a password: save the table as"),
-        (b"```json\n{}\n```", "is in a Markdown code fence: leave out the lines with ```"),
-        (b"ada@example.org\nbo@example.org\n", "is neither JSON nor a table with several columns: set --separator ,"),
+        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "is a legacy or password-protected workbook: save the table as"),
+        (b"```json\n{}\n```", "is in a Markdown code fence: remove the lines with ```"),
+        (
+            b"ada@example.org\nbo@example.org\n",
+            "neither JSON nor a table with several columns: for a single-column table, set --separator ,",
+        ),
         (b"<!DOCTYPE html>\n<p>a, b", "is a web page: save the table as CSV"),
     ],
 )
@@ -179,7 +182,7 @@ def test_columns_and_rows_mean_the_same_as_in_a_csv_file() -> None:
         {"priority": 3, "payload": {"to": "ada", "n": ""}},
         {"payload": {"to": "", "n": "last"}},
     ]
-    with pytest.raises(Refused, match=r"row 5: has 3 cells, and the header has 1; .* set --header-line 5"):
+    with pytest.raises(Refused, match=r"row 5: the row has 3 cells, but the header has 1; .* set --header-line 5"):
         jobs_in(workbook(["People"], [], [], [], ["to", "priority", "n"]), "a.xlsx")
 
 
@@ -226,11 +229,11 @@ def test_a_wrong_size_of_the_sheet_hides_no_cells() -> None:
 @pytest.mark.parametrize(
     ("content", "words"),
     [
-        (workbook(), "has no header"),
-        (workbook(["a"])[:-100], "is a damaged or incomplete workbook"),
-        (zipped({"xl/workbook.xml": "<workbook/>"}), "is a damaged or incomplete workbook"),
-        (zipped({"jobs.csv": "a,b"}), r"is a zip file, but no \.xlsx workbook: unpack it"),
-        (b"", "has no header"),
+        (workbook(), "no header"),
+        (workbook(["a"])[:-100], "damaged or incomplete workbook"),
+        (zipped({"xl/workbook.xml": "<workbook/>"}), "damaged or incomplete workbook"),
+        (zipped({"jobs.csv": "a,b"}), r"this zip file is not an \.xlsx workbook: unpack it"),
+        (b"", "no header"),
     ],
 )
 def test_a_workbook_that_cannot_be_read_is_refused(content: bytes, words: str) -> None:

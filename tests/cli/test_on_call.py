@@ -153,7 +153,7 @@ def test_without_a_majority_a_read_names_the_option_that_works(start_cluster: St
     said = run("stats", "--retry", 3, node=kept.url)
     assert said.exit_code in {Exit.UNAVAILABLE, Exit.UNKNOWN}
     waiting, failed = said.stderr.splitlines()
-    assert waiting.startswith("no answer yet: ")
+    assert waiting.startswith("no response yet: ")
     assert "--stale reads the last known state of one node" in failed
     assert run("stats", "--stale", node=kept.url).rows[0][0] == "mail"
 
@@ -164,7 +164,7 @@ def test_an_old_backlog_behind_a_saturated_limit_is_well_and_its_jobs_name_the_h
     q.dequeue(lease_seconds=3600)
     q.advance(900)
     assert good(at(q, "status", "--check")).stdout == "The queue is well\n"
-    why = "its limit key ada has reached its limit of jobs in progress; the limit is held by job 1; 1 before it"
+    why = "its limit key ada has reached its limit of jobs in progress; the limit is held by job 1; 1 ahead of it"
     assert at(q, "explain", 3).rows[0][2] == why
 
 
@@ -183,10 +183,10 @@ def test_a_list_in_a_pipe_says_that_it_is_cut(q, command):
     q.enqueue_many([{"type": "mail"}, {"type": "sms"}])
     for job in q.dequeue_many(2):
         q.fail(job)
-    assert ("there are more" in at(q, command, "--limit", 1).stderr, at(q, command).stderr) == (True, "")
+    assert ("--limit" in at(q, command, "--limit", 1).stderr, at(q, command).stderr) == (True, "")
 
 
 def test_a_comma_separates_the_queues_of_a_token_and_gets_a_warning_elsewhere(q):
     assert '["mail", "sms"]' in run("token", "new", "--name", "a", "--role", "consumer", "--queues", "mail,sms").stderr
     said = at(q, "quota", "set", "mail,sms", "--max-bytes", "300KB")
-    assert (said.rows[0][1], "taken as one name" in said.stderr) == ("300000", True)
+    assert (said.rows[0][1], "treated as a single name" in said.stderr) == ("300000", True)

@@ -73,7 +73,7 @@ def test_a_mistyped_limit_is_listed_and_explained(q: LocalQueue) -> None:
     """Nothing limits the jobs that name it."""
     q.enqueue(shared_limit="apl")
     assert at(q, "limit", "list").rows[0][:3] == ["apl", "0", "not set"]
-    assert "there is no shared limit apl" in at(q, "explain", 1).stdout
+    assert "its shared limit apl does not exist" in at(q, "explain", 1).stdout
 
 
 def test_quotas_are_set_listed_and_deleted(q: LocalQueue) -> None:

@@ -92,7 +92,7 @@ def test_columns_named_exactly_like_fields_set_them() -> None:
 )
 def test_a_column_named_nearly_like_a_field_is_refused(column: str, field: str) -> None:
     """The message has the right name, and the option for a column of data."""
-    message = rf"line 1: the column '{column}' is nearly the field '{field}': call it {field} .* --as-payload"
+    message = rf"line 1: the column '{column}' looks like the job field '{field}': rename it to {field} .* --as-payload"
     with pytest.raises(Refused, match=message):
         jobs_in(f"to,{column}\na,b\n")
     assert payloads_in(f"to,{column}\na,b\n", as_payload=True) == [{"to": "a", column: "b"}]
@@ -149,31 +149,34 @@ def test_numbers_times_and_flags_can_be_spelled_in_several_ways(field: str, cell
     ("content", "words"),
     [
         ("a,a\n1,2\n", "line 1: two columns are called 'a'"),
-        ("a,b;c\n1,2\n", "line 1: ',' and ';' may separate its columns: choose with --separator"),
+        ("a,b;c\n1,2\n", "line 1: ambiguous column separator, found ',' and ';': choose one with --separator"),
         (
             "People\n\na,b\n1,2\n",
-            "line 3: has 2 cells, and the header has 1; if this is the header, set --header-line 3",
+            "line 3: the row has 2 cells, but the header has 1; if this is the header, set --header-line 3",
         ),
-        ("People,\na,b\n1,2\n", "line 2: has a value in column 2, which has no name; if this is the header"),
+        ("People,\na,b\n1,2\n", "line 2: column 2 has a value, but no name in the header; if this is the header"),
         (
             "# People\n# 2026\na;b\n1;2\n",
-            "line 3: ';' may separate columns, and the header has one: set --header-line 3",
+            "line 3: this line contains the separator ';', but the header has only one column: set --header-line 3",
         ),
-        ('a,b\n"1\n",2\n3\n', "line 4: has 1 cells"),
+        ('a,b\n"1\n",2\n3\n', "line 4: the row has 1 cells"),
         ('a,b\n1,2\n3,"4\n', "line 3: cannot be read"),
-        ("type,payload,to\n1,2,3\n", "line 1: the column 'payload' is the whole payload, and 'to' has no place in it"),
-        ("type,payload\n1,{'a': 1}\n", "line 2: payload is not JSON: JSON takes double quotes"),
-        ("a,priority\n1,high\n", "line 2: priority takes a number, not 'high'"),
-        ("a,delay_seconds\n1,'1,5'\n".replace("'", '"'), "line 2: delay_seconds takes a number, not '1,5'"),
-        ("a,run_at\n1,31.01.2030\n", "line 2: run_at takes a time with its offset from UTC"),
-        ("a,run_at\n1,2030-01-31 09:00\n", "line 2: run_at takes a time with its offset from UTC"),
-        ("a,depends_on\n1,x\n", "line 2: depends_on takes ids"),
-        ("a,unique_replace\n1,2\n", "line 2: unique_replace takes true or false"),
-        ("to,sum\na,2\nTotal,\n", "line 3: is it a sum of other rows?"),
-        ("to,tags\na,urgent\n", "line 2: tags takes name:value"),
-        ("a,b\n1,2\n3,é\n".encode("cp1252"), "line 3: is not UTF-8: save it as UTF-8, or name its encoding"),
-        ("é,b\n1,2\n".encode("cp1252"), "line 1: is not UTF-8"),
-        ("", "has no header"),
+        (
+            "type,payload,to\n1,2,3\n",
+            "line 1: the column 'payload' is the whole payload, so the column 'to' cannot be included",
+        ),
+        ("type,payload\n1,{'a': 1}\n", "line 2: payload is not JSON: JSON requires double quotes"),
+        ("a,priority\n1,high\n", "line 2: priority must be a number, not 'high'"),
+        ("a,delay_seconds\n1,'1,5'\n".replace("'", '"'), "line 2: delay_seconds must be a number, not '1,5'"),
+        ("a,run_at\n1,31.01.2030\n", "line 2: run_at must be a time with its offset from UTC"),
+        ("a,run_at\n1,2030-01-31 09:00\n", "line 2: run_at must be a time with its offset from UTC"),
+        ("a,depends_on\n1,x\n", "line 2: depends_on must be ids"),
+        ("a,unique_replace\n1,2\n", "line 2: unique_replace must be true or false"),
+        ("to,sum\na,2\nTotal,\n", "line 3: this looks like a totals row"),
+        ("to,tags\na,urgent\n", "line 2: tags must be name:value"),
+        ("a,b\n1,2\n3,é\n".encode("cp1252"), "line 3: not UTF-8: save it as UTF-8, or specify its encoding"),
+        ("é,b\n1,2\n".encode("cp1252"), "line 1: not UTF-8"),
+        ("", "no header"),
     ],
 )
 def test_an_ambiguous_or_invalid_table_is_refused(content: str | bytes, words: str) -> None:

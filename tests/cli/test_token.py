@@ -65,7 +65,7 @@ def test_a_new_token_can_be_added_to_the_tokens_file(tmp_path: Path) -> None:
         (("--name", "ann", "--queues", "*"), "--role"),
         (("--role", "viewer", "--queues", "*"), "--name"),
         (("--name", "ann", "--role", "root", "--queues", "*"), "'root' is not one of"),
-        (("--name", "ann", "--role", "admin", "--queues", "mail"), "the role admin requires all queues"),
+        (("--name", "ann", "--role", "admin", "--queues", "mail"), "the role admin requires access to all queues"),
         (("--name", "a\nb", "--role", "viewer", "--queues", "*"), "printable"),
         (("--name", "ann", "--role", "viewer", "--queues", "*", "--days", "0"), "--days"),
     ],

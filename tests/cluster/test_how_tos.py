@@ -142,7 +142,7 @@ def test_the_advice_for_a_damaged_and_for_a_restored_member_can_be_typed_word_fo
 
         three.stop()
         three.type(f"cqueue restore nightly --data-dir /var/lib/cqueue --force\n{START}")
-        advice = three.wait_refusal("serves nothing")
+        advice = three.wait_refusal("refuses all requests")
         assert f"origin {one.status()['origin']}" in advice
         assert f"origin {three.status()['origin']}" in advice
         assert three.ask("GET", "/jobs/1?consistency=stale").status == 503

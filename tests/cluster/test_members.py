@@ -176,7 +176,7 @@ def test_a_node_is_replaced_under_load(
     for node in remaining:
         eventually(lambda node=node: members_of(node) == {id_of(each) for each in remaining}, within_s=WITHIN_S)
     load.check(remaining)
-    assert "no member of the cluster" in why_not_ready(leader)
+    assert "not a member of the cluster" in why_not_ready(leader)
     assert leader.ask("PUT", "/jobs/enqueue").body["code"] == "not_ready"
     # The removed node has no leader, but does not disturb the cluster with elections.
     eventually(lambda: leader.status()["leader"] is None, within_s=WITHIN_S)
@@ -190,7 +190,7 @@ def test_a_removed_node_can_be_added_again(start_cluster: StartCluster) -> None:
     other, gone = cluster.others(leader)
 
     assert other.ask("DELETE", f"/cluster/members/{id_of(gone)}").status == 200
-    eventually(lambda: "no member" in why_not_ready(gone), within_s=WITHIN_S)
+    eventually(lambda: "not a member" in why_not_ready(gone), within_s=WITHIN_S)
     written = leader.call("PUT", "/jobs/enqueue", [{"payload": number} for number in range(50)]).body["ids"]
     assert leader.ask("POST", "/cluster/members", {"id": id_of(gone)}).status == 200
 

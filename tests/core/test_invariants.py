@@ -155,11 +155,11 @@ def loosen_a_unique_key(machine: StateMachine) -> None:
 READY = "ready in default at 500 by"
 
 BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
-    (lambda m: setattr(m.state, "next_id", 8), ["id 8 stands before id 8"]),
+    (lambda m: setattr(m.state, "next_id", 8), ["id 8 is listed before id 8"]),
     (
         misfile,
         [
-            "id 33 stands before id 4",
+            "id 33 is listed before id 4",
             "job 33 is not found under its id",
             f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
             "unexpected entry: job 3 is leased",
@@ -171,7 +171,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         lose_a_job,
         [
             "queue default has 1 jobs IN_PROGRESS, its count says 2",
-            "there are 4 jobs that are not finished, their number says 5",
+            "there are 4 jobs that are not finished, but the counter says 5",
             "there are ",
             "beyond their size, the jobs take ",
             f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
@@ -184,12 +184,15 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         ["queue a counts SCHEDULED, BLOCKED, IN_PROGRESS, CONCLUDED, DEAD, CANCELLED, EXPIRED instead of every"],
     ),
     (forget_a_found_job, ["a search for "]),
-    (lambda m: setattr(m.state, "live", 6), ["there are 5 jobs that are not finished, their number says 6"]),
-    (lambda m: setattr(m.state.usage, "size", 1), ["there are 4129 bytes, their number says 1", "the queues take "]),
-    (lambda m: setattr(m.state.jobs, "_size", 9), ["there are 8 jobs, their number says 9"]),
+    (lambda m: setattr(m.state, "live", 6), ["there are 5 jobs that are not finished, but the counter says 6"]),
+    (lambda m: setattr(m.state.usage, "size", 1), ["there are 4129 bytes, but the counter says 1", "the queues take "]),
+    (lambda m: setattr(m.state.jobs, "_size", 9), ["there are 8 jobs, but the counter says 9"]),
     (
         lambda m: setattr(job(m, 6).with_details(), "note", "late"),
-        ["there are 4133 bytes, their number says 4129", "there are 17 bytes in ready jobs, their number says 13"],
+        [
+            "there are 4133 bytes, but the counter says 4129",
+            "there are 17 bytes in ready jobs, but the counter says 13",
+        ],
     ),
     (take_the_best, [f"missing entry: job 5 {READY} mail"]),
     (
@@ -210,7 +213,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     ),
     (
         lambda m: default(m).ready.put_back(job(m, 6)),
-        [f"unexpected entry: job 6 {READY} mail", "(priority, id) (500, 6) is to be handed out before (500, 6)"],
+        [f"unexpected entry: job 6 {READY} mail", "(priority, id) (500, 6) is to be delivered before (500, 6)"],
     ),
     (
         lambda m: m.state.due.discard(HELD_UNTIL_MS, 3),
@@ -230,7 +233,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         lambda m: default(m).finished[0].discard(1),
         [
             "missing entry: job 1 finished in default",
-            "deletable jobs take 1364 bytes, their number says 1673",
+            "deletable jobs take 1364 bytes, but the counter says 1673",
             "the account of queue default",
         ],
     ),
@@ -238,20 +241,20 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         lambda m: default(m).finished[0].add([8]),
         [
             "unexpected entry: job 8 finished in default",
-            "deletable jobs take 2278 bytes, their number says 1673",
+            "deletable jobs take 2278 bytes, but the counter says 1673",
             "the account of queue default",
         ],
     ),
     (lambda m: default(m).finished[0].add([9]), ["unexpected entry: job 9 finished in default"]),
-    (swap_finished, ["job 2 stands before job 1, but finished later", "the account of queue default"]),
-    (mix_up_the_order, ["(priority, id) (500, 6) is to be handed out before (500, 5)"]),
-    (lambda m: setattr(default(m).ready, "_size", 3), ["2 jobs of queue default are ready, their number says 3"]),
+    (swap_finished, ["job 2 is listed before job 1, but finished later", "the account of queue default"]),
+    (mix_up_the_order, ["(priority, id) (500, 6) is to be delivered before (500, 5)"]),
+    (lambda m: setattr(default(m).ready, "_size", 3), ["2 jobs of queue default are ready, but the counter says 3"]),
     (
         lambda m: setattr(default(m).ready.types["mail"], "_size", 3),
-        ["a line of queue default has 2 jobs, its number says 3"],
+        ["a line of queue default has 2 jobs, but the counter says 3"],
     ),
     (lambda m: setattr(m.state.usage, "bytes", 1), ["beyond their size, the jobs take ", "the queues take "]),
-    (add_a_line_of_none, ["a line of queue default has 0 jobs, its number says 1"]),
+    (add_a_line_of_none, ["a line of queue default has 0 jobs, but the counter says 1"]),
     (spoil(3, lease_token=4), ["2 jobs have the lease token 4"]),
     (lambda m: setattr(m.state, "next_token", 4), ["lease token 4 was never given, the next one is 4"]),
     (spoil(5, lease_token=-1), ["lease token -1 was never given"]),
@@ -260,8 +263,8 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     (spoil(5, attempt=5, max_attempts=5), ["job 5 is QUEUED on attempt 5 of 5"]),
     (spoil(7, attempt=5, max_attempts=5), ["job 7 is SCHEDULED on attempt 5 of 5"]),
     (spoil(5, attempt=-1), ["job 5 is QUEUED on attempt -1 of 0"]),
-    (spoil(7, created_ms=START_MS + 21), ["job 7 is of 1000021, 0 and 0, later than 1000020"]),
-    (spoil(3, started_ms=START_MS + 21), ["job 3 is of 1000000, 1000021 and 0, later than 1000020"]),
+    (spoil(7, created_ms=START_MS + 21), ["job 7 has the timestamps 1000021, 0 and 0, later than 1000020"]),
+    (spoil(3, started_ms=START_MS + 21), ["job 3 has the timestamps 1000000, 1000021 and 0, later than 1000020"]),
     (spoil(5, created_index=99), ["job 5 was changed by an entry above 10"]),
     (spoil(3, finished_index=9), ["job 3 is IN_PROGRESS, but it has an end"]),
     (spoil(8, finished_index=0), ["job 8 is CANCELLED, but it is without end"]),
@@ -283,7 +286,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
         lambda m: m.state.queues.update(b=m.state.queues.pop("a")),
         ["queue a is stored under the name b", "queue a has jobs, but it is not stored", "the account of queue a"],
     ),
-    (keep_a_queue_for_nothing, ["queue b is stored without need"]),
+    (keep_a_queue_for_nothing, ["queue b is stored although it is unused"]),
     (
         lambda m: setattr(default(m), "retention_due_ms", 0),
         ["unexpected entry: queue default checked at ", "queue default has finished jobs, but no check"],
@@ -315,7 +318,7 @@ BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
     ),
     (
         lambda m: m.keys._remember(Remembered("late", b"", 1, 1, Added(1, 1)), None),
-        ["key early stands before the older key late"],
+        ["key early is listed before the older key late"],
     ),
     (lambda m: setattr(m.keys, "weight", 5), ["keys weigh 4, but are counted as 5"]),
     (

@@ -209,9 +209,9 @@ BREACHES: list[tuple[Callable[[StateMachine, KeyLimiter], object], str]] = [
     ),
     (
         lambda m, _: m.state.queues["default"].as_fair().keys.limiter("x"),
-        "limit key x of queue default is stored without need",
+        "limit key x of queue default is stored although it is unused",
     ),
-    (lambda _, gate: setattr(gate.bucket, "parts", -1), "limit key smtp of queue default has handed out more than its"),
+    (lambda _, gate: setattr(gate.bucket, "parts", -1), "limit key smtp of queue default has delivered more than its"),
     (
         lambda m, _: m.state.key_refills.add(7, [("default", "x")]),
         "unexpected entry: limit key x of queue default refilled at 7",

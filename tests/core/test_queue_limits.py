@@ -206,8 +206,8 @@ def test_a_token_bucket_that_disagrees_with_its_timer_is_reported(queue: Driver)
     found.bucket.parts = -1
     state.refills.add(7, ["nobody"])
     assert {
-        "queue default has handed out more than its rate allows",
-        f"queue default may hand out again at another time than {found.refill_due_ms}",
+        "queue default has delivered more than its rate allows",
+        f"queue default may deliver again at another time than {found.refill_due_ms}",
         "unexpected entry: queue nobody refilled at 7",
     } <= set(check(queue.machine))
     found.bucket = None

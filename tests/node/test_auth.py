@@ -94,7 +94,7 @@ def test_unusable_files_are_refused_at_start(callers: Callers, tmp_path: Path) -
     for arguments, exit_code, words in (
         (["--tokens", str(callers.path)], EXIT_NOT_YET, "chmod 600"),
         (["--tokens", "nowhere"], EXIT_NOT_YET, "nowhere: cannot be read"),
-        (jwt, EXIT_NOT_YET, "there is no key in it"),
+        (jwt, EXIT_NOT_YET, "the file contains no key"),
         (jwt[:2], EXIT_CONFIG, "--jwt-audience, --jwt-jwks: missing"),
     ):
         code, line = refused(Situation(["--port", "0", *arguments]))
@@ -319,7 +319,7 @@ def test_a_reload_reports_settings_that_need_a_restart(start_node: StartNode, ca
     node = start_node(config=str(settings))
     settings.write_text(f'tokens = "{callers.path}"')
     node.send_signal(signal.SIGHUP)
-    eventually(lambda: "a reload does not apply tokens" in node.log)
+    eventually(lambda: "a reload cannot change tokens" in node.log)
     eventually(lambda: b"cqueue_reload_failed 1" in node.ask("GET", "/metrics").data)
 
 

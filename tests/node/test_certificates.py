@@ -88,7 +88,7 @@ def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[.
     for pid in node.worker_pids:
         os.kill(pid, signal.SIGKILL)
     eventually(lambda: shown(node, trust) == before, within_s=START_S, ignoring=OSError)
-    assert f"--tls-key: {ca.key}: holds no private key in PEM" in node.log
+    assert f"--tls-key: {ca.key}: contains no PEM private key" in node.log
     Path(new.key).write_bytes(key)
     eventually(lambda: node.log.count("tls_loaded") == 2, within_s=START_S)
     eventually(lambda: shown(node, new.trust()) == new.der, within_s=START_S, ignoring=OSError)
@@ -127,7 +127,7 @@ def test_slow_handshakes_are_ended_and_delay_no_other_client(start_tls: Callable
     finally:
         for connection in silent:
             connection.close()
-    assert f"reason='it took longer than {HANDSHAKE_S_MAX:.0f} s'" in node.log
+    assert f"reason='the TLS handshake took longer than {HANDSHAKE_S_MAX:.0f} s'" in node.log
 
 
 def test_client_certificates_are_required_if_configured(start_node: StartNode, ca: DevCa, tmp_path: Path) -> None:

@@ -210,7 +210,7 @@ def test_what_several_clusters_cannot_do_together_is_refused(two: Two, method: s
     """The error names them."""
     status, problem = two.ask(method, path, body)
     assert (status, problem["code"]) == (409, "several_clusters")
-    assert problem["detail"].startswith("this is about several clusters: ")
+    assert problem["detail"].startswith("the request spans several clusters: ")
     assert "north" in problem["detail"]
     assert "south" in problem["detail"]
 
@@ -327,4 +327,6 @@ def test_a_stream_is_open_to_the_chosen_cluster(two: Two) -> None:
             client.send(json.dumps({"id": 1, "do": "enqueue", "body": {"queue": "south-g"}}))
             answer = json.loads(client.recv())
             assert answer["status"] == status
-            assert status == 201 or answer["body"]["detail"].endswith("open one to south, with ?cluster=south")
+            assert status == 201 or answer["body"]["detail"].endswith(
+                "open another stream to south, with ?cluster=south"
+            )

@@ -37,7 +37,7 @@ def test_a_cluster_with_jobs_continues_as_number_0_only(start_node: StartNode, t
     node.start()
 
     assert node.wait() == 4
-    assert "its jobs have ids of the number 0, up to 1. Give it the number 0 in the file of --clusters" in node.log
+    assert "its job ids belong to the number 0 (up to id 1). Set its number to 0 in the --clusters file" in node.log
 
     node.variables |= clusters(tmp_path, "north")
     node.start_ready()

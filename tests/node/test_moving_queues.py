@@ -196,7 +196,7 @@ def test_a_stream_gets_the_jobs_of_its_cluster(two: Two) -> None:
         job = next(stream)
         assert job.id == new
         assert stream.conclude_many([job])[0].status == "CONCLUDED"
-    refused = pytest.raises(Refused, match=r"open one to south, with \?cluster=south")
+    refused = pytest.raises(Refused, match=r"open another stream to south, with \?cluster=south")
     with Client(two.north.url) as client, client.stream(queue="south-empty") as stream, refused:
         next(stream)
 
@@ -240,7 +240,7 @@ def test_messages_are_not_moved_to_a_queue_of_another_cluster(two: Two) -> None:
     headers = {"X-Amz-Target": "AmazonSQS.StartMessageMoveTask", "Content-Type": "application/x-amz-json-1.0"}
     for source, target in (arns, arns[::-1]):
         answer = two.north.ask("POST", "/", {"SourceArn": source, "DestinationArn": target}, headers)
-        assert "this is about several clusters: " in answer.body["message"]
+        assert "the request spans several clusters: " in answer.body["message"]
 
 
 def test_purging_and_deleting_a_queue_of_sqs_reaches_both_clusters(two: Two) -> None:

@@ -156,10 +156,10 @@ def test_an_error_response_fails_the_attempt(start_node: StartNode) -> None:
             deliveries = receiver.deliveries
         assert elsewhere.deliveries == []
     assert [error["error"] for error in job["errors"]] == [
-        "the target answered 500 Internal Server Error: out of ink",
-        "the target answered 307 Temporary Redirect",
-        "the target answered 404 Not Found",
-        "the target answered 503 Service Unavailable",
+        "the target responded with 500 Internal Server Error: out of ink",
+        "the target responded with 307 Temporary Redirect",
+        "the target responded with 404 Not Found",
+        "the target responded with 503 Service Unavailable",
     ]
     assert [delivery.job["attempt"] for delivery in deliveries] == [1, 2, 3, 4, 5]
     assert len({delivery.headers["webhook-id"] for delivery in deliveries}) == 1
@@ -182,7 +182,7 @@ def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: Start
         ids = node.call("PUT", "/jobs/enqueue", [{"queue": "mail"}] * 3).body["ids"]
         shown = push_state(node, "backing_off")
         assert shown["until"] > shown["last_error_at"]
-        assert shown["last_error"].startswith(f"the target answered {status}")
+        assert shown["last_error"].startswith(f"the target responded with {status}")
         assert [concluded(node, job_id)["attempt"] for job_id in ids] == [1, 1, 1]
     assert asked_s[1] - asked_s[0] >= 1.9
     assert push_state(node, "taking")["last_error"] == shown["last_error"]
@@ -207,7 +207,7 @@ def test_a_slow_target_fails_the_attempt(start_node: StartNode) -> None:
         over.set()
     # On a busy machine, quick answers may be late too.
     assert len(job["errors"]) >= 2
-    assert {(error["event"], error["error"]) for error in job["errors"]} == {("retry_now", "no answer within 1 s")}
+    assert {(error["event"], error["error"]) for error in job["errors"]} == {("retry_now", "no response within 1 s")}
 
 
 def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports) -> None:
@@ -215,7 +215,7 @@ def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Por
     node = start_node(push_hosts=LOOPBACK)
     push(node, {"push_url": f"http://{HOST}:{ports.reserve()}/", "push_secret": SECRET, "max_attempts": 1})
     job_id = enqueue(node)
-    assert push_state(node, "backing_off")["last_error"] == "no answer: Connection refused"
+    assert push_state(node, "backing_off")["last_error"] == "no response: Connection refused"
     assert job_once(node, job_id, lambda job: job["status"] == "QUEUED")["attempt"] == 0
     with Receiver() as receiver:
         push(node, receiver.target())
@@ -310,9 +310,9 @@ def test_a_paused_queue_is_not_pushed(start_node: StartNode) -> None:
 @pytest.mark.parametrize(
     ("hosts", "url", "why"),
     [
-        ("", "http://127.0.0.1:1/", "127.0.0.1 is none of this node's --push-hosts"),
-        ("*.example.com", "https://example.com/", "example.com is none of this node's --push-hosts"),
-        ("10.0.0.0/8", "http://127.0.0.1/", "127.0.0.1 is none of this node's --push-hosts"),
+        ("", "http://127.0.0.1:1/", "127.0.0.1 is not allowed by this node's --push-hosts"),
+        ("*.example.com", "https://example.com/", "example.com is not allowed by this node's --push-hosts"),
+        ("10.0.0.0/8", "http://127.0.0.1/", "127.0.0.1 is not allowed by this node's --push-hosts"),
     ],
 )
 def test_a_forbidden_target_is_refused(start_node: StartNode, hosts: str, url: str, why: str) -> None:
@@ -345,7 +345,7 @@ def test_a_name_with_an_internal_address_is_not_called(start_node: StartNode) ->
         job = job_once(node, job_id, lambda job: job["status"] == "QUEUED")
     assert receiver.deliveries == []
     assert job["attempt"] == 0
-    assert shown["last_error"].endswith("which is not public, and in none of --push-hosts")
+    assert shown["last_error"].endswith("which is not public and is not listed in --push-hosts")
     assert "push_state_changed" in node.log
 
 

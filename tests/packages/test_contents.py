@@ -89,7 +89,7 @@ def test_commands_of_the_server_say_what_to_install(monkeypatch: pytest.MonkeyPa
     assert {*main.list_commands(click.Context(main))} > command.SERVER_COMMANDS
     monkeypatch.setattr(command, "find_spec", lambda _name: None)
 
-    remedy = f"pip install cqueue-server=={__version__}, or git+URL of its repository"
+    remedy = f"pip install cqueue-server=={__version__} (or install it from its repository with git+URL)"
     for words in (["serve", "--port", "4000"], ["--port", "4000"], ["token", "new", "--help"]):
         done = run(*words)
         name = "serve" if words[0] == "--port" else words[0]

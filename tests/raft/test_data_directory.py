@@ -106,7 +106,7 @@ def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
     with limited(resource.RLIMIT_NOFILE, free + 1):
         said = refusal(directory)
 
-    assert "may open no more files" in said
+    assert "has too many open files" in said
     assert DAMAGED not in said
 
 
@@ -119,7 +119,7 @@ def test_a_file_size_limit_is_reported(directory: Path) -> None:
         with limited(resource.RLIMIT_FSIZE, 20_000):
             said = why_not_written(directory, caught.value.cause).detail
 
-    assert "reached the size that this process may write" in said
+    assert "reached the file size limit of this process" in said
 
 
 def test_a_journal_opened_by_another_program_is_reported(directory: Path) -> None:
@@ -130,7 +130,7 @@ def test_a_journal_opened_by_another_program_is_reported(directory: Path) -> Non
         with pytest.raises(sqlite3.OperationalError) as caught:
             mine.execute("BEGIN IMMEDIATE")
 
-    assert "another program has it open" in str(cause_of(directory, caught.value))
+    assert "locked by another program" in str(cause_of(directory, caught.value))
 
 
 def test_an_old_sqlite_is_refused_before_it_opens_the_data(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,7 +151,7 @@ def test_an_old_sqlite_is_refused_before_it_opens_the_data(directory: Path, monk
         (errno.EDQUOT, "quota"),
         (errno.EROFS, "read-only"),
         (errno.EIO, "I/O error"),
-        (errno.ENFILE, "this machine may open no more files"),
+        (errno.ENFILE, "this machine has too many open files"),
     ],
 )
 def test_system_errors_are_reported_with_advice(directory: Path, number: int, words: str) -> None:

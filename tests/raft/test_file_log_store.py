@@ -105,7 +105,7 @@ def test_a_second_process_is_refused_until_the_first_ends(directory: Path) -> No
 
 def test_another_nodes_directory_is_refused(directory: Path) -> None:
     """Its votes and its log are not this node's."""
-    with pytest.raises(Unusable, match=r"belongs to node '10\.0\.0\.1:4000', this is '10\.0\.0\.3:4000'"):
+    with pytest.raises(Unusable, match=r"belongs to node '10\.0\.0\.1:4000', but this node is '10\.0\.0\.3:4000'"):
         opened(directory, node="10.0.0.3:4000")
 
     assert kept_in(directory)[0].term == 7
@@ -119,7 +119,7 @@ def test_another_format_is_refused(directory: Path) -> None:
     data[len(fields) : segment.HEADER_BYTES] = zlib.crc32(fields).to_bytes(4)
     (directory / FILE).write_bytes(data)
 
-    assert "format 3, this version reads 2" in refusal(directory)
+    assert "format 3, this version reads format 2" in refusal(directory)
     assert (directory / FILE).read_bytes() == data
 
 
@@ -174,9 +174,9 @@ def test_a_journal_with_a_missing_file_is_refused(tmp_path: Path, monkeypatch: p
 
     assert len(names) > 5
     assert refusals == {
-        "entries 1 to 40 are not all there",
-        "the file after it is missing",
-        "what comes before it is missing",
+        "some of the entries 1 to 40 are missing",
+        "the next journal file is missing",
+        "the preceding part of the journal is missing",
     }
 
 

@@ -102,7 +102,7 @@ def test_a_connection_to_the_wrong_node_is_refused() -> None:
     connector = Link(SECRET, "c:1", {"a:1"}, private_key=b"c" * 32, frame_bytes_max=10_000, connect_to="a:1")
     other = Link(SECRET, "b:1", {"c:1"}, private_key=b"o" * 32, frame_bytes_max=10_000)
     pass_on(connector, other)
-    with pytest.raises(LinkRefused, match="another node"):
+    with pytest.raises(LinkRefused, match="not the expected node"):
         list(connector.receive(other.take_unsent()))
 
 
@@ -137,17 +137,17 @@ def test_a_modified_frame_closes_the_link(change: str) -> None:
     first, second = connector.seal({"type": "1"}), connector.seal({"type": "2"})
     flipped = first[:-1] + bytes([first[-1] ^ 1])
     stream = {"repeated": first + first, "dropped": second, "swapped": second + first, "flipped": flipped}[change]
-    with pytest.raises(LinkRefused, match="changed, repeated or is missing"):
+    with pytest.raises(LinkRefused, match="modified, replayed or lost"):
         list(acceptor.receive(stream))
 
 
 def test_an_oversized_frame_is_refused_by_its_length() -> None:
     """Nothing is buffered for it."""
     _, acceptor = given_two_ends()
-    with pytest.raises(LinkRefused, match="a frame of"):
+    with pytest.raises(LinkRefused, match="invalid frame size:"):
         list(acceptor.receive(struct.pack(">I", HANDSHAKE_BYTES_MAX + 1)))
     _, acceptor = given_an_open_link()
-    with pytest.raises(LinkRefused, match="a frame of 1073741824 bytes"):
+    with pytest.raises(LinkRefused, match="invalid frame size: 1073741824 bytes"):
         list(acceptor.receive(struct.pack(">I", 1 << 30)))
 
 
@@ -227,7 +227,7 @@ def test_a_low_order_public_key_is_refused() -> None:
     handmade.public = bytes(32)
     _, acceptor = given_two_ends()
     list(acceptor.receive(handmade.greeting()))
-    with pytest.raises(LinkRefused, match="its public key is invalid"):
+    with pytest.raises(LinkRefused, match="the peer's public key is invalid"):
         list(acceptor.receive(handmade.proof(acceptor.take_unsent())))
     assert not acceptor.is_open
 
@@ -240,7 +240,7 @@ def test_a_frame_that_is_not_a_message_closes_the_link(plain: bytes) -> None:
     """Also from an authenticated node: nested too deeply, truncated, not a map, empty, or invalid text."""
     handmade, acceptor = given_a_handmade_link()
     acceptor._frame_bytes_max = 1 << 20
-    with pytest.raises(LinkRefused, match="a frame is no message"):
+    with pytest.raises(LinkRefused, match="a frame does not contain a valid message"):
         list(acceptor.receive(handmade.seal(0, plain)))
 
 
@@ -248,7 +248,7 @@ def test_a_frame_that_is_not_a_message_closes_the_link(plain: bytes) -> None:
 def test_tls_is_distinguished_from_random_bytes(first: int) -> None:
     """A TLS connection begins with an alert or a handshake record, and its version."""
     _, acceptor = given_two_ends()
-    with pytest.raises(LinkRefused, match="it speaks TLS, and this node does not"):
+    with pytest.raises(LinkRefused, match="the peer uses TLS, but this node does not"):
         list(acceptor.receive(bytes([first, 3, 1, 2, 0])))
 
 

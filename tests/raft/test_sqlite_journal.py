@@ -105,7 +105,7 @@ def test_a_journal_that_was_copied_back_counts(directory: Path, tmp_path: Path) 
     ("damage", "words"),
     [
         ("DELETE FROM entry WHERE idx = 9", "entry 9 is missing"),
-        ("DELETE FROM entry WHERE idx > 9", "are not all there"),
+        ("DELETE FROM entry WHERE idx > 9", "are missing"),
         ("UPDATE entry SET command = x'00' WHERE idx = 9", "entry 9 fails its checksum"),
         ("UPDATE meta SET value = x'7b7d'", "term and vote fails its checksum"),
         ("DELETE FROM meta", "term and vote is missing"),

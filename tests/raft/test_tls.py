@@ -88,16 +88,16 @@ def test_a_node_with_tls_and_one_without_log_the_mismatch(clock: LinkClock, auth
         turn_until(nodes, lambda: len(refused(caplog)) == 2)
         b_id = nodes[0].node_id
         assert refused(caplog)[0] == (
-            f"link_refused host={A} reason='it does not speak TLS, as this node does: "
-            "--raft-tls-cert is for all nodes or none'"
+            f"link_refused host={A} reason='this node uses TLS, but the peer does not: "
+            "set --raft-tls-cert on all nodes or on none'"
         )
         assert refused(caplog)[1].startswith(f"link_refused host={b_id} reason='")
     caplog.clear()
     with given_nodes_with(clock, {A: None, B: files}) as nodes:
         turn_until(nodes, lambda: len(refused(caplog)) == 2)
         assert refused(caplog)[0] == (
-            f"link_refused host={A} reason='it speaks TLS, and this node does not: "
-            "--raft-tls-cert is for all nodes or none'"
+            f"link_refused host={A} reason='the peer uses TLS, but this node does not: "
+            "set --raft-tls-cert on all nodes or on none'"
         )
         assert "its log may say why" in refused(caplog)[1]
 
@@ -112,7 +112,7 @@ def test_a_certificate_of_another_ca_is_refused(
     theirs = Authority(directory).given_files(whose)
     with given_nodes_with(clock, {**given_each(authority), whose: theirs}) as nodes:
         turn_until(nodes, lambda: refused(caplog) and not nodes[1].transport._attempts)
-        assert "its certificate does not count" in "".join(refused(caplog))
+        assert "certificate is not trusted" in "".join(refused(caplog))
         assert (nodes[0].peers, nodes[1].peers) == (set(), set())
 
 
@@ -127,7 +127,7 @@ def test_a_certificate_is_valid_for_its_own_host_only(
     with given_nodes(clock, certificates=lambda host: certificates[host]) as nodes:
         turn_until(nodes, lambda: refused(caplog) and not nodes[1].transport._attempts)
         said = "".join(refused(caplog))
-        assert "certificate is not for 127.0.0.2" in said or "IP address mismatch" in said
+        assert "certificate is not valid for 127.0.0.2" in said or "IP address mismatch" in said
         assert (nodes[0].peers, nodes[1].peers) == (set(), set())
 
 
@@ -200,7 +200,7 @@ def test_a_certificate_does_not_replace_the_secret(clock: LinkClock, authority: 
         secrets=("s" * 32, "t" * 32),
     ) as nodes:
         turn_until(nodes, lambda: refused(caplog))
-        assert "it does not know the cluster secret, or is another node" in refused(caplog)[0]
+        assert "the peer does not know the cluster secret, or is not the expected node" in refused(caplog)[0]
 
 
 def test_new_links_use_renewed_certificates(clock: LinkClock, authority: Authority, caplog: Logs) -> None:
@@ -263,7 +263,7 @@ def test_an_unreadable_file_is_reported_with_its_setting(authority: Authority, t
     )
     assert "cannot be read: Is a directory" in refusal(TlsFiles(**{**paths, name: str(tmp_path)}))
     nothing.write_bytes(b"-----BEGIN NOTHING-----\n")
-    assert refusal(TlsFiles(**{**paths, name: str(nothing)})).startswith(f"--raft-tls-{name}: {nothing}: holds no ")
+    assert refusal(TlsFiles(**{**paths, name: str(nothing)})).startswith(f"--raft-tls-{name}: {nothing}: contains no ")
 
 
 def test_a_wrong_or_encrypted_key_is_refused(authority: Authority) -> None:
@@ -291,17 +291,17 @@ def test_a_certificate_outside_its_validity_period_is_refused(
 def test_a_certificate_that_peers_would_refuse_is_refused_at_start(authority: Authority, tmp_path: Path) -> None:
     """From another CA, for another host, for no host, or for servers only."""
     files = authority.given_files("node2", "*.example.org")
-    assert "is not for '127.0.0.1', this node's host in --raft-addr" in refusal(files)
-    assert "is not for 'node3.example.com'" in refusal(files, "node3.example.com")
+    assert "is not valid for '127.0.0.1', this node's host in --raft-addr" in refusal(files)
+    assert "is not valid for 'node3.example.com'" in refusal(files, "node3.example.com")
     Certificates(files, "node2", LinkClock())
     Certificates(files, "Node3.Example.org", LinkClock())
-    assert "is not for" in refusal(authority.given_files())
+    assert "is not valid for" in refusal(authority.given_files())
     other = Authority(tmp_path, "other")
     assert f"is not signed by the CA in {other.path}" in refusal(
         TlsFiles(files.cert, files.key, str(other.path)), "node2"
     )
     servers_only = authority.given_files(A, uses=[ExtendedKeyUsageOID.SERVER_AUTH])
-    assert "is not for clientAuth" in refusal(servers_only)
+    assert "is not valid for clientAuth" in refusal(servers_only)
     Certificates(authority.given_files(A, uses=[]), A, LinkClock())
 
 

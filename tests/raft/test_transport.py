@@ -204,7 +204,7 @@ def test_an_authenticated_node_cannot_send_an_oversized_frame(nodes: Pair, caplo
     turn_until(nodes, lambda: caller.link.is_open and third_of(a, b) in a.peers)
     caller.say(struct.pack(">I", 1 << 30))
     turn_until(nodes, lambda: is_hung_up(caller.connection))
-    assert [line for line in caplog.messages if "a frame of 1073741824 bytes" in line]
+    assert [line for line in caplog.messages if "invalid frame size: 1073741824 bytes" in line]
     assert_they_talk(nodes)
 
 
@@ -223,7 +223,7 @@ def test_a_recorded_session_cannot_be_replayed(nodes: Pair, caplog: Logs) -> Non
     turn_until(nodes, lambda: is_hung_up(replay))
 
     assert len(a.received) == 1
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='it does not know the cluster secret'"]
+    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer does not know the cluster secret'"]
     assert_they_talk(nodes)
 
 
@@ -236,7 +236,7 @@ def test_a_proof_for_one_node_is_useless_at_another(nodes: Pair, caplog: Logs) -
     other = given_connection(b)
     other.send(given_link(third, b).take_unsent() + caller.sent[-36:])
     turn_until(nodes, lambda: is_hung_up(other))
-    assert "it does not know the cluster secret" in refused(caplog)[0]
+    assert "the peer does not know the cluster secret" in refused(caplog)[0]
 
 
 # -- slow and silent connections ---------------------------------------------------------------
@@ -257,7 +257,7 @@ def test_an_incomplete_handshake_is_closed_in_time(nodes: Pair, clock: LinkClock
     assert refused(caplog) == []
     clock.now_s += transport.HANDSHAKE_S_MAX
     turn_until(nodes, lambda: is_hung_up(connection))
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='it did not authenticate in time'"]
+    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer did not authenticate in time'"]
     assert_they_talk(nodes)
 
 
@@ -271,7 +271,7 @@ def test_a_node_that_does_not_respond_is_tried_again(clock: LinkClock, caplog: L
         caller.turn()
         clock.now_s += 1
         turn_until((caller,), lambda: caller.transport._attempts)
-        assert refused(caplog, there) == [f"link_refused host={there} reason='it did not authenticate in time'"]
+        assert refused(caplog, there) == [f"link_refused host={there} reason='the peer did not authenticate in time'"]
         caller.transport.destroy()
 
 
@@ -355,7 +355,7 @@ def test_a_link_is_closed_when_its_buffer_is_full(nodes: Pair, caplog: Logs) -> 
     while a.transport.send(*_to(a, third_of(a, b), message)):
         a.turn()
         assert len(link._unwritten) <= BUFFER_BYTES_MAX + 110_000
-    assert [line for line in caplog.messages if line.startswith("link_closed") and "does not keep up" in line]
+    assert [line for line in caplog.messages if line.startswith("link_closed") and "is reading too slowly" in line]
     assert len(link._unwritten) == 0
     assert_they_talk(nodes)
 
@@ -375,7 +375,10 @@ def test_nodes_with_different_secrets_log_the_reason(clock: LinkClock, caplog: L
             turn_until(nodes, lambda: not b.transport._attempts)
             clock.now_s += 0.6
         assert refused(caplog, a.node_id) == [
-            f"link_refused host={a.node_id} reason='it does not know the cluster secret, or is another node'"
+            (
+                f"link_refused host={a.node_id} "
+                "reason='the peer does not know the cluster secret, or is not the expected node'"
+            )
         ]
         assert len(refused(caplog, "127.0.0.1")) <= 1
         assert (a.peers, b.peers) == (set(), set())
@@ -429,7 +432,7 @@ def test_a_node_removed_during_its_handshake_is_refused(nodes: Pair, caplog: Log
     caller.open()
     caller.say(caller.link.seal({"type": "n"}))
     turn_until(nodes, lambda: is_hung_up(caller.connection))
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='it is no longer a member'"]
+    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer is no longer a member'"]
     assert a.received == []
 
 

@@ -188,7 +188,7 @@ def test_a_queue_that_has_lost_its_jobs_gets_the_rows_that_remain(
 def test_errors_are_explained(outbox: Outbox, q: LocalQueue, start_command: StartCommand) -> None:
     """On one line."""
     for url, options, message in (
-        ("", (), "put the URL of the database into CQUEUE_DATABASE"),
+        ("", (), "set CQUEUE_DATABASE to the database URL"),
         ("mysql://a", (), "has to begin with postgresql://"),
         ("sqlite:////tmp/none/here.db", (), "unable to open database file"),
         (outbox.url, ("--metrics", "a"), "--metrics"),

@@ -311,4 +311,4 @@ def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids() -> None:
         cluster.setup = replace(cluster.setup, number=1)
         for node_id in cluster.ids:
             cluster.start(node_id)
-        until(cluster, lambda: any("its jobs have ids of the number 0" in line for line in cluster.violations))
+        until(cluster, lambda: any("its job ids belong to the number 0" in line for line in cluster.violations))

@@ -82,7 +82,7 @@ def test_an_acknowledged_operation_must_be_in_the_log(recorded: Recorded) -> Non
 def test_a_response_must_have_the_result_of_the_replay(recorded: Recorded) -> None:
     """The response has the id of another job."""
     recorded.history[0] = replace(recorded.history[0], body=recorded.history[1].body)
-    assert check(recorded.log, recorded.history) == ["operation 1 at (1, 0) was answered with another result"]
+    assert check(recorded.log, recorded.history) == ["operation 1 at (1, 0) was answered with a different result"]
 
 
 def test_a_response_must_have_the_index_of_its_entry(recorded: Recorded) -> None:

@@ -150,7 +150,7 @@ def test_a_downgraded_member_stops_with_an_error(world: World) -> None:  # noqa:
     victim.level_max = LEVEL
     cluster.start(victim.id)
     assert victim.replica is None
-    reason = f"agreed on level {LEVEL_SIMULATED}, and this version reads up to {LEVEL}: start the version that"
+    reason = f"level {LEVEL_SIMULATED}, but this version only supports up to level {LEVEL}: run the same"
     assert any(reason in line for _, line in world.trace)
     run(cluster, OPERATOR_S + 2.0)
     assert levels(cluster) == [LEVEL_SIMULATED] * 3

@@ -89,7 +89,7 @@ def test_an_exceeded_rate_is_detected(key: str) -> None:
     queue.dequeue(2)
     assert queue.violations == []
     queue.dequeue()
-    assert queue.violations == [f"3 jobs of {('default', 'smtp' if key else None)} were handed out since 1003000"]
+    assert queue.violations == [f"3 jobs of {('default', 'smtp' if key else None)} were delivered since 1003000"]
 
 
 def test_a_starved_fairness_key_is_detected() -> None:
@@ -171,8 +171,8 @@ def test_an_exceeded_shared_rate_is_detected() -> None:
     queue.now_ms += 3_000
     queue.dequeue(queues=queues)
     assert queue.violations == [
-        "6 units of the shared limit api were handed out since 1002000",
-        "8 units of the shared limit api were handed out since 1000000",
+        "6 units of the shared limit api were delivered since 1002000",
+        "8 units of the shared limit api were delivered since 1000000",
     ]
 
 
@@ -204,33 +204,33 @@ def test_two_jobs_in_progress_with_one_order_key_are_detected() -> None:
     queue.dequeue()
     assert queue.violations == []
     queue.dequeue()
-    assert queue.violations == [f"job 2 was handed out before job 1 with the order key {KEY} had finished"]
+    assert queue.violations == [f"job 2 was delivered before job 1 with the order key {KEY} had finished"]
     queue.conclude(1)
     queue.fail(2, retry_in_ms=LEASE_MS)
     queue.dequeue()
-    assert queue.violations[1:] == [f"job 3 was handed out before job 2 with the order key {KEY} had finished"]
+    assert queue.violations[1:] == [f"job 3 was delivered before job 2 with the order key {KEY} had finished"]
     queue = given_ordered()
     queue.enqueue("x", "x")
     queue.dequeue(2)
-    assert queue.violations == [f"job 2 was handed out before job 1 with the order key {KEY} had finished"]
+    assert queue.violations == [f"job 2 was delivered before job 1 with the order key {KEY} had finished"]
 
 
 def test_a_skipped_job_is_detected() -> None:
-    """It is delayed, or was handed out to a request with an idempotency key."""
+    """It is delayed, or was delivered to a request with an idempotency key."""
     queue = given_ordered()
     queue.enqueue("x", delay_ms=5)
     queue.enqueue("x", "x")
     queue.dequeue()
-    assert queue.violations == [f"job 2 with the order key {KEY} was handed out before the jobs [1]"]
+    assert queue.violations == [f"job 2 with the order key {KEY} was delivered before the jobs [1]"]
     queue.conclude(2)
     queue.pass_time(5)
     queue.perform(Idempotent("k", b"", Dequeue(1)))
     queue.dequeue()
-    assert queue.violations[1:] == [f"job 3 with the order key {KEY} was handed out before the jobs [1]"]
+    assert queue.violations[1:] == [f"job 3 with the order key {KEY} was delivered before the jobs [1]"]
 
 
 def test_an_older_job_may_go_before_one_that_was_released() -> None:
-    """It was redriven; a release counts as if the job had not been handed out."""
+    """It was redriven; a release counts as if the job had not been delivered."""
     queue = given_ordered(claim=False)
     queue.enqueue("x", "x", order_key="o")
     queue.dequeue()
@@ -249,7 +249,7 @@ def test_a_refused_redrive_does_not_hide_a_violation() -> None:
     queue.dequeue()
     queue.redrive(1)
     queue.dequeue()
-    assert queue.violations == [f"job 2 was handed out before job 1 with the order key {KEY} had finished"]
+    assert queue.violations == [f"job 2 was delivered before job 1 with the order key {KEY} had finished"]
 
 
 def test_the_order_of_the_queue_is_correct() -> None:
@@ -323,5 +323,5 @@ def test_a_job_of_another_queue_is_detected(queue: Checked) -> None:
     [result] = queue.perform(Dequeue(1, queues=("a",)))
     job = replace(result.jobs[0], queue="dead")
     request = [Dequeue(1, queues=("a", "b"))]
-    expected = "job 1 of dead was handed out to a consumer of ('a', 'b')"
+    expected = "job 1 of dead was delivered to a consumer of ('a', 'b')"
     assert list(queue.checker.check(queue.machine, request, [replace(result, jobs=[job])])) == [expected]

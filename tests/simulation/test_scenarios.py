@@ -50,7 +50,7 @@ def test_the_command_prints_the_violations_of_a_scenario() -> None:
     assert (holds.exit_code, holds.stdout) == (0, f"{name}: holds. {SCENARIOS[name].about}\n")
     broken = CliRunner().invoke(main, ["simulate", "--scenario", name, "--without", name])
     assert (broken.exit_code, broken.stdout) == (1, f"{name}: BROKEN. {SCENARIOS[name].about}\n")
-    assert re.search(rf"^{name}: operation \d+ .* was answered with another result$", broken.stderr, re.MULTILINE)
+    assert re.search(rf"^{name}: operation \d+ .* was answered with a different result$", broken.stderr, re.MULTILINE)
     assert re.search(r"^ +\d+\.\d{3} s  operation \d+: n\d:1 gets Enqueue$", broken.stderr, re.MULTILINE)
 
 
@@ -59,5 +59,5 @@ def test_an_unknown_name_is_refused_with_the_known_ones() -> None:
     for option in ("--scenario", "--without"):
         refused = CliRunner().invoke(main, ["simulate", option, "hope"])
         assert refused.exit_code == 2
-        assert "'hope' is none of" in refused.stderr
+        assert "'hope' is not one of" in refused.stderr
         assert "one-vote-each" in refused.stderr

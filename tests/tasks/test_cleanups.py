@@ -80,7 +80,7 @@ def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQ
     q.conclude(cleanup)
 
     assert q.redrive_where(status="CANCELLED").refused == {"cleanup_begun": 1}
-    assert "select the jobs by ID" in CliRunner().invoke(main, ["redrive", "--queue", "default", "--force"]).output
+    assert "--force requires job IDs" in CliRunner().invoke(main, ["redrive", "--queue", "default", "--force"]).output
     with pytest.raises(Refused, match="needs `force`"):
         q.redrive(order)
     assert q.redrive(order, force=True).status == "QUEUED"

@@ -70,11 +70,11 @@ def test_the_commands_pause_a_limit_and_say_until_when(q: LocalQueue) -> None:
     q.enqueue(limit_key="ada", cost=7)
     job = q.dequeue()
     assert job is not None
-    with pytest.raises(Refused, match="without a delay"):
+    with pytest.raises(Refused, match="cannot be combined with a delay"):
         q.release(job, pause_seconds=60, delay_seconds=1)
     good(at(q, "release", str(job.id), "--pause-seconds", "600", "--used", "2"))
 
-    words = "a job was throttled, and has paused its limit key"
+    words = "its limit key ada is paused because a job was throttled"
     assert (job.cost, words in good(at(q, "explain", str(job.id))).rows[0][2]) == (7, True)
     assert "the limit key ada is paused" in good(at(q, "status")).stdout
 

@@ -104,7 +104,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
 
     status, said = add(cluster, another)
     assert (status, "not_caught_up" in said) == (409, True), said
-    assert f"reads up to level {before}, and the members have agreed on {LEVEL}" in said
+    assert f"up to feature level {before}, but the cluster is at level {LEVEL}" in said
     back = cluster.nodes[2]
     back.stop()
     install(back, older)

@@ -66,16 +66,19 @@ def test_a_file_that_its_group_may_read_is_accepted(tmp_path: Path, mode: int) -
     [
         ("[[token]", "not TOML"),
         ('[[token]]\nname = "ann"\n', "roles"),
-        (GOOD.replace("viewer", "viewers"), "not one of the roles"),
+        (GOOD.replace("viewer", "viewers"), "unknown role"),
         (GOOD.replace('["viewer"]', "[]"), "length >= 1"),
-        (GOOD.replace('["viewer"]', '["admin"]').replace('"*"', '"mail"'), "the role admin requires all queues"),
+        (
+            GOOD.replace('["viewer"]', '["admin"]').replace('"*"', '"mail"'),
+            "the role admin requires access to all queues",
+        ),
         (GOOD.replace(DIGEST, "cqueue_secret"), "sha256"),
-        (GOOD.replace("ann", ""), "a name is of 1 to 128"),
-        (GOOD.replace("ann", r"a\n"), "a name is of 1 to 128"),
+        (GOOD.replace("ann", ""), "a name must have 1 to 128"),
+        (GOOD.replace("ann", r"a\n"), "a name must have 1 to 128"),
         (GOOD + 'secret = "cqueue_secret"\n', "secret"),
         (GOOD + "expires = 2027-01-01T00:00:00\n", "expires"),
-        (GOOD + GOOD, "twice"),
-        (GOOD + GOOD.replace("ann", "bob"), "twice"),
+        (GOOD + GOOD, "the same name or sha256"),
+        (GOOD + GOOD.replace("ann", "bob"), "the same name or sha256"),
         ("tokens = []\n", "tokens"),
     ],
 )
@@ -150,7 +153,11 @@ def test_a_token_is_added_to_a_file_that_only_its_owner_can_read(tmp_path: Path)
 def test_no_token_is_added_to_an_invalid_file(tmp_path: Path) -> None:
     """Nor to one with a wrong mode, or with a token of the same name."""
     body = api_tokens.new("ann", ["viewer"], ["*"], None)[1]
-    for text, mode, words in ((GOOD, 0o600, "twice"), ("x", 0o600, "not TOML"), ("", 0o640, "mode is not 600")):
+    for text, mode, words in (
+        (GOOD, 0o600, "the same name or sha256"),
+        ("x", 0o600, "not TOML"),
+        ("", 0o640, "mode is not 600"),
+    ):
         path = given_file(tmp_path, text, mode)
         with pytest.raises(Unusable, match=words):
             api_tokens.append(path, body)

@@ -75,7 +75,7 @@ NOT_JSON: list[tuple[str, bytes, str]] = [
     ("infinity", b'{"payload":Infinity}', "Infinity"),
     ("infinity below zero", b'{"delay_seconds":-Infinity}', "Infinity"),
     ("a number with a zero in front", b'{"priority":01}', "invalid number"),
-    ("a comment", b'{"payload":/* nothing */1}', "no comments (byte 11)"),
+    ("a comment", b'{"payload":/* nothing */1}', "not allow comments (byte 11)"),
     ("a comma too many", b'{"payload":[1,]}', "trailing comma"),
     ("a raw line break in a string", b'{"payload":"a\nb"}', "invalid character"),
     ("two byte order marks", b"\xef\xbb\xbf" * 2 + b"{}", "invalid character"),

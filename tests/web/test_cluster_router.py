@@ -146,9 +146,9 @@ def test_an_error_of_a_cluster_is_not_taken_for_an_empty_answer(
     """South has jobs of the queue, but does not know the caller's token yet."""
     answer_with(router, monkeypatch, lambda cluster, _method: 401 if cluster == "south" else 200)
     router.queues.learn("south", "s", frozenset([mark_of("mail")]))
-    with pytest.raises(Unavailable, match="south may have 'mail', and answers 401"):
+    with pytest.raises(Unavailable, match="south may have 'mail', but responds with 401"):
         router.ask_others(environ("/jobs/left"), ("mail",))
-    with pytest.raises(Unavailable, match="south may have 'mail', and answers 401"):
+    with pytest.raises(Unavailable, match="south may have 'mail', but responds with 401"):
         router._set_queue("north", "/queues/mail", environ("/queues/mail/pause"))
     assert router.ask_others(environ("/jobs/left"), ("news",)) == []
 
@@ -171,7 +171,7 @@ def test_jobs_of_one_cluster_are_delivered_although_the_next_refuses(
 def test_what_cannot_be_divided_is_refused(router: Router) -> None:
     """The error names the clusters."""
     for request in (jobs("mail", "s-mail"), Update([5], Changes(queue="s-mail"))):
-        with pytest.raises(Refused, match=r"this is about several clusters: (north, south|south, north)"):
+        with pytest.raises(Refused, match=r"the request spans several clusters: (north, south|south, north)"):
             router.check(environ(), request)
 
 
@@ -179,7 +179,7 @@ def test_a_chosen_cluster_refuses_jobs_that_belong_to_another(router: Router) ->
     """New ones and those with ids; but it shows what it has of any queue."""
     chosen = environ(**{FORWARDED: CHOSEN})
     for request in (jobs("s-mail"), GetJob(SOUTH), Update([5], Changes(queue="s-mail"))):
-        with pytest.raises(Refused, match="belongs to south, not to north: leave out the parameter cluster"):
+        with pytest.raises(Refused, match="belongs to the cluster south, not to north: omit the parameter cluster"):
             router.check(chosen, request)
     router.check(chosen, ListJobs(queue="s-mail"))
 

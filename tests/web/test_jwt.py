@@ -148,7 +148,7 @@ def test_missing_or_invalid_claims_grant_nothing(tmp_path: Path, changed: Any, r
         ({"iss": None}, "lacks"),
         ({"exp": None}, "lacks"),
         ({"sub": None}, "lacks"),
-        ({"cqueue_roles": "admin"}, "the role admin requires all queues"),
+        ({"cqueue_roles": "admin"}, "the role admin requires access to all queues"),
     ],
 )
 def test_a_token_with_wrong_or_missing_claims_is_refused(tmp_path: Path, changed: Any, words: str) -> None:
@@ -219,12 +219,12 @@ def test_a_key_without_a_kid_is_for_tokens_without_one(tmp_path: Path) -> None:
         ([], "no key"),
         ([JWKS[3]], "no key"),
         ([JWKS[0], JWKS[0]], "same kid"),
-        ([{"kty": "oct", "k": "c2VjcmV0", "kid": "x"}], "no key .*: unknown or broken: kid 'x' kty 'oct'"),
+        ([{"kty": "oct", "k": "c2VjcmV0", "kid": "x"}], "no key .*: unsupported or invalid keys: kid 'x' kty 'oct'"),
         ([{**JWKS[0], "alg": "HS256"}], "alg 'HS256'"),
-        ([{**JWKS[0], "n": "!"}], "broken: kid 'rsa'"),
-        ([{}], "one without kty"),
-        ([7], "no JWKS file"),
-        (7, "no JWKS file"),
+        ([{**JWKS[0], "n": "!"}], "invalid keys: kid 'rsa'"),
+        ([{}], "a key without kty"),
+        ([7], "not a JWKS file"),
+        (7, "not a JWKS file"),
     ],
 )
 def test_a_jwks_file_that_cannot_be_used_is_refused(tmp_path: Path, keys: object, words: str) -> None:

@@ -65,7 +65,7 @@ def test_a_public_address_is_allowed_if_its_host_is_listed(address: str) -> None
 
 def test_an_invalid_host_name_has_no_address() -> None:
     """An OSError, as for a name that cannot be resolved, so that the attempt fails."""
-    with pytest.raises(OSError, match=r"a\.\.b is no name"):
+    with pytest.raises(OSError, match=r"a\.\.b is not a valid host name"):
         PushHosts(("*",)).address_of("a..b", 80)
 
 
@@ -106,7 +106,7 @@ def test_an_invalid_target_is_refused_with_a_pointer(web: Web, said: dict[str, A
 def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: float | None) -> None:
     """Without a valid value the response is an ordinary failure."""
     answer = delivery.answer_of(503, HTTPHeaderDict({"Retry-After": said}), b"")
-    error = "the target answered 503 Service Unavailable"
+    error = "the target responded with 503 Service Unavailable"
     assert answer == (Failed(error) if pause_s is None else NotNow(error, pause_s))
 
 
@@ -120,5 +120,5 @@ def test_retry_after_of_a_target_may_be_a_date() -> None:
 
 def test_an_unknown_status_is_reported_by_its_number() -> None:
     """Retry-After sets a pause only with 429 and 503."""
-    assert delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"") == Failed("the target answered 599")
+    assert delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"") == Failed("the target responded with 599")
     assert delivery.answer_of(299, HTTPHeaderDict(), b"") == Taken(None)

@@ -172,10 +172,10 @@ def test_permitted_queues_work_as_usual(secured: SecuredApp) -> None:
 @pytest.mark.parametrize(
     ("queues", "roles", "words"),
     [
-        (["mail"], {"admin"}, "the role admin requires all queues"),
+        (["mail"], {"admin"}, "the role admin requires access to all queues"),
         (["a"] * (QUEUES_MAX + 1), {"viewer"}, f"at most {QUEUES_MAX} queues"),
         (["é" * (QUEUES_BYTES_MAX // 2), "a"], {"viewer"}, f"{QUEUES_BYTES_MAX} bytes"),
-        ([""], {"viewer"}, "a name, or a pattern"),
+        ([""], {"viewer"}, "a name or a pattern"),
         (["a\n"], {"viewer"}, "printable"),
     ],
 )

@@ -372,7 +372,7 @@ def test_an_interrupted_subscription_continues_by_itself(web: Web) -> None:
         ('{"do": "enqueue"}', 4422, "invalid_field: /id: the field is required"),
         ('{"do": "enqueue", "id": null}', 4422, "invalid_field: /id"),
         ('{"do": "enqueue", "id": 1, "token": 2}', 4422, "invalid_field: /token: unknown field"),
-        ('{"do": "fly", "id": 1}', 4404, "unknown_verb: there is no 'fly'"),
+        ('{"do": "fly", "id": 1}', 4404, "unknown_verb: unknown verb 'fly'"),
         ('{"do": "dequeue", "id": 1}', 4404, "unknown_verb: "),
         ('{"do": "subscribe", "id": 1}', 4422, "invalid_field: /credit: the field is required"),
         ('{"do": "subscribe", "id": 1, "body": {"credit": -1}}', 4422, "invalid_field: /credit"),

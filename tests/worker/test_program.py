@@ -242,7 +242,7 @@ def test_a_second_signal_kills_the_command(q: LocalQueue, start_command: StartCo
 @pytest.mark.parametrize(
     ("arguments", "code", "why"),
     [
-        (["--", "no-such-program"], 2, "COMMAND: no-such-program: there is no such program"),
+        (["--", "no-such-program"], 2, "COMMAND: no-such-program: command not found"),
         ([], 2, "Missing argument 'COMMAND...'"),
         (["--queue", "..", "--until-empty", "--", "true"], 1, "cqueue: "),
     ],

@@ -37,7 +37,7 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     `_milli` is per second instead of per 1,000 seconds.
     """
 
-    paused: Annotated[bool, about("Whether no jobs are handed out.")] = False
+    paused: Annotated[bool, about("Whether delivery of jobs is paused.")] = False
     require_lease_token: Annotated[bool, about("Whether reports on a job need its `lease_token`.")] = False
     lease_ms: Annotated[
         Amount,
@@ -49,11 +49,15 @@ class QueueSettings(Struct, array_like=True, frozen=True):
         Amount,
         about("The number of attempts, for jobs without their own `max_attempts`.", constants.ATTEMPTS_MAX_MAX, low=1),
     ] = constants.ATTEMPTS_MAX_DEFAULT
-    backoff: Annotated[Backoff, about("The wait after a failed attempt, for jobs without their own.")] = BACKOFF_DEFAULT
-    priorities: Annotated[dict[str, Amount], about("Priorities by job type, for jobs without their own.")] = field(
-        default_factory=constants.PRIORITY_BY_TYPE.copy
+    backoff: Annotated[Backoff, about("The backoff after a failed attempt, for jobs without their own `backoff`.")] = (
+        BACKOFF_DEFAULT
     )
-    max_depth: Annotated[Amount, about("How many jobs may wait; beyond it nothing can be enqueued. 0: no limit.")] = 0
+    priorities: Annotated[
+        dict[str, Amount], about("Priorities by job type, for jobs without their own `priority`.")
+    ] = field(default_factory=constants.PRIORITY_BY_TYPE.copy)
+    max_depth: Annotated[
+        Amount, about("The maximum number of waiting jobs; further enqueues are refused. 0: no limit.")
+    ] = 0
     retention_jobs: Annotated[Amount, about("How many finished jobs stay readable.", low=1)] = (
         constants.RETENTION_JOBS_DEFAULT
     )
@@ -61,28 +65,31 @@ class QueueSettings(Struct, array_like=True, frozen=True):
         Amount, about("How long finished jobs stay readable.", constants.RETENTION_MS_MAX // 1000)
     ] = constants.RETENTION_MS_DEFAULT
     max_in_progress: Annotated[Amount, about("How many jobs may be in progress at a time. 0: no limit.")] = 0
-    rate_milli: Annotated[Amount, about("How many jobs are handed out per second. 0: no limit.", RATE_MAX)] = 0
+    rate_milli: Annotated[Amount, about("How many jobs are delivered per second. 0: no limit.", RATE_MAX)] = 0
     rate_burst: Annotated[
-        Burst, about("How many jobs are handed out at once after a pause. 0: as many as in one second.", RATE_MAX)
+        Burst, about("How many jobs may be delivered in a burst after an idle period. 0: one second's worth.", RATE_MAX)
     ] = 0
     key_max_in_progress: Annotated[Amount, about("`max_in_progress` for each `limit_key`.")] = 0
     key_rate_milli: Annotated[Amount, about("`rate_per_second` for each `limit_key`.", RATE_MAX)] = 0
     key_rate_burst: Annotated[Burst, about("`rate_burst` for each `limit_key`.", RATE_MAX)] = 0
     fairness_weights: Annotated[
-        dict[str, Weight], about("The share of each `fairness_key` in the jobs that are handed out; 1 for other keys.")
+        dict[str, Weight],
+        about("The weight of each `fairness_key`, which sets its share of deliveries. Unlisted keys have weight 1."),
     ] = {}
     ageing_ms: Annotated[
-        Amount, about("The priority of a waiting job improves by one per this many seconds. 0: never.", 86_400)
+        Amount, about("The waiting time, in seconds, after which a job's priority improves by one. 0: never.", 86_400)
     ] = 0
-    push_url: Annotated[str, about("Where jobs are pushed; empty: consumers take them.")] = ""
-    push_secret: Annotated[str, about("Signs the pushes: `whsec_` and the Base64 of 24 to 64 bytes.")] = ""
+    push_url: Annotated[str, about("The URL that jobs are pushed to. If it is empty, consumers dequeue the jobs.")] = ""
+    push_secret: Annotated[
+        str, about("The secret that signs pushed jobs: `whsec_` followed by 24 to 64 bytes in Base64.")
+    ] = ""
     push_timeout_ms: Annotated[Amount, about("How long the push target may take for a job.", 3_600, low=1)] = (
         constants.PUSH_TIMEOUT_MS_DEFAULT
     )
     push_concurrency: Annotated[Amount, about("How many jobs are pushed at a time.", 1_000, low=1)] = (
         constants.PUSH_CONCURRENCY_DEFAULT
     )
-    delay_ms: Annotated[Amount, about("The delay of jobs without their own.", constants.DELAY_MS_MAX // 1000)] = 0
+    delay_ms: Annotated[Amount, about("The default delay of new jobs.", constants.DELAY_MS_MAX // 1000)] = 0
     expires_in_ms: Annotated[
         Amount,
         about(
@@ -94,22 +101,23 @@ class QueueSettings(Struct, array_like=True, frozen=True):
         Amount, about("How long a dequeue without a `wait` waits for a job. The clients always send `wait`.", 60)
     ] = 0
     accept_late_conclude: Annotated[
-        bool, about("Whether a job can be concluded after its lease, until it is handed out again.")
+        bool, about("Whether a job can be concluded after its lease has expired, until it is delivered again.")
     ] = False
     is_explicit: bool = False
     """Whether a client created the queue or changed its settings, so that it stays when empty. No client sets this."""
-    dead_letter_queue: Annotated[str, about("The queue that gets the jobs that would be DEAD here; empty: none.")] = ""
-    labels: Annotated[dict[str, str], about("Texts about the queue, for people and programs.")] = {}
+    dead_letter_queue: Annotated[str, about("The queue to which jobs move instead of becoming DEAD; empty: none.")] = ""
+    labels: Annotated[dict[str, str], about("Free-form metadata about the queue, as names and values.")] = {}
     cost_milli: Annotated[
-        CostRate, about("How much `cost` of jobs is allowed per second. 0: no limit.", constants.COST_MAX)
+        CostRate, about("The maximum total `cost` of jobs per second. 0: no limit.", constants.COST_MAX)
     ] = 0
     cost_burst: Annotated[
-        Cost, about("How much unused `cost` is saved up. 0: as much as in one second.", constants.COST_MAX)
+        Cost, about("How much unused `cost` can accumulate for a burst. 0: one second's worth.", constants.COST_MAX)
     ] = 0
     key_cost_milli: Annotated[CostRate, about("`cost_per_second` for each `limit_key`.", constants.COST_MAX)] = 0
     key_cost_burst: Annotated[Cost, about("`cost_burst` for each `limit_key`.", constants.COST_MAX)] = 0
     output_retention_ms: Annotated[
-        Amount, about("How long the output of a job stays after its end.", constants.RETENTION_MS_MAX // 1000, low=1)
+        Amount,
+        about("How long a job's output is kept after the job has ended.", constants.RETENTION_MS_MAX // 1000, low=1),
     ] = constants.OUTPUT_RETENTION_MS_DEFAULT
     max_steps_bytes: Annotated[
         Amount, about("How many bytes all steps of one job may store.", constants.STEPS_BYTES_HIGHEST, low=1)

@@ -71,13 +71,15 @@ def read(path: Path, *, may_be_blank: bool = True) -> list[Token]:
     try:
         with path.open("rb") as file:
             if os.fstat(file.fileno()).st_mode & _OTHERS:
-                raise _wrong(path, "other users can read it, or its group can write it: chmod 600 it")
+                raise _wrong(path, "the file is readable by other users, or writable by its group: run chmod 600 on it")
             data = file.read()
     except OSError as error:
         raise _wrong(path, f"cannot be read: {error.strerror}") from error
     tokens = parse(data, path)
     if not (tokens or may_be_blank or parse_toml(data)):
-        raise _wrong(path, "it is empty, which would lock all callers out. To remove all tokens, write `token = []`")
+        raise _wrong(
+            path, "the file is empty, which would lock all callers out. To remove all tokens, write `token = []`"
+        )
     return tokens
 
 
@@ -93,14 +95,14 @@ def parse(data: bytes, path: Path) -> list[Token]:
         raise _wrong(path, _VALUE.sub("...", str(error))) from None
     except msgspec.ValidationError as error:
         # msgspec quotes invalid enum values.
-        why = re.sub(r"Invalid enum value '.*?' - at", "not one of the roles - at", str(error), flags=re.DOTALL)
+        why = re.sub(r"Invalid enum value '.*?' - at", "unknown role - at", str(error), flags=re.DOTALL)
         raise _wrong(path, why) from None
     tokens: dict[bytes, Token] = {}
     names: set[str] = set()
     for body in bodies:
         token = _token(body, path)
         if body.name in names or token.digest in tokens:
-            raise _wrong(path, f"the token {body.name!r} is there twice, by its name or by its sha256")
+            raise _wrong(path, f"the token {body.name!r} has the same name or sha256 as another token")
         names.add(body.name)
         tokens[token.digest] = token
     return list(tokens.values())
@@ -143,7 +145,7 @@ def append(path: Path, body: TokenBody) -> None:
         file = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
         with os.fdopen(file, "r+b") as opened:
             if os.fstat(file).st_mode & 0o777 != FILE_MODE:
-                raise _wrong(path, "its mode is not 600: chmod 600 it")
+                raise _wrong(path, "the file's mode is not 600: run chmod 600 on it")
             before = opened.read()
             addition = (b"\n" if before else b"") + addition
             if before and not before.endswith(b"\n"):
@@ -169,7 +171,7 @@ def _token(body: TokenBody, path: Path) -> Token:
 
 def _principal(body: TokenBody) -> Principal:
     if not 1 <= len(body.name) <= NAME_CHARS_MAX or not body.name.isprintable():
-        raise ValueError(f"a name is of 1 to {NAME_CHARS_MAX} printable characters")
+        raise ValueError(f"a name must have 1 to {NAME_CHARS_MAX} printable characters")
     roles = frozenset(body.roles)
     queues = check_patterns(body.queues, roles)
     return Principal(body.name, roles, queues, identity_of("token", body.name), identity_of("token", body.sha256))

@@ -103,7 +103,7 @@ class Access:
         if digest_of(shown) in self._tokens:
             raise InvalidToken("it has expired")
         if self._jwts is None:
-            raise InvalidToken("it is unknown here")
+            raise InvalidToken("it is not known to this node")
         return self._jwts.check(shown)
 
     def redeem(self, ticket: str) -> Principal | None:

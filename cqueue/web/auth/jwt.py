@@ -82,14 +82,14 @@ class Jwts:
             key = _key(jwk)
             if key is None:
                 described = " ".join(f"{name} {jwk[name]!r}" for name in _IDENTIFYING if name in jwk)
-                unusable.append(described or "one without kty")
+                unusable.append(described or "a key without kty")
             elif key.key_id in keys:
-                raise _wrong(self._settings, "two keys have the same kid, or none has one")
+                raise _wrong(self._settings, "two keys have the same kid, or both lack a kid")
             else:
                 keys[key.key_id] = key
         if not keys:
-            why = f": unknown or broken: {'; '.join(unusable)}" if unusable else ""
-            raise _wrong(self._settings, f"there is no key in it to check signatures with{why}")
+            why = f": unsupported or invalid keys: {'; '.join(unusable)}" if unusable else ""
+            raise _wrong(self._settings, f"the file contains no key that can verify signatures{why}")
         for described in unusable:
             log.warning("jwks_key_ignored", key=described)
         self._keys, self.credentials = keys, frozenset(map(_credential_of, keys.values()))
@@ -100,7 +100,9 @@ class Jwts:
         except UnreadableText as error:
             raise _wrong(self._settings, str(error)) from None
         except msgspec.ValidationError:
-            raise _wrong(self._settings, 'no JWKS file: that is an object with an array "keys" of objects') from None
+            raise _wrong(
+                self._settings, 'not a JWKS file: expected a JSON object with a "keys" array of objects'
+            ) from None
 
     def recall(self, digest: bytes) -> Principal | None:
         """The caller of a token that was verified before and has not expired."""
@@ -133,7 +135,7 @@ class Jwts:
                 options={"require": ["exp", "sub"]},
             )
         except jwt.InvalidTokenError as error:
-            raise InvalidToken(_WHY.get(type(error).__name__, "it is unknown here")) from None
+            raise InvalidToken(_WHY.get(type(error).__name__, "it is not known to this node")) from None
         principal = self._principal(claims, key)
         while len(self._checked) >= CACHE_TOKENS_MAX:
             del self._checked[next(iter(self._checked))]
@@ -191,9 +193,9 @@ _WHY: Final = {
     "ExpiredSignatureError": "it has expired",
     "ImmatureSignatureError": "it is not valid yet",
     "InvalidAudienceError": "it is for another audience",
-    "InvalidIssuerError": "it is of another issuer",
+    "InvalidIssuerError": "it is from another issuer",
     "InvalidSignatureError": "its signature is wrong",
-    "InvalidAlgorithmError": "it is signed with another algorithm than its key is for",
+    "InvalidAlgorithmError": "its signature algorithm does not match its key",
     "MissingRequiredClaimError": "it lacks one of the claims exp, sub, aud and iss",
 }
 

@@ -18,7 +18,12 @@ from cqueue.web.auth.principal import Principal
 
 OutputTicket = Annotated[
     str,
-    Meta(min_length=1, max_length=TICKET_CHARS_MAX, description="allows to read the output", examples=["q1Zr8Yl0"]),
+    Meta(
+        min_length=1,
+        max_length=TICKET_CHARS_MAX,
+        description="grants read access to the job's output",
+        examples=["q1Zr8Yl0"],
+    ),
 ]
 
 UNCHECKED: Final = Principal("output ticket", frozenset(("viewer",)), queues=())
@@ -47,9 +52,9 @@ def check(access: Access, ticket: str, job_id: int) -> int:
     """Return when the ticket's job was created. Raises `Refused` unless the ticket is valid for the job `job_id`."""
     signed = access.output_signer.verify(ticket)
     if signed is None or (claims := _decode(signed)).job_id != job_id:
-        raise Refused(f"this is no ticket for the output of job {job_id}", code="invalid_token")
+        raise Refused(f"the ticket is not valid for the output of job {job_id}", code="invalid_token")
     if claims.expires_ms <= time.time() * 1000:
         raise Refused("the ticket has expired", code="invalid_token")
     if claims.credential and not access.has_token(claims.credential):
-        raise Refused("the token that has asked for the ticket was removed, or has expired", code="invalid_token")
+        raise Refused("the token that requested the ticket was removed, or has expired", code="invalid_token")
     return claims.created_ms

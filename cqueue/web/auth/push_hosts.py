@@ -45,7 +45,7 @@ class PushHosts:
         except ValueError:
             is_named = False
         if not is_named:
-            raise Forbidden(f"{host} is none of this node's --push-hosts")
+            raise Forbidden(f"{host} is not allowed by this node's --push-hosts")
 
     def address_of(self, host: str, port: int) -> str:
         """Resolve a host to an address that this node may connect to.
@@ -58,12 +58,12 @@ class PushHosts:
         try:
             found = [str(each[4][0]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         except UnicodeError as error:  # a part of it is empty, or too long
-            raise OSError(f"{host} is no name") from error
+            raise OSError(f"{host} is not a valid host name") from error
         for address in found:
             parsed = ip_address(address.partition("%")[0])
             if self._has(parsed) or _is_public(_reached_by(parsed)):
                 return address
-        raise Forbidden(f"{host} has the address {found[0]}, which is not public, and in none of --push-hosts")
+        raise Forbidden(f"{host} resolves to {found[0]}, which is not public and is not listed in --push-hosts")
 
     def _has(self, address: IPv4Address | IPv6Address) -> bool:
         return any(each in network for network in self._networks for each in (address, _reached_by(address)))

@@ -154,7 +154,7 @@ def receive_jobs(forwarder: Forwarder, environ: Environ, wanted: Receiving) -> A
         if found:
             return _joined(found)
         if empty is None:
-            raise Unavailable("none of the clusters with these queues can answer", code="not_ready")
+            raise Unavailable("none of the clusters that serve these queues is available", code="not_ready")
         left_s = None if wanted.wait_s is None else begun_s + wanted.wait_s - time.monotonic()
         if left_s is not None and left_s <= 0:
             return empty

@@ -230,7 +230,7 @@ class NodeLink:
                 if line.startswith(b'{"cluster"'):
                     self._learn(_decode_news(line))
         if not self.is_open:
-            raise ConnectionRefusedError("this node does not answer together with other clusters")
+            raise ConnectionRefusedError("this node is not part of a multi-cluster setup")
 
     def _learn(self, news: News) -> None:
         if news.cluster != self._cluster:
@@ -267,7 +267,7 @@ def _read_answer(connection: Any) -> tuple[Answer, bool]:
 def _receive(connection: Any) -> bytes:
     data: bytes = connection.recv(_READ_BYTES)
     if not data:
-        raise ConnectionResetError("the node closed the connection, or says nothing")
+        raise ConnectionResetError("the node closed the connection or timed out")
     return data
 
 

@@ -233,7 +233,7 @@ class Router(Forwarder):
             raise ForwardRequest(partial(self._find if is_found else self.ask, homes[0]))
         if kind in _OF_JOBS and kind is not operations.Spawn and not (kind is Update and request.changes.queue):
             raise ForwardRequest(partial(self._settle, ids_of(request)))
-        raise Refused(f"this is about several clusters: {', '.join(homes)}", code="several_clusters")
+        raise Refused(f"the request spans several clusters: {', '.join(homes)}", code="several_clusters")
 
     def _check_queues(self, environ: Environ, queues: tuple[str, ...]) -> None:
         """Raise `ForwardRequest` if a dequeue from these queues has to ask other clusters."""
@@ -255,7 +255,9 @@ class Router(Forwarder):
         homes = clusters_of(request, self.clusters) if is_new else map(self.clusters.of_job, ids_of(request))
         for home in homes:
             if home != self.clusters.own:
-                what = f"this belongs to {home}, not to {self.clusters.own}: leave out the parameter cluster"
+                what = (
+                    f"the request belongs to the cluster {home}, not to {self.clusters.own}: omit the parameter cluster"
+                )
                 raise Refused(what, code="several_clusters")
 
     def check_next(self, environ: Environ, settling: object, wanted: Dequeue) -> None:
@@ -281,7 +283,10 @@ class Router(Forwarder):
             homes = [home for home in clusters_of(request, self.clusters) if home != own]
         if homes:
             # Keep this short: as the reason in a WebSocket's close frame, it is cut to about a hundred characters.
-            what = f"this stream is open to the cluster {own}: open one to {homes[0]}, with ?cluster={homes[0]}"
+            what = (
+                f"this stream is connected to the cluster {own}: open another stream to {homes[0]}, with "
+                f"?cluster={homes[0]}"
+            )
             raise Refused(what, code="several_clusters")
 
     # -- requests that only some clusters can answer, or all ---------------------------------------------
@@ -321,7 +326,7 @@ class Router(Forwarder):
 
         asks = {name: gevent.spawn(problem_of, name) for name in self.clusters.by_name}
         gevent.joinall(list(asks.values()), timeout=ANSWER_S_MAX)
-        return {name: ask.value if ask.ready() else "it does not answer in time" for name, ask in asks.items()}
+        return {name: ask.value if ask.ready() else "it did not respond in time" for name, ask in asks.items()}
 
     def ask_others(self, asked: Environ, queues: tuple[str, ...]) -> list[Answer]:
         """Send a request about the jobs of `queues` to all other clusters, and return the successful answers.
@@ -464,8 +469,8 @@ class Router(Forwarder):
             if not answer.status.startswith("200"):
                 if not results:
                     return answer
-                why = f"those of {home}: {msgspec.json.decode(answer.body)['detail']}"
-                raise OutcomeUnknown(f"the jobs of other clusters may be settled, but not {why}")
+                why = f"the cluster {home}: {msgspec.json.decode(answer.body)['detail']}"
+                raise OutcomeUnknown(f"the request may have been applied in other clusters, but failed in {why}")
             results |= zip(positions, _decode_list(decode_fields(answer.body)["results"]), strict=True)
         return Answer(200, msgspec.json.encode({"results": [results[position] for position in range(len(jobs))]}))
 
@@ -488,9 +493,9 @@ def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Ans
 
 
 def _failed(cluster: str, name: str, answer: Answer | None) -> Unavailable:
-    return Unavailable(f"the cluster {cluster} may have {name!r}, and {how_failed(answer)}", code="not_ready")
+    return Unavailable(f"the cluster {cluster} may have {name!r}, but {how_failed(answer)}", code="not_ready")
 
 
 def how_failed(answer: Answer | None) -> str:
     """The end of a sentence about a cluster that has given this error, or no answer."""
-    return "does not answer" if answer is None else f"answers {answer.status}"
+    return "does not respond" if answer is None else f"responds with {answer.status}"

@@ -98,7 +98,7 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
     for _ in range(ROUNDS_MAX):
         answer = forwarder.ask_soon(home, asked)
         if (answer is None or not answer.status.startswith(("200", "404"))) and not own.is_explicit:
-            what = f"the cluster {home} has the settings of {name!r}, and {how_failed(answer)}"
+            what = f"the cluster {home} has the settings of {name!r}, but {how_failed(answer)}"
             raise Unavailable(what, code="not_ready")
         if answer is not None and answer.status.startswith("200"):
             found = msgspec.json.decode(answer.body, type=CopyAnswer)

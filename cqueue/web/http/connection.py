@@ -198,7 +198,9 @@ class Tls:
     def shake_hands(self, connection: TlsSocket, host: str) -> bool:
         """Perform the TLS handshake. If it fails, close the connection and return False."""
         try:
-            with gevent.Timeout(HANDSHAKE_S_MAX, TimeoutError(f"it took longer than {HANDSHAKE_S_MAX:.0f} s")):
+            with gevent.Timeout(
+                HANDSHAKE_S_MAX, TimeoutError(f"the TLS handshake took longer than {HANDSHAKE_S_MAX:.0f} s")
+            ):
                 connection.do_handshake()
         except OSError as error:
             self._refuse(connection, host, error)

@@ -71,20 +71,20 @@ KINDS: Final[dict[str, Kind]] = {
     "not_dead": Kind(409, "The job is not dead"),
     "step_exists": Kind(409, "The step has another value"),
     "step_not_found": Kind(409, "The job has no such step"),
-    "cleanup_begun": Kind(409, "The clean-up of the job has begun"),
+    "cleanup_begun": Kind(409, "The clean-up of the job has started"),
     "cleanup_pending": Kind(409, "The clean-up of the job has not ended"),
     "steps_full": Kind(409, "The job has too many steps"),
     "unique_key_taken": Kind(409, "Another job has this unique key"),
     "in_progress": Kind(409, "The job is held by a consumer"),
-    "attempts_used": Kind(409, "The job already had that many attempts"),
+    "attempts_used": Kind(409, "The job has already used that many attempts"),
     "queue_not_empty": Kind(409, "The queue is not empty"),
-    "parent_not_found": Kind(409, "A parent job was not found"),
+    "parent_not_found": Kind(409, "A dependency was not found"),
     "too_many_queues": Kind(409, "Too many queues"),
     "too_many_schedules": Kind(409, "Too many schedules"),
     "too_many_limits": Kind(409, "Too many shared limits"),
-    "several_clusters": Kind(409, "Several clusters have these queues or jobs"),
+    "several_clusters": Kind(409, "The request spans several clusters"),
     "last_unfinished": Kind(409, "The schedule's last job is unfinished"),
-    "no_cluster": Kind(409, "This node runs alone"),
+    "no_cluster": Kind(409, "This node is not part of a cluster"),
     "no_majority": Kind(409, "Too few members could commit the change"),
     "not_caught_up": Kind(409, "The node did not catch up"),
     "gone": Kind(410, "The job is no longer stored"),
@@ -107,7 +107,7 @@ KINDS: Final[dict[str, Kind]] = {
     "queue_full": Kind(503, "The queue is full", 5),
     "disk_full": Kind(503, "Too little free disk space", 5),
     "keys_full": Kind(503, "Too many idempotency keys are stored", 5),
-    "too_many_followers": Kind(503, "Too many clients follow the events", 1),
+    "too_many_followers": Kind(503, "Too many event subscribers", 1),
     "too_many_waiting": Kind(503, "Too many clients are waiting", 5),
     "overloaded": Kind(503, "The node is overloaded", 2),
     "busy": Kind(503, "The same task is already running", 5),
@@ -162,17 +162,27 @@ class ProblemBody(Struct, omit_defaults=True):
     """An error (RFC 9457). `pointer` is a JSON pointer (RFC 6901) into the request's body."""
 
     type: Annotated[
-        str, Meta(description="`urn:cqueue:problem:` and the code", examples=["urn:cqueue:problem:not_found"])
+        str,
+        Meta(description="`urn:cqueue:problem:` followed by the error code", examples=["urn:cqueue:problem:not_found"]),
     ]
-    title: Annotated[str, Meta(description="the code in words", examples=["Not found"])]
+    title: Annotated[str, Meta(description="a short, human-readable summary of the error", examples=["Not found"])]
     status: Annotated[int, Meta(description="the HTTP status", examples=[404])]
-    detail: Annotated[str, Meta(description="details of this error, for people", examples=["there is no job 17"])]
+    detail: Annotated[str, Meta(description="human-readable details of this error", examples=["there is no job 17"])]
     instance: Annotated[str, Meta(description="the path of the request", examples=["/jobs/17"])]
-    code: Annotated[str, Meta(description="the stable name, for programs", examples=["not_found"])]
+    code: Annotated[str, Meta(description="the stable, machine-readable error code", examples=["not_found"])]
     request_id: Annotated[
         str, Meta(description="identifies this request in the node's log", examples=["a5976c7d52e56eaa"])
     ]
-    pointer: Annotated[str, Meta(description="into the body (RFC 6901)", examples=["/3/priority"])] | UnsetType = UNSET
+    pointer: (
+        Annotated[
+            str,
+            Meta(
+                description="a JSON pointer (RFC 6901) to the invalid part of the request body",
+                examples=["/3/priority"],
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 _encode = msgspec.json.Encoder().encode

@@ -102,7 +102,7 @@ def _size_of(
     if size > bytes_max:
         raise _too_large(bytes_max)
     if size and coding is not None and coding.strip().lower() not in {"", "identity"}:
-        raise Refused(f"the body is compressed ({coding[:100]}): send it as it is", code="unsupported_media_type")
+        raise Refused(f"the body is compressed ({coding[:100]}): send it uncompressed", code="unsupported_media_type")
     if size and content_type != "application/json":
         _check_content_type(content_type or "")
     return size

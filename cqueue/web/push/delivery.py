@@ -318,11 +318,11 @@ class Sender:
         except gevent.Timeout as error:
             if error is not limit:
                 raise
-            why = f"no answer within {self._timeout_s:g} s"
+            why = f"no response within {self._timeout_s:g} s"
         except (HTTPError, HTTPException, OSError) as error:
             self._address = ""  # resolve the name again: its address may have changed
             # Remove the representation of urllib3's objects from the message.
-            why = f"no answer: {str(error).rpartition('] ')[2] or type(error).__name__}"
+            why = f"no response: {str(error).rpartition('] ')[2] or type(error).__name__}"
         return Failed(why) if is_sent else Unreached(why)
 
     def _post(self, connection: HTTPConnection, job: Job, sent: bytes) -> TargetAnswer:
@@ -392,7 +392,7 @@ def answer_of(status: int, headers: HTTPHeaderDict, got: bytes) -> TargetAnswer:
     kind = headers.get("Content-Type", "").lower()
     if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
         return Taken(_result_of(got) if "json" in kind else None)
-    error = f"the target answered {status} {responses.get(status, '')}".rstrip()
+    error = f"the target responded with {status} {responses.get(status, '')}".rstrip()
     pause_s = _pause_of(headers.get("Retry-After", "")) if status in _NOT_NOW else None
     if pause_s is not None:
         return NotNow(error, pause_s)

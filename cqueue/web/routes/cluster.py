@@ -92,9 +92,11 @@ class GreetingAnswer(Struct):
     routes: Annotated[list[str], Meta(examples=[["PUT /jobs/enqueue"]])]
 
 
-READYZ: Final = node_spec(ResponseSpec("it can", (HealthAnswer,)), "not_ready", "shutting_down", roles=None)
-LIVEZ: Final = node_spec(ResponseSpec("it lives", (HealthAnswer,), headers=()), roles=None)
-CLUSTER: Final = node_spec(ResponseSpec("what this node knows", (ClusterAnswer,)), "not_ready", roles=VIEWERS)
+READYZ: Final = node_spec(ResponseSpec("the node is ready", (HealthAnswer,)), "not_ready", "shutting_down", roles=None)
+LIVEZ: Final = node_spec(ResponseSpec("the node is alive", (HealthAnswer,), headers=()), roles=None)
+CLUSTER: Final = node_spec(
+    ResponseSpec("the cluster as this node sees it", (ClusterAnswer,)), "not_ready", roles=VIEWERS
+)
 ROOT: Final = node_spec(
     ResponseSpec("the server's name and version", (GreetingAnswer,), headers=()), "invalid_field", roles=EVERYONE
 )
@@ -118,7 +120,7 @@ def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | Non
 
     @route(app, "GET /livez", LIVEZ)
     def get_livez(environ: Environ) -> Answer | Response:
-        """Whether this node's web process answers."""
+        """Whether this node's web process responds."""
         if replica.router is None or environ.get(FORWARDED) != HERE:
             return Answer(200, _ALIVE)
         return Response(replica.router.queues.news(), 200, mimetype="text/plain")
@@ -171,7 +173,7 @@ class OneAnswer(Struct):
     """The state of one of several clusters.
 
     problem: why the cluster cannot serve requests, or null if it can.
-    nodes: the cluster's nodes. The list is empty for the cluster of the answering node.
+    nodes: the cluster's nodes. The list is empty for the cluster of the responding node.
     """
 
     name: ClusterName
@@ -181,7 +183,7 @@ class OneAnswer(Struct):
 
 
 class ClustersAnswer(Struct):
-    """All clusters. `cluster` names the cluster of the answering node, and is null if it runs without `--clusters`."""
+    """All clusters. `cluster` names the cluster of the responding node, and is null if it runs without `--clusters`."""
 
     cluster: ClusterName | None
     clusters: list[OneAnswer]
@@ -192,7 +194,7 @@ def _add_clusters_route(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "GET /clusters", node_spec(response, roles=VIEWERS))
     def get_clusters(environ: Environ) -> Answer:
-        """Shows the clusters that answer as one, and whether they can serve."""
+        """Shows the clusters of a multi-cluster setup, and whether each is available."""
         router = replica.router
         if router is None:
             return Answer(200, msgspec.json.encode(ClustersAnswer(None, [])))
@@ -241,7 +243,9 @@ class BootstrapBody(Struct, forbid_unknown_fields=True):
 
 def _order_spec(*codes: str, **more: Any) -> RouteSpec:
     codes = (*BODY, *REPLICA, "no_leader", "outcome_unknown", "no_cluster", "change_in_progress", *codes)
-    return node_spec(ResponseSpec("the members and the leader after it", (ipc.Ordered,)), *codes, roles=ADMINS, **more)
+    return node_spec(
+        ResponseSpec("the members and the leader after the change", (ipc.Ordered,)), *codes, roles=ADMINS, **more
+    )
 
 
 ADD_MEMBER: Final = _order_spec("no_majority", "not_caught_up", bodies=(AddBody,), body_required=True)
@@ -267,7 +271,7 @@ def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "DELETE /cluster/members/<string:member>", REMOVE_MEMBER)
     def remove_member(environ: Environ, member: str) -> Answer:
-        """Removes a member, whether it runs or not."""
+        """Removes a member, whether it is running or not."""
         replica.read_body(environ)
         return order(ipc.Order(ipc.REMOVE, member))
 
@@ -287,7 +291,7 @@ def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
 
 def _node_id(text: str, pointer: str) -> str:
     if not is_address(text):
-        raise request_body.invalid_field(pointer, "a node's id is its host:port for the other nodes")
+        raise request_body.invalid_field(pointer, "expected the node's Raft address, as host:port")
     return text
 
 
@@ -307,14 +311,14 @@ class VerifyBody(Struct, forbid_unknown_fields=True):
 
 
 TAKE_BACKUP: Final = read_spec(
-    ResponseSpec("the state as of the index", (), (INDEX, "Content-Disposition"), ("application/octet-stream",)),
+    ResponseSpec("the backup file", (), (INDEX, "Content-Disposition"), ("application/octet-stream",)),
     "busy",
     "backup_failed",
     roles=BACKUP_MAKERS,
     shed="never",
 )
 COMPARE: Final = node_spec(
-    ResponseSpec("the members were asked; look at `result`", (ipc.Verdict,)),
+    ResponseSpec("the comparison has finished; see `result`", (ipc.Verdict,)),
     *(*BODY, *REPLICA, "no_leader", "not_upgraded", "busy"),
     bodies=(VerifyBody,),
     roles=ADMINS,
@@ -324,14 +328,16 @@ COMPARE: Final = node_spec(
 def _add_backup_routes(app: Application, replica: ReplicaClient, spool_dir: str | None) -> None:
     @route(app, "GET /cluster/backup", TAKE_BACKUP)
     def take_backup(environ: Environ) -> Response:
-        """The whole state of the queue as of one index, as a file."""
+        """Downloads a backup: the whole state of the cluster at one log index."""
         if replica.kind_of(read(environ, QueryParameters)) == ipc.QUERY:
             # A linearizable read: once it is answered, this node's state includes everything acknowledged before.
             replica.ask(ipc.QUERY, ipc.encode(GetStats()))
         try:
             file, path = files.shared_file(spool_dir)  # closed after the response is sent
         except OSError as error:
-            raise Problem("backup_failed", f"there is no place for it: {error.strerror}") from error
+            raise Problem(
+                "backup_failed", f"cannot create a temporary file for the backup: {error.strerror}"
+            ) from error
         try:
             _, index = replica.ask(ipc.BACKUP, path.encode(), BACKUP_S_MAX * 1000)
             size = file.seek(0, os.SEEK_END)

@@ -39,7 +39,7 @@ from cqueue.web.schemas.declarations import ComparisonAnswer, Declaration, Decla
 from cqueue.web.schemas.parameters import QueryParameters
 
 LIST: Final = read_spec(
-    ResponseSpec("some declarations", (declarations.DeclarationsAnswer,)), query=DeclarationsParameters
+    ResponseSpec("a page of declarations", (declarations.DeclarationsAnswer,)), query=DeclarationsParameters
 )
 COMPARE: Final = RouteSpec(
     {200: ResponseSpec("the comparison", (ComparisonAnswer,), ())},
@@ -85,7 +85,7 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
             why = error.detail.removeprefix(f"{error.pointer or 'the body'}: ")
             raise request_body.invalid_field(f"/settings{error.pointer}", why) from error
         if owner := declarations.owner_of(found.stored or {}) or declarations.owner_of(found.wanted):
-            raise request_body.invalid_field("/name", f"it cannot be declared here: {owner}")
+            raise request_body.invalid_field("/name", f"cannot be managed with a settings file: {owner}")
         return Answer(200, msgspec.json.encode(found))
 
 
@@ -123,13 +123,15 @@ class _Comparer:
     def queues(self, data: bytes) -> ComparisonAnswer:
         given = request_body.decode(msgspec.json.Decoder(dict[str, Raw]).decode, data)
         if "paused" in given:
-            raise request_body.invalid_field("/paused", "a pause is not declared: use `cqueue pause` and `resume`")
+            raise request_body.invalid_field(
+                "/paused", "pauses cannot be declared: use `cqueue pause` and `cqueue resume`"
+            )
         operation = queues.set_queue_of(
             msgspec.json.encode({"push_secret": _ANY_SECRET} | given), self._name, self._hosts
         )
         wanted = declarations.settings_of(operation)
         if "push_secret" in given and not wanted.push_url:
-            raise request_body.invalid_field("/push_secret", "it requires `push_url`")
+            raise request_body.invalid_field("/push_secret", "this field requires `push_url`")
         state = self._stored(queues.decode_queue, GetQueue(self._name))
         stored = state and declarations.of_queue(state.settings)
         patch = declarations.patch_between(state.settings if state else DEFAULTS, wanted)
@@ -159,7 +161,7 @@ class _Comparer:
             # The caller cannot read the schedule of another team, but its `PUT` would find that the name is taken.
             unlimited = {**self._environ, PRINCIPAL: replace(principal_of(self._environ), queues=None)}
             if self._stored(schedules.decode_schedule, GetSchedule(self._name), unlimited):
-                why = "a schedule for a queue that your token does not allow has this name"
+                why = "this name is taken by a schedule in a queue that your token cannot access"
                 raise Problem("insufficient_scope", why)
         return self._answer(operation, SCHEDULERS, declarations.of_schedule(self._name, operation.settings), stored)
 
@@ -178,7 +180,7 @@ class _Comparer:
         """Add whether the caller may carry out `operation`, for which it needs one of `roles`."""
         router, principal = self._replica.router, principal_of(self._environ)
         if router is not None and len(homes := clusters_of(operation, router.clusters)) > 1:
-            raise Refused(f"this is about several clusters: {', '.join(homes)}", code="several_clusters")
+            raise Refused(f"the request spans several clusters: {', '.join(homes)}", code="several_clusters")
         try:
             principal.check_role("the change", roles)
             principal.scope_operation(operation)

@@ -43,7 +43,7 @@ HELLO: Final = f"retry: {RETRY_MS}\n\n".encode()
 class EventAnswer(Struct, omit_defaults=True):
     """One change of a job, with the job's state after it.
 
-    `attempt`, `lease_token` and `consumer` are those of the last time that the job was handed out.
+    `attempt`, `lease_token` and `consumer` are those of the last time that the job was delivered.
     """
 
     event: fields.EventName
@@ -61,7 +61,7 @@ class EventAnswer(Struct, omit_defaults=True):
 _encode = msgspec.json.Encoder().encode
 
 FOLLOW_EVENTS: Final = RouteSpec(
-    {200: ResponseSpec("the events, until the client leaves or the node stops", (EventAnswer,), (), (EVENTS,))},
+    {200: ResponseSpec("the events, until the client disconnects or the node stops", (EventAnswer,), (), (EVENTS,))},
     (*REPLICA, "overloaded", "invalid_field", "events_off", "events_gone", "too_many_followers"),
     query=EventsParameters,
     headers=EventsHeaders,
@@ -137,7 +137,7 @@ def _wanted(environ: Environ) -> ChangeFilter:
 def _place(text: str, where: str) -> Place:
     place = _PLACE.fullmatch(text)
     if place is None:
-        raise Refused(f"{where} is the id of an event, such as 17.2; 0.0 is before all of them")
+        raise Refused(f"{where} must be an event id, such as 17.2; use 0.0 to start with the oldest event")
     return int(place[1]), int(place[2])
 
 

@@ -47,7 +47,7 @@ def _of_job(
 
 
 COUNT_LEFT: Final = RouteSpec(
-    {200: ResponseSpec("the numbers", (job.LeftAnswer,))},
+    {200: ResponseSpec("the job counts", (job.LeftAnswer,))},
     (*route_spec.READ, *route_spec.BODY),
     bodies=(dequeue.Body,),
     roles=CONSUMERS,
@@ -61,7 +61,9 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
 
 
 def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
-    @route(app, "GET /jobs", read_spec(ResponseSpec("some jobs", (job.PageAnswer,)), query=parameters.JobsParameters))
+    @route(
+        app, "GET /jobs", read_spec(ResponseSpec("a page of jobs", (job.PageAnswer,)), query=parameters.JobsParameters)
+    )
     def list_jobs(environ: Environ) -> Answer:
         """Lists jobs by age."""
         given = parameters.read(environ, parameters.JobsParameters)
@@ -72,7 +74,10 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
     @route(
         app,
         "GET /jobs/count",
-        read_spec(ResponseSpec("the number, or a lower bound", (job.CountAnswer,)), query=parameters.JobsParameters),
+        read_spec(
+            ResponseSpec("the number of matching jobs, or a lower bound", (job.CountAnswer,)),
+            query=parameters.JobsParameters,
+        ),
     )
     def count_jobs(environ: Environ) -> Answer:
         """Counts the jobs that match a filter."""
@@ -96,7 +101,7 @@ def _add_routes_of_many(app: Application, replica: ReplicaClient) -> None:
 
     @route(app, "POST /jobs/left", COUNT_LEFT)
     def count_left(environ: Environ) -> Answer:
-        """Counts the unfinished jobs, in all clusters, in the queues that a dequeue with this body would take from."""
+        """Counts the unfinished jobs in the queues that this dequeue body selects, across all clusters."""
         data = replica.read_body(environ)
         wanted = dequeue.read(environ, data).operation
         left, index = replica.query(environ, job.decode_left, CountLeft(wanted), QueryParameters())
@@ -111,7 +116,7 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
         app,
         "GET /jobs/<id:job_id>",
         _of_job(
-            "the job, as it is at the index of the answer",
+            "the job, as of the log index of the response",
             job.JobAnswer,
             "too_many_waiting",
             query=parameters.JobParameters,
@@ -145,7 +150,7 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
     @route(
         app,
         "GET /jobs/<id:job_id>/parents",
-        _of_job("as many as fit into one answer", job.PageAnswer, query=parameters.ParentsParameters),
+        _of_job("as many dependencies as fit into one response", job.PageAnswer, query=parameters.ParentsParameters),
     )
     def get_parents(environ: Environ, job_id: int) -> Answer:
         """Lists the jobs that a job depends on, with their results."""
@@ -158,7 +163,10 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
         app,
         "GET /jobs/<id:job_id>/children",
         _of_job(
-            "as many as fit into one answer", job.PageAnswer, "step_not_found", query=parameters.ChildrenParameters
+            "as many children as fit into one response",
+            job.PageAnswer,
+            "step_not_found",
+            query=parameters.ChildrenParameters,
         ),
     )
     def get_children(environ: Environ, job_id: int) -> Answer:
@@ -182,7 +190,7 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
 
 def _query_of(given: parameters.JobsParameters) -> ListJobs:
     if given.gather and not given.parent_id:
-        raise Refused("the parameter gather: it requires parent_id")
+        raise Refused("the parameter gather requires parent_id")
     return ListJobs(
         after=parameters.cursor_id(given.cursor),
         count=given.limit,

@@ -42,9 +42,9 @@ TICKET_S_MAX: Final = 7 * 86_400
 
 
 class OutputEventAnswer(Struct, omit_defaults=True):
-    """One event of the output of a job. To go on after this event, send its `position` as `after`.
+    """One event of the output of a job. To resume after this event, send its `position` as `after`.
 
-    `chunk` adds `value` to the output. `drop` takes back all chunks but the first `keep`. `cut` says that chunks are
+    `chunk` adds `value` to the output. `drop` discards all chunks but the first `keep`. `cut` says that chunks are
     missing. `end` is the last event, with the `status` of the job, and with `cut` if the final output lacks chunks.
     """
 
@@ -57,7 +57,7 @@ class OutputEventAnswer(Struct, omit_defaults=True):
 
 
 class OutputAnswer(Struct):
-    """The next events of the output of a job; none if nothing has happened in time."""
+    """The next output events of a job; empty if the wait timed out."""
 
     events: list[OutputEventAnswer]
 
@@ -173,7 +173,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
 
     @route(app, "POST /jobs/<id:job_id>/output-ticket", ISSUE)
     def issue_output_ticket(environ: Environ, job_id: int) -> Answer:
-        """Creates a ticket that allows to read the output of this job, and nothing else."""
+        """Creates a ticket that grants read access to this job's output only."""
         expires_ms = int((time.time() + replica.decode_body(environ, OutputTicketBody).seconds) * 1000)
         found, _ = replica.query(environ, job.decode_found, GetJob(job_id), QueryParameters())
         ticket = output_tickets.issue(access, principal_of(environ), job_id, found.job.created_ms, expires_ms)
@@ -188,7 +188,7 @@ def _position(text: str) -> Position:
         return Position()
     parts = re.fullmatch(fields.POSITION, text)
     if parts is None:
-        raise Refused("the header Last-Event-ID is not the id of an event of the output, such as 1798000000000.8")
+        raise Refused("the header Last-Event-ID is not the id of an output event, such as 1798000000000.8")
     return Position(int(parts[1]), int(parts[2]), bool(parts[3]))
 
 

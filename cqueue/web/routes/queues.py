@@ -65,7 +65,9 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
     _add_copy_route(app, replica)
     change = partial(_change, replica)
 
-    @route(app, "GET /queues", read_spec(ResponseSpec("some queues", (queues.QueuesAnswer,)), query=PageParameters))
+    @route(
+        app, "GET /queues", read_spec(ResponseSpec("a page of queues", (queues.QueuesAnswer,)), query=PageParameters)
+    )
     def list_queues(environ: Environ) -> Answer:
         """Lists queues by name."""
         given = parameters.read(environ, PageParameters)
@@ -86,7 +88,7 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
 
     @route(app, "POST /queues/<name>/pause", PAUSE_QUEUE)
     def pause_queue(environ: Environ, name: str) -> Answer:
-        """Pauses a queue: it hands out no jobs."""
+        """Pauses a queue: it delivers no jobs."""
         replica.decode_body(environ, NothingBody)
         return change(environ, SetQueue(_checked(name), paused=True))
 
@@ -127,7 +129,7 @@ def _change(replica: ReplicaClient, environ: Environ, operation: SetQueue) -> An
 def _add_copy_route(app: Application, replica: ReplicaClient) -> None:
     @route(app, "GET /clusters/queues/<name>", GET_COPY)
     def get_queue_copy(environ: Environ, name: str) -> Answer:
-        """Shows the settings of a queue that nodes of other clusters copy; only those nodes need this call."""
+        """Shows a queue's settings in the format that other clusters copy. For internal use by nodes."""
         state, index = replica.query(environ, queues.decode_queue, GetQueue(_checked(name)))
         return Answer(200, msgspec.json.encode(CopyAnswer.of(state.settings)), index)
 
@@ -135,7 +137,9 @@ def _add_copy_route(app: Application, replica: ReplicaClient) -> None:
 def add_limit_routes(app: Application, replica: ReplicaClient) -> None:
     """Add the routes of shared limits to `app`."""
 
-    @route(app, "GET /limits", read_spec(ResponseSpec("some limits", (queues.LimitsAnswer,)), query=PageParameters))
+    @route(
+        app, "GET /limits", read_spec(ResponseSpec("a page of limits", (queues.LimitsAnswer,)), query=PageParameters)
+    )
     def list_limits(environ: Environ) -> Answer:
         """Lists shared limits by name."""
         given = parameters.read(environ, PageParameters)

@@ -59,7 +59,9 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
     @route(
         app,
         "GET /schedules",
-        read_spec(ResponseSpec("some schedules", (schedules.SchedulesAnswer,)), query=PageParameters, roles=_READERS),
+        read_spec(
+            ResponseSpec("a page of schedules", (schedules.SchedulesAnswer,)), query=PageParameters, roles=_READERS
+        ),
     )
     def list_schedules(environ: Environ) -> Answer:
         """Lists schedules by name."""

@@ -44,7 +44,9 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         given = parameters.read(environ, QueryParameters)
         node = decode_status(replica.ask(STATUS)[0])
         if given.consistency == "stale" and node.leader is None:
-            raise Problem("no_leader", "this node knows no leader, so it cannot know what fails now", retry_after_s=1)
+            raise Problem(
+                "no_leader", "this node knows no leader, so it cannot report current failures", retry_after_s=1
+            )
         report, index = status.read(environ, given)
         if replica.router is not None:
             others = {} if FORWARDED in environ else _of_other_clusters(replica.router, environ, given)
@@ -54,7 +56,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
     @route(
         app,
         "GET /history",
-        read_spec(ResponseSpec("the figures", (statistics.HistoryAnswer,)), query=HistoryParameters),
+        read_spec(ResponseSpec("the statistics", (statistics.HistoryAnswer,)), query=HistoryParameters),
     )
     def get_figures(environ: Environ) -> Answer:
         """Counts what happened to jobs in the last hour or day."""
@@ -70,7 +72,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
     @route(
         app,
         "GET /failures",
-        read_spec(ResponseSpec("some failures", (statistics.FailuresAnswer,)), query=FailuresParameters),
+        read_spec(ResponseSpec("the failure groups", (statistics.FailuresAnswer,)), query=FailuresParameters),
     )
     def list_failures(environ: Environ) -> Answer:
         """Lists failed attempts, grouped by type and error."""
@@ -109,10 +111,10 @@ def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters)
 
     def report_of(answer: Answer | None) -> StatusReport | str:
         if answer is None:
-            return "it does not answer, or has no leader"
+            return "it does not respond, or has no leader"
         if answer.status.startswith("200"):
             return msgspec.json.decode(answer.body, type=StatusReport)
-        return f"it has answered {answer.status}"
+        return f"it responded with status {answer.status}"
 
     return {name: report_of(ask.value) for name, ask in asks.items()}
 

@@ -31,11 +31,11 @@ def _like(kind: Any, text: str | None, example: Any, **limits: Any) -> Any:
 _AS_TIME: Final = {"format": "date-time"}
 _BY_STATUS: Final = _like(dict[Status, int], "by status", {"QUEUED": 1, "CONCLUDED": 40})
 _LIMITED_BY: Final = _like(dict[str, fields.Time | None], None, {"throttled": "2026-01-01T12:00:20.000Z"})
-_CANCELLED: Final = _like(int, "how many other jobs are cancelled because they depend on it", 1, ge=0)
+_CANCELLED: Final = _like(int, "how many other jobs were cancelled because they depend on this job", 1, ge=0)
 _CONSUMERS: Final = _like(dict[str, int], None, {"mailer-1": 420})
-_FAILURE: Final = _like(str, "of a group of failures", "9f2c0b1d6e5a4f30", pattern="^[0-9a-f]{16}$")
+_FAILURE: Final = _like(str, "the id of a failure group", "9f2c0b1d6e5a4f30", pattern="^[0-9a-f]{16}$")
 _SLOT: Final = _like(
-    str, "the slot of its schedule that it is for (RFC 3339)", "2026-01-02T02:00:00.000Z", schema=_AS_TIME
+    str, "the scheduled run time for which the job was enqueued (RFC 3339)", "2026-01-02T02:00:00.000Z", schema=_AS_TIME
 )
 _TAGS: Final = _like(dict[str, int], None, {"release:2.41.0": 420})
 
@@ -90,8 +90,8 @@ _TYPES: Final[dict[str, Any]] = {
     "AttentionAnswer.reasons": Annotated[str, fields.one_of(statistics.REASONS)],
     "ChangeAnswer.lease_token": fields.Count,
     "ConsumerAnswer.name": fields.Consumer,
-    "CoveredClusterAnswer.problem": _like(str, None, "it does not answer, or has no leader"),
-    "ExplanationAnswer.reasons": _like(str, "why it is not running", "behind"),
+    "CoveredClusterAnswer.problem": _like(str, None, "it does not respond, or has no leader"),
+    "ExplanationAnswer.reasons": _like(str, "why the job is not running", "behind"),
     "ExplanationAnswer.held_by": fields.Id,
     "ExplanationAnswer.refusal": _like(str, None, "the quota 'shop-*' of 1000000 bytes is used up"),
     "ExplanationAnswer.paused_queues": fields.QueueName,
@@ -103,7 +103,7 @@ _TYPES: Final[dict[str, Any]] = {
     "FailingAnswer.per_second": _like(float, None, 1.7, ge=0),
     "FailingAnswer.ratio": _like(float, None, 0.98, gt=0, le=1),
     "FailingAnswer.tags": _TAGS,
-    "FailureAnswer.error": _like(str, "the line that names the newest one", "order 4711 not found"),
+    "FailureAnswer.error": _like(str, "the summary line of the newest error", "order 4711 not found"),
     "FailureAnswer.id": _FAILURE,
     "FailureAnswer.jobs": fields.Id,
     "HistoryAnswer.range": _like(str, None, "hour"),
@@ -111,10 +111,10 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.cleanup_id": fields.Id,
     "JobAnswer.cleanup_of": fields.Id,
     "JobAnswer.cost": fields.Cost,
-    "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that moved it to its dead-letter queue", "mail"),
+    "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that this dead letter came from", "mail"),
     "JobAnswer.enqueued": fields.Id,
     "JobAnswer.last_error": _like(
-        str, "the line that names its newest error; empty: that has no text", "ValueError: no address"
+        str, "the summary line of the job's newest error; empty if the error has no text", "ValueError: no address"
     ),
     "JobAnswer.on_failure": fields.TypeName,
     "JobAnswer.skipped_children": fields.Count,
@@ -145,12 +145,14 @@ _TYPES: Final[dict[str, Any]] = {
     "StatusProblemAnswer.message": _like(str, None, "3 jobs are waiting, and the queue is paused."),
     "StatusProblemAnswer.scope": _like(str, None, "queue"),
     "StatusProblemAnswer.subject": _like(str, None, "mail"),
-    "StepAnswer.name": _like(str, "the name of a step, from its second outcome on with `#` and a number", "approval"),
+    "StepAnswer.name": _like(str, "the name of a step; repeated outcomes have the suffix `#` and a number", "approval"),
     "StepErrorAnswer.error": fields.StepValue,
     "StepErrorAnswer.name": fields.StepName,
     "WaitAnswer.names": fields.StepName,
     "StepAnswer.value": fields.StepValue,
-    "StatsAnswer.queues": _like(dict[str, dict[Status, int]], "the same by queue", {"mail": {"QUEUED": 1}}),
+    "StatsAnswer.queues": _like(
+        dict[str, dict[Status, int]], "job counts by queue and status", {"mail": {"QUEUED": 1}}
+    ),
 }
 _TYPES["ScheduleAnswer.job"] = defstruct(
     "TemplateAnswer",
@@ -158,7 +160,9 @@ _TYPES["ScheduleAnswer.job"] = defstruct(
         (name, _TYPES[name]) if name in {"queue", "type", "payload"} else (name, _TYPES[name] | UnsetType, UNSET)
         for name in enqueue.template_fields(NewJob("", b""))
     ],
-    namespace={"__doc__": "The job that is enqueued for each slot. Omitted fields follow the settings of its queue."},
+    namespace={
+        "__doc__": "The job that is enqueued for each scheduled run. Omitted fields follow the settings of its queue."
+    },
 )
 _REQUIRED: Final = frozenset(("StatsAnswer.totals",))
 """Fields that answers always have, although the client has a default for them because older nodes omit them."""

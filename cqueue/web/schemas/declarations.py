@@ -59,15 +59,17 @@ class DeclarationsAnswer(Struct, omit_defaults=True):
 
 
 class CompareBody(Struct, forbid_unknown_fields=True):
-    """The wanted settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults."""
+    """The desired settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults."""
 
     kind: Annotated[str, fields.one_of(KINDS)]
     name: fields.QueueName
-    settings: Annotated[Raw, about("the body of the request that sets it", {"max_attempts": 10})]
+    settings: Annotated[
+        Raw, about("the settings, in the format of the request body that sets them", {"max_attempts": 10})
+    ]
 
 
 class ComparisonAnswer(Struct, omit_defaults=True):
-    """What the wanted settings would change.
+    """What the desired settings would change.
 
     wanted, stored: the two declarations. `stored` is missing if nothing has this name yet.
     patch: for a queue, the body of the `PATCH` that makes the change, without the secret.
@@ -106,9 +108,9 @@ def owner_of(declaration: Declaration) -> str | None:
     """Name the program that declares a queue or schedule in its own code; None if it is for a file to declare."""
     labels, tags = declaration.get("labels", {}), declaration.get("job", {}).get("tags", {})
     if APP_TAG in tags:
-        return f"the tag `{APP_TAG}` of its job says that the app {tags[APP_TAG]} declares it in its code"
+        return f"the app {tags[APP_TAG]} declares it in code (see the job tag `{APP_TAG}`)"
     if OWNER_LABEL in labels:
-        return f"its label `{OWNER_LABEL}` says that {labels[OWNER_LABEL]} declares it"
+        return f"{labels[OWNER_LABEL]} declares it (see the label `{OWNER_LABEL}`)"
     return "an SQS client has declared it" if any(name.startswith(queues.SQS_LABEL) for name in labels) else None
 
 

@@ -30,7 +30,7 @@ QueueNames = Annotated[list[fields.QueueName], Meta(min_length=1, max_length=con
 QueueWeights = Annotated[
     dict[str, int],
     fields.about(
-        f"by name of a queue: its share, 1 to {constants.WEIGHT_MAX}",
+        f"the weight of each queue, from 1 to {constants.WEIGHT_MAX}",
         {"urgent": 5, "mail": 1},
         {"additionalProperties": {"type": "integer", "minimum": 1, "maximum": constants.WEIGHT_MAX}},
         min_length=1,
@@ -39,7 +39,12 @@ QueueWeights = Annotated[
 ]
 
 
-Count = Annotated[int, fields.about("up to so many; 0: see Dequeue-Key", 10, ge=0, le=constants.DEQUEUE_JOBS_MAX)]
+Count = Annotated[
+    int,
+    fields.about(
+        "the maximum number of jobs; 0 requires the header Dequeue-Key", 10, ge=0, le=constants.DEQUEUE_JOBS_MAX
+    ),
+]
 
 
 class WishBody(Struct, forbid_unknown_fields=True):
@@ -54,7 +59,7 @@ class WishBody(Struct, forbid_unknown_fields=True):
 
 
 class DequeueBody(WishBody):
-    """Which jobs to hand out. Without `count` the response is a single job.
+    """Which jobs to deliver. Without `count` the response is a single job.
 
     wait: how many seconds to wait if no job is ready; may be fractional.
     """
@@ -143,7 +148,7 @@ def read(environ: dict[str, Any], data: bytes, *, is_next: bool = False) -> Want
         return wanted._replace(operation=operation, encoded=encode(operation), wait_ms=wanted.wait_ms if count else 0)
     if not count:
         pointer = "/next/count" if is_next else "/count"
-        raise request_body.invalid_field(pointer, "expected 1 or more; 0 goes with the header Dequeue-Key")
+        raise request_body.invalid_field(pointer, "expected 1 or more; 0 requires the header Dequeue-Key")
     return wanted
 
 

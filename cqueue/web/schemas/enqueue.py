@@ -60,7 +60,12 @@ TYPES: Final[dict[str, Any]] = {
     "unique_seconds": fields.SecondsAboveZero,
     "tags": fields.Tags,
     "fairness_key": Annotated[
-        str, printable(constants.FAIRNESS_KEY_CHARS_MAX, "printable; jobs with different ones take turns", "customer-7")
+        str,
+        printable(
+            constants.FAIRNESS_KEY_CHARS_MAX,
+            "printable characters; jobs with different fairness keys are delivered in turn",
+            "customer-7",
+        ),
     ],
     "shared_limit": fields.LimitName,
     "limit_weight": Annotated[
@@ -70,7 +75,7 @@ TYPES: Final[dict[str, Any]] = {
         str,
         printable(
             constants.LIMIT_KEY_CHARS_MAX,
-            "printable; the queue's limits by key hold for all jobs with the same",
+            "printable characters; jobs with the same limit key share the queue's per-key limits",
             "api.example.org",
         ),
     ],
@@ -78,7 +83,7 @@ TYPES: Final[dict[str, Any]] = {
         str,
         printable(
             constants.ORDER_KEY_CHARS_MAX,
-            "printable; jobs with the same are handed out one at a time, by id",
+            "printable characters; jobs with the same order key are delivered one at a time, in id order",
             "account-7",
         ),
     ],
@@ -125,9 +130,9 @@ EnqueueBody: Final = _body(
     "EnqueueBody",
     TemplateBody,
     JobOptions.__annotations__,
-    """A job to add. unique_replace: a waiting job with the key gets the payload and the delay of this one.
+    """A job to add. unique_replace: replace the payload and delay of a waiting job with the same unique key.
 
-    unique_max_wait_seconds: its delay then ends this long after its creation, at the latest.
+    unique_max_wait_seconds: the longest time after its creation that replacements may delay a job.
     """,
 )
 
@@ -218,9 +223,7 @@ def _new_jobs(
         if new.type_original is not UNSET:
             if type_name is not UNSET:
                 pointer = f"{place(position)}/Type"
-                raise request_body.invalid_field(
-                    pointer, "the same as `type`, which is set, too; send only one of them"
-                )
+                raise request_body.invalid_field(pointer, "this is an alias of `type`; send only one of them")
             type_name = new.type_original
         if type_name is UNSET:
             type_name = TYPE_DEFAULT
@@ -242,7 +245,9 @@ def _options_of_job(new: Any, pointer: str, position: int) -> Options | None:
     run_at_ms = 0
     if new.run_at is not UNSET:
         if new.delay_seconds is not UNSET:
-            raise request_body.invalid_field(f"{pointer}/run_at", "`delay_seconds` is set, too; send only one of them")
+            raise request_body.invalid_field(
+                f"{pointer}/run_at", "cannot be combined with `delay_seconds`; send only one of them"
+            )
         run_at_ms = fields.at_ms(new.run_at, f"{pointer}/run_at")
     delay_ms = fields.ms(new.delay_seconds)
     if new.delay_seconds is not UNSET and not delay_ms:
@@ -309,13 +314,13 @@ def _unique(new: Any, pointer: str) -> Unique | None:
     if new.unique_key is UNSET:
         for name, value in (("unique_scope", scope), ("unique_seconds", seconds)):
             if value is not UNSET:
-                raise request_body.invalid_field(f"{pointer}/{name}", "it requires `unique_key`")
+                raise request_body.invalid_field(f"{pointer}/{name}", "this field requires `unique_key`")
         return None
     key = fields.check_printable(new.unique_key, f"{pointer}/unique_key")
     if seconds is not UNSET:
         if scope is not UNSET:
             raise request_body.invalid_field(
-                f"{pointer}/unique_seconds", "`unique_scope` is set, too; send only one of them"
+                f"{pointer}/unique_seconds", "cannot be combined with `unique_scope`; send only one of them"
             )
         return Unique(key, "window", fields.ms(seconds))
     if scope is UNSET:
@@ -325,26 +330,26 @@ def _unique(new: Any, pointer: str) -> Unique | None:
 
 def _debounce_ms(new: Any, pointer: str) -> int | None:
     if new.unique_replace is not UNSET and new.unique_key is UNSET:
-        raise request_body.invalid_field(f"{pointer}/unique_replace", "it requires `unique_key`")
+        raise request_body.invalid_field(f"{pointer}/unique_replace", "this field requires `unique_key`")
     if new.unique_replace is True:
         return fields.ms(new.unique_max_wait_seconds)
     if new.unique_max_wait_seconds is not UNSET:
         where = f"{pointer}/unique_max_wait_seconds"
-        raise request_body.invalid_field(where, "it requires `unique_replace` to be true")
+        raise request_body.invalid_field(where, "this field requires `unique_replace` to be true")
     return None
 
 
 def _depends_on(new: Any, pointer: str, position: int) -> DependsOn | None:
     if new.depends_on is UNSET:
         if new.on_parent_failure is not UNSET:
-            raise request_body.invalid_field(f"{pointer}/on_parent_failure", "it requires `depends_on`")
+            raise request_body.invalid_field(f"{pointer}/on_parent_failure", "this field requires `depends_on`")
         return None
     parents: list[int] = []
     for at, named in enumerate(new.depends_on):
         if isinstance(named, PositionBody):
             if named.position >= position:
                 where = f"{pointer}/depends_on/{at}/position"
-                raise request_body.invalid_field(where, "a job can only depend on earlier ones of the same array")
+                raise request_body.invalid_field(where, "a job can only depend on earlier jobs in the same array")
             parents.append(-named.position)
         else:
             parents.append(named)
@@ -361,7 +366,9 @@ def _check_parents(options: list[Options | None], pointer: str) -> None:
         if each is not None and each.depends_on is not None:
             counted += len(each.depends_on.parents)
             if counted > constants.ENQUEUE_PARENTS_MAX:
-                what = f"what jobs of one request depend on may be {constants.ENQUEUE_PARENTS_MAX:,} in all"
+                what = (
+                    f"the jobs of one request may have at most {constants.ENQUEUE_PARENTS_MAX:,} dependencies in total"
+                )
                 raise request_body.invalid_field(f"{pointer}/{position}/depends_on", what)
 
 

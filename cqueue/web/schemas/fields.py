@@ -65,13 +65,17 @@ def one_of(words: Iterable[str]) -> Meta:
 
 
 Id = Annotated[int, about("a job's id", 1, ge=1, le=ID_MAX)]
-LeaseToken = Annotated[int, about("of the hand-out; proves that the lease is still valid", 1, ge=1, le=ID_MAX)]
-Priority = Annotated[int, about("0 is served first", 500, ge=0, le=constants.PRIORITY_MAX)]
-Attempts = Annotated[int, about("how often a job may be handed out", 5, ge=1, le=constants.ATTEMPTS_MAX_MAX)]
+LeaseToken = Annotated[
+    int, about("the fencing token of this delivery; proves that the lease is still valid", 1, ge=1, le=ID_MAX)
+]
+Priority = Annotated[int, about("the priority; 0 is delivered first", 500, ge=0, le=constants.PRIORITY_MAX)]
+Attempts = Annotated[int, about("the maximum number of attempts", 5, ge=1, le=constants.ATTEMPTS_MAX_MAX)]
 LeaseSeconds = Annotated[int, about("how long a job is leased", 300, ge=LEASE_S_MIN, le=LEASE_S_MAX)]
 Seconds = Annotated[float, about(None, 30, ge=0, le=DELAY_S_MAX)]
 SecondsAboveZero = Annotated[float, about(None, 3600, ge=SECONDS_MIN, le=DELAY_S_MAX)]
-Cost = Annotated[int, about("in the unit of the limits on cost, such as tokens", 1_200, ge=0, le=constants.COST_MAX)]
+Cost = Annotated[
+    int, about("a cost, in the unit of the cost limits, such as tokens", 1_200, ge=0, le=constants.COST_MAX)
+]
 RunSeconds = Annotated[float, about("how long the handler ran under this lease", 0.05, ge=0, le=DELAY_S_MAX)]
 WaitSeconds = Annotated[float, about("seconds to wait", 20, ge=0, le=WAIT_S_MAX)]
 Percent = Annotated[int, about(None, 40, ge=0, le=100)]
@@ -80,7 +84,7 @@ TypeName = Annotated[str, printable(constants.TYPE_CHARS_MAX, "printable", "rece
 QueueName = Annotated[
     str,
     about(
-        "printable, no `/`, no `$` in front, neither `.` nor `..`",
+        "printable characters except `/`; must not start with `$`, or be `.` or `..`",
         "mail",
         {"pattern": rf"^[^{_CONTROLS}/$][^{_CONTROLS}/]*$"},
         min_length=1,
@@ -91,7 +95,7 @@ TypeNames = Annotated[list[TypeName], Meta(min_length=1, max_length=constants.DE
 Tags = Annotated[
     dict[str, str],
     about(
-        "printable; no `:` in names",
+        "printable characters; tag names must not contain `:`",
         {"shop": "north"},
         {
             "propertyNames": {"minLength": 1, "maxLength": constants.TAG_CHARS_MAX, "pattern": rf"^[^{_CONTROLS}:]*$"},
@@ -100,51 +104,56 @@ Tags = Annotated[
         max_length=constants.TAGS_MAX,
     ),
 ]
-LimitName = Annotated[QueueName, about("of a limit that jobs of several queues share", "payment-api")]
+LimitName = Annotated[QueueName, about("the name of a limit that jobs of several queues share", "payment-api")]
 SearchText = Annotated[
     str,
     about(
-        "in the payload or an error, in upper or lower case",
+        "text to search for in payloads and errors, case-insensitive",
         "order 4711",
         min_length=1,
         max_length=constants.SEARCH_CHARS_MAX,
     ),
 ]
-ConsumerName = Annotated[
-    str, printable(constants.CONSUMER_CHARS_MAX, "the consumer to which the job was handed out last", "mailer-1")
-]
+ConsumerName = Annotated[str, printable(constants.CONSUMER_CHARS_MAX, "the job's most recent consumer", "mailer-1")]
 TagValue = Annotated[
-    str, about("the value of any of its tags", "north", {"pattern": PRINTABLE}, max_length=constants.TAG_CHARS_MAX)
+    str,
+    about("the value of any of the job's tags", "north", {"pattern": PRINTABLE}, max_length=constants.TAG_CHARS_MAX),
 ]
-FailureId = Annotated[str, about("the group of its newest error", "9f2c4b7d1e0a8356", pattern="^[0-9a-f]{16}$")]
+FailureId = Annotated[
+    str, about("the failure group of the job's newest error", "9f2c4b7d1e0a8356", pattern="^[0-9a-f]{16}$")
+]
 StepName = Annotated[str, printable(constants.STEP_CHARS_MAX, "the name of a step", "approval")]
 UniqueKey = Annotated[str, printable(constants.UNIQUE_KEY_CHARS_MAX, "printable", "receipt-1017")]
 GroupKey = Annotated[str, printable(constants.FAIRNESS_KEY_CHARS_MAX, "printable", "customer-17")]
 StepValue = Annotated[Raw, about("any JSON value", True)]
 ErrorText = Annotated[str, about("what went wrong", "connection refused")]
-Note = Annotated[str, about("in words", "resizing", max_length=constants.NOTE_CHARS_MAX)]
+Note = Annotated[str, about("a progress note", "resizing", max_length=constants.NOTE_CHARS_MAX)]
 Payload = Annotated[Raw, about("any JSON value", {"to": "ada@example.org"})]
 Result = Annotated[Raw, about("any JSON value", {"sent": True})]
 Chunk = Annotated[Raw, about("any JSON value", "Hello")]
 POSITION: Final = r"^([0-9]{1,15})\.([0-9]{1,9})(\.cut)?$"
-OutputPosition = Annotated[str, about("the `position` of an event of the output", "1798000000000.8", pattern=POSITION)]
+OutputPosition = Annotated[str, about("the `position` of an output event", "1798000000000.8", pattern=POSITION)]
 Flag = Annotated[bool, about(None, True)]
-Cursor = Annotated[str, about("where the list continues: `next` of its last page", "MTAw")]
+Cursor = Annotated[str, about("the pagination cursor: the `next` value of the previous page", "MTAw")]
 EventId = Annotated[
     str,
     about(
-        "`<log index>.<position>` of an event; 0.0 is before all of them", "17.2", pattern=r"^[0-9]{1,18}\.[0-9]{1,9}$"
+        "`<log index>.<position>` of an event; 0.0 starts with the oldest event",
+        "17.2",
+        pattern=r"^[0-9]{1,18}\.[0-9]{1,9}$",
     ),
 ]
 
 # Only in responses:
 TimeText = Annotated[str, about("RFC 3339", _TIME, {"format": "date-time"})]
-Count = Annotated[int, about("how many", 1, ge=0)]
+Count = Annotated[int, about("a count", 1, ge=0)]
 ShownSeconds = Annotated[float, about("seconds", 300, ge=0)]
 Consumer = Annotated[str, about("its `Consumer-Id`", "mailer-1")]
 EventName = Annotated[str, about("what happened", "hand_out")]
-JobPath = Annotated[str, about("of the one job", "/jobs/1", pattern="^/jobs/[1-9][0-9]*$")]
-Waited = Annotated[str, about("the seconds that count", "wait=20", pattern="^wait=[0-9]+$")]
+JobPath = Annotated[
+    str, about("the path of the job, if a single job was enqueued", "/jobs/1", pattern="^/jobs/[1-9][0-9]*$")
+]
+Waited = Annotated[str, about("the wait that was applied, in seconds", "wait=20", pattern="^wait=[0-9]+$")]
 FileName = Annotated[str, about(None, 'attachment; filename="cqueue-1234.backup"')]
 
 
@@ -228,7 +237,7 @@ def why_no_queue(name: str) -> str | None:
     if not name.isprintable():
         return "expected printable characters"
     if "/" in name or name in {".", ".."}:
-        return "a name that stands in an address has no `/`, and is neither `.` nor `..`"
+        return "the name is used in URLs, so it must not contain `/`, or be `.` or `..`"
     return "names that begin with `$` are reserved" if name[0] == "$" else None
 
 
@@ -265,7 +274,9 @@ def one_or_many(
     if one is UNSET:
         return [] if many is UNSET else [(each, f"{pointer}/{plural}/{at}") for at, each in enumerate(many)]
     if many is not UNSET:
-        raise request_body.invalid_field(f"{pointer}/{plural}", f"`{name}` is set, too; send only one of them")
+        raise request_body.invalid_field(
+            f"{pointer}/{plural}", f"cannot be combined with `{name}`; send only one of them"
+        )
     return [(one, f"{pointer}/{name}")]
 
 
@@ -291,9 +302,9 @@ def tags_of(tags: dict[str, str] | UnsetType, pointer: str) -> dict[str, str] | 
 def why_no_tag(name: str, value: str) -> str | None:
     """Return the reason why a tag is not allowed, or None if the tag is valid."""
     if not 1 <= len(name) <= constants.TAG_CHARS_MAX or not name.isprintable() or ":" in name:
-        return f"a tag's name has 1 to {constants.TAG_CHARS_MAX} printable characters, and no `:`"
+        return f"a tag name must have 1 to {constants.TAG_CHARS_MAX} printable characters, and no `:`"
     if len(value) > constants.TAG_CHARS_MAX or not value.isprintable():
-        return f"a tag's value has up to {constants.TAG_CHARS_MAX} printable characters"
+        return f"a tag value must have at most {constants.TAG_CHARS_MAX} printable characters"
     return None
 
 
@@ -327,7 +338,7 @@ def backoff_of(body: BackoffBody, pointer: str) -> Backoff:
     if body.cap_seconds is UNSET:
         cap_ms = max(base_ms, BACKOFF_DEFAULT.cap_ms)
     elif (cap_ms := ms(body.cap_seconds)) < base_ms:
-        raise request_body.invalid_field(f"{pointer}/cap_seconds", "less than `seconds`")
+        raise request_body.invalid_field(f"{pointer}/cap_seconds", "must not be less than `seconds`")
     return Backoff(kind, base_ms, cap_ms, body.jitter)
 
 
@@ -362,7 +373,7 @@ class Attribute(Struct, forbid_unknown_fields=True, gc=False):
             max_length=CHARS_MAX,
         ),
     ]
-    value: Annotated[str, about("of `Binary`: Base64", "de")]
+    value: Annotated[str, about("the value; Base64-encoded for the type `Binary`", "de")]
 
 
 Attributes = Annotated[
@@ -383,10 +394,10 @@ def attributes_of(given: dict[str, Attribute] | UnsetType, pointer: str) -> dict
     for name, attribute in given.items():
         place = f"{pointer}/{request_body.step(name)}"
         if not 1 <= len(name) <= CHARS_MAX or not name.isprintable():
-            raise request_body.invalid_field(place, f"its name takes 1 to {CHARS_MAX} printable characters")
+            raise request_body.invalid_field(place, f"the name must have 1 to {CHARS_MAX} printable characters")
         kind = _DATA_TYPE.fullmatch(attribute.data_type)
         if kind is None or not attribute.data_type.isprintable():
-            what = "expected String, Number or Binary, which a dot and a label may follow"
+            what = "expected String, Number or Binary, optionally followed by a dot and a label"
             raise request_body.invalid_field(f"{place}/data_type", what)
         why = _why_no_value(kind[1], attribute.value)
         if why is not None:

@@ -110,9 +110,11 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
     force: whether a purge also deletes leased jobs.
     """
     if msgspec.structs.replace(body, transient=True) == _NO_FILTER:
-        raise request_body.invalid_field(pointer, "it is empty; for all jobs, name a queue or statuses")
+        raise request_body.invalid_field(
+            pointer, "the filter is empty; to select all jobs, specify a queue or statuses"
+        )
     if body.gather and not body.parent_id:
-        raise request_body.invalid_field(f"{pointer}/gather", "it requires `parent_id`")
+        raise request_body.invalid_field(f"{pointer}/gather", "this field requires `parent_id`")
     queue, source, since, before = body.queue, body.dead_letter_source, body.created_from, body.created_before
     statuses = fields.one_or_many(body.status, body.statuses, "status", "statuses", pointer)
     key = "" if body.unique_key is UNSET else fields.check_printable(body.unique_key, f"{pointer}/unique_key")
@@ -193,7 +195,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
     after: if present, send this id as `after` in the repeated request.
     refused: how many jobs match but were not changed, by error code.
     cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
-    skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
+    skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
     """
 
     matched: fields.Count
@@ -279,10 +281,10 @@ def of_many(data: bytes) -> Update | Filter:
         if body.ids is UNSET:
             raise request_body.invalid_field("", "one of the fields `ids` and `filter` is required")
         if body.after is not UNSET:
-            raise request_body.invalid_field("/after", "it requires `filter`")
+            raise request_body.invalid_field("/after", "this field requires `filter`")
         return Update(body.ids, changes)
     if body.ids is not UNSET:
-        raise request_body.invalid_field("/filter", "`ids` is set, too; send only one of them")
+        raise request_body.invalid_field("/filter", "cannot be combined with `ids`; send only one of them")
     after = 0 if body.after is UNSET else body.after
     jobs = jobs_of(Update, body.filter, "/filter", after)
     # A move takes the jobs that sleep along: the later jobs of their order keys must not overtake them.
@@ -292,9 +294,11 @@ def of_many(data: bytes) -> Update | Filter:
 
 def _changes(body: ChangesBody, pointer: str) -> Changes:
     if body == _NO_CHANGES:
-        raise request_body.invalid_field(pointer, "it changes nothing: send at least one field")
+        raise request_body.invalid_field(pointer, "no changes given: send at least one field")
     if body.run_at is not UNSET and body.delay_seconds is not UNSET:
-        raise request_body.invalid_field(f"{pointer}/run_at", "`delay_seconds` is set, too; send only one of them")
+        raise request_body.invalid_field(
+            f"{pointer}/run_at", "cannot be combined with `delay_seconds`; send only one of them"
+        )
     return Changes(
         None if body.priority is UNSET else body.priority,
         None if body.run_at is UNSET else fields.at_ms(body.run_at, f"{pointer}/run_at"),

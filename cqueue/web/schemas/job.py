@@ -59,7 +59,7 @@ class HistoryAnswer(models.History, frozen=True, omit_defaults=True):
 
 
 class JobsAnswer(Struct):
-    """The jobs handed out."""
+    """The jobs delivered."""
 
     jobs: list[JobAnswer]
 

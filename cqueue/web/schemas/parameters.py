@@ -37,24 +37,27 @@ P = TypeVar("P", bound=Struct)
 
 LIMIT_DEFAULT: Final = 100
 
-Statuses = Annotated[list[Status], Meta(description="in any of these; repeatable")]
+Statuses = Annotated[list[Status], Meta(description="only jobs with one of these statuses; repeatable")]
 Types = Annotated[
-    list[fields.TypeName], Meta(max_length=constants.DEQUEUE_NAMES_MAX, description="of any of these; repeatable")
+    list[fields.TypeName],
+    Meta(max_length=constants.DEQUEUE_NAMES_MAX, description="only jobs of one of these types; repeatable"),
 ]
 Tags = Annotated[
     list[Annotated[str, about(None, "shop:north", pattern="^[^:]+:")]],
-    Meta(max_length=constants.TAGS_MAX, description="`name:value`; with all of these; repeatable"),
+    Meta(
+        max_length=constants.TAGS_MAX, description="only jobs with all of these tags, each as `name:value`; repeatable"
+    ),
 ]
 Limit = Annotated[int, about("the size of a page", 100, ge=1, le=constants.PAGE_JOBS_MAX)]
 MinIndex = Annotated[int, about("wait until this node has applied this log index", 3, ge=0, le=fields.ID_MAX)]
-Until = Annotated[Literal["finished"], about("what `wait` waits for; only with it", "finished")]
+Until = Annotated[Literal["finished"], about("the condition to wait for; requires `wait`", "finished")]
 
 
 class QueryParameters(Struct, forbid_unknown_fields=True):
     """Parameters of every read, which say how up to date the response must be."""
 
     consistency: Annotated[
-        Literal["linearizable", "stale"], Meta(description="stale: answer at once from this node's own state")
+        Literal["linearizable", "stale"], Meta(description="stale: respond immediately from this node's own state")
     ] = "linearizable"
     min_index: MinIndex | UnsetType = UNSET
 
@@ -82,7 +85,7 @@ class ParentsParameters(QueryParameters):
 class StatsParameters(QueryParameters):
     """Parameters of `GET /jobs/stats`."""
 
-    by_queue: Annotated[bool, about("with the counts of each queue", True)] = True
+    by_queue: Annotated[bool, about("include the counts of each queue", True)] = True
 
 
 class PageParameters(QueryParameters):
@@ -119,24 +122,29 @@ class JobsParameters(PageParameters):
     limit_key: fields.GroupKey | UnsetType = UNSET
     order_key: fields.GroupKey | UnsetType = UNSET
     shared_limit: fields.LimitName | UnsetType = UNSET
-    transient: Annotated[bool, about("false: without the jobs of transient queues", False)] = True
+    transient: Annotated[bool, about("false: exclude the jobs of transient queues", False)] = True
     died: Annotated[bool, about("only `DEAD` jobs and waiting dead letters", True)] = False
     died_from: fields.TimeText | UnsetType = UNSET
     asleep: Annotated[bool, about("only jobs that sleep, or wait for an answer", True)] = False
     parent_failed: Annotated[bool, about("only BLOCKED jobs that wait for a job which has failed", True)] = False
     parent_id: fields.Id | UnsetType = UNSET
     gather: fields.StepName | UnsetType = UNSET
-    payload: Annotated[bool, about("false: `null` instead of payloads, no results and attributes", False)] = True
+    payload: Annotated[bool, about("false: return `null` for payloads, and omit results and attributes", False)] = True
     preview: Annotated[bool, about("like `payload=false`, but with the start of each payload", True)] = False
 
 
 class HistoryParameters(QueryParameters):
     """Parameters of `GET /history`."""
 
-    range: Annotated[Literal["hour", "day"], Meta(description="the last hour by minute, or day by half hour")] = "hour"
+    range: Annotated[
+        Literal["hour", "day"], Meta(description="the last hour by minute, or the last day by half hour")
+    ] = "hour"
     queue: fields.QueueName | UnsetType = UNSET
     type: fields.TypeName | UnsetType = UNSET
-    by: Annotated[Literal["queue", "type"], Meta(description="also the figures of each one")] | UnsetType = UNSET
+    by: (
+        Annotated[Literal["queue", "type"], Meta(description="also return statistics for each queue or type")]
+        | UnsetType
+    ) = UNSET
 
 
 class ConsumersParameters(QueryParameters):
@@ -151,7 +159,7 @@ class FailuresParameters(PageParameters):
     queue: fields.QueueName | UnsetType = UNSET
     type: fields.TypeName | UnsetType = UNSET
     order: Annotated[Literal["recent", "frequent"], Meta(description="the order of the failures")] = "recent"
-    now: Annotated[bool, about("with the jobs that have this error now", True)] = False
+    now: Annotated[bool, about("include the jobs that currently have this error", True)] = False
 
 
 class TicketParameters(Struct, forbid_unknown_fields=True):
@@ -244,7 +252,7 @@ def printable(text: str | UnsetType, name: str) -> str | None:
     if text is UNSET:
         return None
     if not text.isprintable():
-        raise Refused(f"the parameter {name} takes printable characters")
+        raise Refused(f"the parameter {name} must contain only printable characters")
     return text
 
 
@@ -257,7 +265,7 @@ def types(given: list[str]) -> tuple[str, ...]:
     """Check that the given job types are printable, and return them without duplicates."""
     for name in given:
         if not name.isprintable():
-            raise Refused("the parameter type takes printable characters")
+            raise Refused("the parameter type must contain only printable characters")
     return tuple(dict.fromkeys(given))
 
 
@@ -268,9 +276,9 @@ def tags(given: Iterable[str]) -> dict[str, str] | None:
         name, _, value = text.partition(":")
         why = fields.why_no_tag(name, value)
         if why is None and tags.get(name, value) != value:
-            why = f"no job has two values of {name}"
+            why = f"a job cannot have two values for the tag {name}"
         if why is not None:
-            raise Refused(f"the parameter tag is name:value; {why}")
+            raise Refused(f"the parameter tag must be name:value; {why}")
         tags[name] = value
     return tags or None
 
@@ -284,7 +292,7 @@ def time_ms(text: str | UnsetType, name: str) -> int:
     except (msgspec.ValidationError, Refused):
         # An unescaped + arrives as a space; point that out.
         hint = "; write + as %2B" if " " in text else ""
-        raise Refused(f"the parameter {name} is a time with an offset (RFC 3339){hint}") from None
+        raise Refused(f"the parameter {name} must be a time with an offset (RFC 3339){hint}") from None
 
 
 def cursor(text: str | UnsetType) -> str | None:
@@ -329,14 +337,14 @@ def cursor_of(place: int | str | None) -> str | None:
 def queue_name(name: str, where: str) -> str:
     """Check the name of a queue, limit or schedule in a URL. `where` tells the client which part is invalid."""
     if not 1 <= len(name) <= constants.QUEUE_CHARS_MAX:
-        raise Refused(f"{where} takes 1 to {constants.QUEUE_CHARS_MAX} characters")
+        raise Refused(f"{where} must have 1 to {constants.QUEUE_CHARS_MAX} characters")
     if (why := fields.why_no_queue(name)) is not None:
         raise Refused(f"{where}: {why}")
     return name
 
 
 def _no_cursor() -> Refused:
-    return Refused("the parameter cursor is the `next` of the page before")
+    return Refused("the parameter cursor must be the `next` value of the previous page")
 
 
 # -- headers ----------------------------------------------------------------------------------------
@@ -360,7 +368,7 @@ KEY: Final = "HTTP_IDEMPOTENCY_KEY"
 Key = Annotated[
     str,
     about(
-        "makes repeats safe: requests with the same key take effect once",
+        "makes retries safe: requests with the same key take effect once",
         '"order-1017"',
         pattern=f'^(?:"((?:{_UNESCAPED}|{_ESCAPED.pattern}){{1,{constants.KEY_CHARS_MAX}}})"|{_BARE.pattern})$',
     ),
@@ -377,21 +385,26 @@ ConsumerName = Annotated[
 DequeueKeyHeader = Annotated[
     str,
     about(
-        "releases jobs whose answer was lost: a name, a number that rises with each request, and the `X-Cqueue-Index` "
-        "of the last answer that arrived",
+        "lets the node release jobs whose response was lost. Consists of a name, a number that increases with each "
+        "request, and the `X-Cqueue-Index` of the last response received",
         "b7.2.1045",
         pattern=rf"^{_DEQUEUE_KEY.pattern}$",
     ),
 ]
-Preference = Annotated[str, about("`wait=` and seconds, unless the body has them (RFC 7240)", "wait=20")]
+Preference = Annotated[str, about("`wait=N` waits up to N seconds, unless the body sets `wait` (RFC 7240)", "wait=20")]
 Knowledge = Annotated[
-    str, about("`step-errors`: the consumer also gets jobs with errors of steps", "step-errors", pattern="^[^\r\n]*$")
+    str,
+    about("`step-errors`: the consumer also gets jobs with stored step errors", "step-errors", pattern="^[^\r\n]*$"),
 ]
-_WITH_NEXT: Final = "with `next`: as for a dequeue"
+_WITH_NEXT: Final = "applies if `next` is set, with the same meaning as for a dequeue"
 _ANY: Final = "^[^\r\n]*$"
 Awaited = Annotated[
     str,
-    about("with the key of a session: the lowest number whose answer the client still awaits", "42", pattern=_ANY),
+    about(
+        "for idempotency keys of the form `session.number`: the lowest request number that still awaits a response",
+        "42",
+        pattern=_ANY,
+    ),
 ]
 
 
@@ -459,7 +472,7 @@ def consumer_name(name: str | None) -> str | None:
         except UnicodeDecodeError:
             name = ""
     if not 1 <= len(name) <= constants.CONSUMER_CHARS_MAX or not name.isprintable():
-        raise Refused(f"the header Consumer-Id takes 1 to {constants.CONSUMER_CHARS_MAX} printable characters")
+        raise Refused(f"the header Consumer-Id must have 1 to {constants.CONSUMER_CHARS_MAX} printable characters")
     return str(name)
 
 
@@ -482,7 +495,7 @@ def dequeue_key(environ: dict[str, Any]) -> DequeueKey | None:
         return None
     match = _DEQUEUE_KEY.fullmatch(value)
     if match is None:
-        raise Refused("the header Dequeue-Key takes a name and two numbers, such as b7.2.1045")
+        raise Refused("the header Dequeue-Key must consist of a name and two numbers, such as b7.2.1045")
     return DequeueKey(f"{principal_of(environ).identity}.{match[1]}", int(match[2]), int(match[3]))
 
 
@@ -514,8 +527,8 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
         key = _ESCAPED.sub(lambda escaped: escaped[0][1], key)
     if not 0 < len(key) <= constants.KEY_CHARS_MAX:
         raise Refused(
-            f"the header Idempotency-Key takes 1 to {constants.KEY_CHARS_MAX} printable ASCII characters, "
-            "in double quotes or without spaces, quotes and commas"
+            f"the header Idempotency-Key must have 1 to {constants.KEY_CHARS_MAX} printable ASCII characters, in "
+            "double quotes or without spaces, quotes and commas"
         )
     if isinstance(operation, Dequeue) and operation.key:
         return operation
@@ -523,7 +536,7 @@ def under_key(environ: dict[str, Any], operation: CallerOperation | Scoped, call
     if awaited is None or not SESSION_KEY.match(key):
         return once(key + suffix, operation, caller)
     if not _AWAITED.fullmatch(awaited):
-        raise Refused("the header Idempotency-Awaited takes a number from 1 on, of up to 15 digits")
+        raise Refused("the header Idempotency-Awaited must be a positive integer of up to 15 digits")
     return once(key + suffix, operation, caller, int(awaited))
 
 

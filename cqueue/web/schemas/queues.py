@@ -38,12 +38,18 @@ _URL: Final = r"https?://(?:[A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?(
 _SECRET: Final = r"whsec_[A-Za-z0-9+/]{32,86}={0,2}"  # noqa: S105 - a pattern, not a secret
 
 _Url = Annotated[
-    str, about("where jobs are sent; empty: nowhere", "", {"pattern": rf"^({_URL})?$"}, max_length=URL_CHARS_MAX)
+    str,
+    about(
+        "the URL that jobs are pushed to; empty disables pushing",
+        "",
+        {"pattern": rf"^({_URL})?$"},
+        max_length=URL_CHARS_MAX,
+    ),
 ]
 _Secret = Annotated[
     str,
     about(
-        "what sent jobs are signed with",
+        "the secret that signs pushed jobs",
         "whsec_ojayVsdXdLHZ69nivUNkBikhg8Oe6HAB",
         {"pattern": f"^{_SECRET}$", "writeOnly": True},
     ),
@@ -73,12 +79,12 @@ def target_of(url: str | UnsetType, secret: str | UnsetType, hosts: PushHosts) -
 def _check_url(url: str, hosts: PushHosts) -> None:
     if re.fullmatch(_URL, url) is None or "\\" in url or "#" in url:
         raise request_body.invalid_field(
-            "/push_url", "expected https:// or http://, a host, and a path if there is one"
+            "/push_url", "expected an https:// or http:// URL with a host and an optional path"
         )
     try:
         parts = urlsplit(url)
         if parts.port == 0:
-            raise request_body.invalid_field("/push_url", "there is no port 0")
+            raise request_body.invalid_field("/push_url", "0 is not a valid port")
         hosts.check(parts.hostname or "")
     except (ValueError, Forbidden) as error:
         raise request_body.invalid_field("/push_url", str(error)) from error
@@ -90,7 +96,9 @@ def _check_secret(secret: str) -> None:
     except ValueError:
         key = b""
     if not SECRET_BYTES_MIN <= len(key) <= SECRET_BYTES_MAX:
-        why = f"expected whsec_ and the Base64 of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} random bytes"
+        why = (
+            f"expected whsec_ followed by the Base64 encoding of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} random bytes"
+        )
         raise request_body.invalid_field("/push_secret", why)
 
 
@@ -135,7 +143,7 @@ def _numbers_by(
         for name, number in numbers.items():
             place = f"{pointer}/{request_body.step(name)}"
             if not 1 <= len(name) <= chars_max:
-                raise request_body.invalid_field(place, f"a {what} has 1 to {chars_max} characters")
+                raise request_body.invalid_field(place, f"a {what} must have 1 to {chars_max} characters")
             fields.check_printable(name, place)
             if number not in allowed:
                 raise request_body.invalid_field(place, f"expected a whole number from {allowed[0]} to {allowed[-1]}")
@@ -153,16 +161,14 @@ def _labels(labels: dict[str, str | None], pointer: str) -> dict[str, str | None
         place = f"{pointer}/{request_body.step(name)}"
         if not 1 <= len(name) <= constants.LABEL_NAME_CHARS_MAX or not name.isprintable():
             raise request_body.invalid_field(
-                place, f"its name takes 1 to {constants.LABEL_NAME_CHARS_MAX} printable characters"
+                place, f"the name must have 1 to {constants.LABEL_NAME_CHARS_MAX} printable characters"
             )
         if name.startswith(SQS_LABEL):
             raise request_body.invalid_field(
-                place, f"labels with {SQS_LABEL} in front can only be set as attributes of SQS"
+                place, f"labels that start with {SQS_LABEL} can only be set as SQS attributes"
             )
     if sum(len(name) + len(text) for name, text in labels.items() if text is not None) > constants.LABELS_CHARS_MAX:
-        raise request_body.invalid_field(
-            pointer, f"they have more than {constants.LABELS_CHARS_MAX} characters together"
-        )
+        raise request_body.invalid_field(pointer, f"the labels exceed {constants.LABELS_CHARS_MAX} characters in total")
     return labels
 
 
@@ -344,7 +350,7 @@ class LimitBody(Struct, forbid_unknown_fields=True):
 
     `max_in_progress` and the rate count units, of which each job uses its `limit_weight`. 0 means no limit.
 
-    consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` that a job has paid to it.
+    consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` charged for a job.
     """
 
     max_in_progress: Annotated[int, about(None, 0, ge=0, le=COUNT_MAX)] = 0
@@ -372,10 +378,12 @@ def shared_limit_of(
     """Check and return a job's `shared_limit` and `limit_weight`. Return ("", 1) if the job has no shared limit."""
     if limit is UNSET:
         if weight is not UNSET:
-            raise request_body.invalid_field(f"{pointer}/limit_weight", "it requires `shared_limit`")
+            raise request_body.invalid_field(f"{pointer}/limit_weight", "this field requires `shared_limit`")
         return "", 1
     if limit_key is not UNSET:
-        raise request_body.invalid_field(f"{pointer}/shared_limit", "`limit_key` is set, too; send only one of them")
+        raise request_body.invalid_field(
+            f"{pointer}/shared_limit", "cannot be combined with `limit_key`; send only one of them"
+        )
     return fields.check_queue(limit, f"{pointer}/shared_limit"), 1 if weight is UNSET else weight
 
 

@@ -21,7 +21,7 @@ BYTES_MAX: Final = 2**50
 class QuotaBody(Struct, forbid_unknown_fields=True):
     """The size of a quota."""
 
-    max_bytes: Annotated[int, about("the memory that the matching queues may take", 2**31, ge=1, le=BYTES_MAX)]
+    max_bytes: Annotated[int, about("the memory that the matching queues may use", 2**31, ge=1, le=BYTES_MAX)]
 
 
 QuotaAnswer = answer_of(models.Quota)
@@ -55,8 +55,9 @@ def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:
     promised_bytes = sum([_with_margin(each.max_bytes) for each in outer])
     if promised_bytes > found.max_bytes:
         yield (
-            f"the quotas with their margins add up to {promised_bytes} bytes, but the cluster holds {found.max_bytes}: "
-            "one team can cost another its finished jobs, or its room for new ones"
+            f"the quotas with their margins add up to {promised_bytes} bytes, but the cluster holds "
+            f"{found.max_bytes}: one team could evict another team's finished jobs, or use up its capacity for new "
+            "jobs"
         )
 
 

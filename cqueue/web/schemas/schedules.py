@@ -35,18 +35,20 @@ Cron = Annotated[
     about("minute, hour, day of the month, month, day of the week", "0 3 * * *", max_length=timetable.CRON_CHARS_MAX),
 ]
 TimeZone = Annotated[
-    str, about("of the IANA database; `cron` is in it", "Europe/Berlin", max_length=timetable.ZONE_CHARS_MAX)
+    str, about("the IANA time zone in which `cron` is evaluated", "Europe/Berlin", max_length=timetable.ZONE_CHARS_MAX)
 ]
 EverySeconds = Annotated[
     float,
     about(
-        "between two slots, counted from 1970-01-01T00:00:00Z",
+        "seconds between runs, counted from 1970-01-01T00:00:00Z",
         900,
         ge=constants.EVERY_MS_MIN // 1000,
         le=fields.DELAY_S_MAX,
     ),
 ]
-MissedMax = Annotated[int, about("slots in a row that are made up for", 100, ge=1, le=constants.MISSED_SLOTS_MAX)]
+MissedMax = Annotated[
+    int, about("the maximum number of consecutive missed runs to catch up on", 100, ge=1, le=constants.MISSED_SLOTS_MAX)
+]
 
 
 class ScheduleBody(Struct, forbid_unknown_fields=True):
@@ -75,7 +77,7 @@ def operation_of(data: bytes, name: str, now_ms: int) -> SetSchedule:
     rule = _rule(body, now_ms)
     missed = fields.check_one_of(body.missed, _MISSED, "/missed")
     if body.missed_max is not UNSET and missed != "all":
-        raise request_body.invalid_field("/missed_max", "it requires `missed` to be `all`")
+        raise request_body.invalid_field("/missed_max", "this field requires `missed` to be `all`")
     missed_max = MISSED_MAX_DEFAULT if body.missed_max is UNSET else body.missed_max
     overlap = fields.check_one_of(body.overlap, _OVERLAPS, "/overlap")
     job = _job(enqueue.TemplateBody() if body.job is UNSET else body.job, name)
@@ -86,10 +88,12 @@ def _rule(body: ScheduleBody, now_ms: int) -> Rule:
     if body.every_seconds is not UNSET:
         for name in ("cron", "time_zone"):
             if getattr(body, name) is not UNSET:
-                raise request_body.invalid_field(f"/{name}", "`every_seconds` is set, too; send only one of them")
+                raise request_body.invalid_field(
+                    f"/{name}", "cannot be combined with `every_seconds`; send only one of them"
+                )
         return Rule(every_ms=fields.ms(body.every_seconds))
     if body.cron is UNSET:
-        raise request_body.invalid_field("/cron", "the field is required, or `every_seconds` instead")
+        raise request_body.invalid_field("/cron", "the field is required unless `every_seconds` is set")
     zone = "UTC" if body.time_zone is UNSET else body.time_zone
     why = timetable.why_no_zone(zone)
     if why is not None:
@@ -105,19 +109,19 @@ def _job(body: Any, name: str) -> NewJob:
     job = enqueue.template_of(body, "/job")
     if len(job.payload) > constants.SCHEDULE_PAYLOAD_BYTES_MAX:
         raise request_body.invalid_field(
-            "/job/payload", f"it has more than {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
+            "/job/payload", f"the payload exceeds {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
         )
     options = job.options or Options()
     if options.attributes and size_of(options.attributes) > constants.SCHEDULE_PAYLOAD_BYTES_MAX:
         raise request_body.invalid_field(
-            "/job/attributes", f"they have more than {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
+            "/job/attributes", f"the attributes exceed {constants.SCHEDULE_PAYLOAD_BYTES_MAX} bytes"
         )
     tags = options.tags or {}
     if tags.get(TAG, name) != name:
-        raise request_body.invalid_field(f"/job/tags/{TAG}", "it says which schedule a job is of")
+        raise request_body.invalid_field(f"/job/tags/{TAG}", "this tag is reserved for the name of the job's schedule")
     if len(tags.keys() | {TAG}) > constants.TAGS_MAX:
         raise request_body.invalid_field(
-            "/job/tags", f"`{TAG}` is one of the {constants.TAGS_MAX} tags that a job may have"
+            "/job/tags", f"too many tags: the automatic tag `{TAG}` counts towards the limit of {constants.TAGS_MAX}"
         )
     return replace(job, options=replace(options, tags={**tags, TAG: name}))
 

@@ -69,7 +69,7 @@ class ConcludeBody(EndBody):
 class FailBody(EndBody):
     """The attempt failed.
 
-    error: what went wrong; of a long text, only the end is kept.
+    error: what went wrong; a long text is truncated at the start.
     retryable: false makes the job `DEAD` at once.
     retry_in_seconds: the delay before the next attempt, instead of the backoff.
     """
@@ -143,7 +143,7 @@ class StepErrorBody(Struct, forbid_unknown_fields=True, gc=False):
 
 
 class OutputBody(Struct, forbid_unknown_fields=True, gc=False):
-    """Chunks of output that were written in the step `step`, or without that field outside of steps.
+    """Chunks of output. `step` names the step that wrote them, and is omitted for output outside of steps.
 
     A `step` without chunks says that the consumer has passed that stored step, so that later chunks follow its output.
     """
@@ -155,10 +155,10 @@ class OutputBody(Struct, forbid_unknown_fields=True, gc=False):
 class ProgressBody(HeldBody):
     """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
 
-    A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+    A consumer that stores step errors sends `step_errors`, even if empty, whenever it sends `steps`.
 
     output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
-    used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
+    used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
     """
 
     percent: fields.Percent | UnsetType = UNSET
@@ -199,7 +199,9 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
     """Convert the request for one job to its entry in a `Fail` operation."""
     retry_in_ms = None if body.retry_in_seconds is UNSET else fields.ms(body.retry_in_seconds)
     if retry_in_ms is not None and not body.retryable:
-        raise request_body.invalid_field(f"{place(position, array)}/retry_in_seconds", "`retryable` is false")
+        raise request_body.invalid_field(
+            f"{place(position, array)}/retry_in_seconds", "cannot be set when `retryable` is false"
+        )
     error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
     return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body), _used(body))
 
@@ -209,23 +211,28 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
     has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
     if body.pause_seconds is not UNSET or body.pause_queue:
         if body.pause_seconds is UNSET:
-            raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", "`pause_queue` requires it")
+            raise request_body.invalid_field(
+                f"{place(position, array)}/pause_seconds", "the field is required when `pause_queue` is set"
+            )
         if has_wait or not body.begun:
-            why = "a throttled job waits for its limit: send `pause_seconds` without a delay, waits or `begun`"
+            why = (
+                "`pause_seconds` cannot be combined with a delay, waits or `begun`, because a throttled job waits "
+                "for its limit"
+            )
             raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", why)
         return Held(
             job_id, _token(body), used=used, pause_ms=fields.ms(body.pause_seconds), pauses_queue=body.pause_queue
         )
     if not body.begun:
         if has_wait:
-            why = "a job that was not begun is ready again at once: send it without a delay or waits"
+            why = "`begun: false` cannot be combined with a delay or waits, because the job is ready again immediately"
             raise request_body.invalid_field(f"{place(position, array)}/begun", why)
         return Held(job_id, _token(body), is_unbegun=True)
     delay_ms = fields.ms(body.delay_seconds)
     if body.waits is not UNSET:
         pointer = f"{place(position, array)}/waits"
         if body.wait_for is not UNSET or body.delay_seconds is not UNSET:
-            raise request_body.invalid_field(pointer, "send it without `wait_for` and `delay_seconds`")
+            raise request_body.invalid_field(pointer, "cannot be combined with `wait_for` or `delay_seconds`")
         waits = [_wait(wait, place(at, pointer)) for at, wait in enumerate(body.waits)]
         return Held(job_id, _token(body), waits=tuple(waits), used=used)
     if body.wait_for is UNSET:
@@ -321,7 +328,7 @@ class NothingBody(Struct, forbid_unknown_fields=True, gc=False):
 
 
 class PurgeBody(NothingBody):
-    """`force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`."""
+    """`force` deletes a job even if its clean-up needs it or a consumer holds it. The consumer then gets `gone`."""
 
     force: fields.Flag = False
 
@@ -329,7 +336,7 @@ class PurgeBody(NothingBody):
 class RedriveBody(NothingBody):
     """With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
 
-    `force` starts a job again even if its clean-up has begun. It excludes a filter.
+    `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
     """
 
     from_step: fields.StepName | UnsetType = UNSET
@@ -477,16 +484,18 @@ class OperatorVerb:
         if body.filter is not UNSET:
             for name, value in (("ids", body.ids), ("jobs", body.jobs)):
                 if value is not UNSET:
-                    raise request_body.invalid_field("/filter", f"`{name}` is set, too; send only one of them")
+                    raise request_body.invalid_field(
+                        "/filter", f"cannot be combined with `{name}`; send only one of them"
+                    )
             if self._operation is Redrive and "force" in options:
                 raise request_body.invalid_field(
-                    "/force", "it would repeat undone work of any job that matches: send `ids`"
+                    "/force", "requires `ids`: with a filter, it could rerun any job whose work a clean-up has undone"
                 )
             after = 0 if body.after is UNSET else body.after
             operation = partial(Purge, **options, by_filter=True) if self._operation is Purge else operation
             return Filter(operation, jobs_of(self._operation, body.filter, "/filter", after, force="force" in options))
         if body.after is not UNSET:
-            raise request_body.invalid_field("/after", "it requires `filter`")
+            raise request_body.invalid_field("/after", "this field requires `filter`")
         ids, _ = _ids_or_jobs(body, "`ids`, `jobs` and `filter`")
         return Settling(ids, operation(ids))
 
@@ -540,10 +549,10 @@ class AnswerVerb:
                 "", "exactly one of the fields `ids`, `unique_key` and `filter` is required"
             )
         if body.queue is not UNSET and body.unique_key is UNSET:
-            raise request_body.invalid_field("/queue", "it requires `unique_key`")
+            raise request_body.invalid_field("/queue", "this field requires `unique_key`")
         if body.ids is not UNSET:
             if body.after is not UNSET:
-                raise request_body.invalid_field("/after", "it requires `filter` or `unique_key`")
+                raise request_body.invalid_field("/after", "this field requires `filter` or `unique_key`")
             return Settling(body.ids, AnswerStep(body.ids, name, value))
         if body.filter is UNSET:
             by_key = filters.FilterBody(queue=body.queue or DEFAULT_QUEUE, unique_key=body.unique_key)
@@ -604,7 +613,7 @@ def _ids_or_jobs(body: ManyBody, choices: str) -> tuple[list[int], list[Any] | N
             raise request_body.invalid_field("", f"one of the fields {choices} is required")
         return [job.id for job in jobs], jobs
     if jobs is not UNSET:
-        raise request_body.invalid_field("/jobs", "`ids` is set, too; send only one of them")
+        raise request_body.invalid_field("/jobs", "cannot be combined with `ids`; send only one of them")
     return ids, None
 
 
@@ -649,12 +658,12 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
         brings=spawn.CHILDREN,
     ),
     "answer": AnswerVerb(
-        "Stores a step of a job, which need not wait for it yet.",
+        "Sends an answer to a job. The answer is stored as a step, even if the job is not waiting for it yet.",
         *("step_exists", "steps_full", "already_finished", "queue_full"),
     ),
     "cancel": OperatorVerb("Cancels a job, or asks its consumer to stop.", Cancel, "already_finished"),
     "redrive": OperatorVerb(
-        "Starts a job again, with all its attempts, that ended without success.",
+        "Restarts a job that ended without success, and resets its attempt count.",
         Redrive,
         "not_dead",
         "unique_key_taken",

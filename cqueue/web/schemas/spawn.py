@@ -18,12 +18,14 @@ _JOBS: Final = Annotated[
     Meta(
         min_length=1,
         max_length=constants.SPAWN_JOBS_MAX,
-        description="jobs to add in the same log entry; either both happen, or neither",
+        description="jobs to enqueue atomically with this report",
     ),
 ]
-_STEP: Final = Annotated[fields.StepName, Meta(description="the jobs are children under the step with this name")]
+_STEP: Final = Annotated[
+    fields.StepName, Meta(description="makes the enqueued jobs children of the step with this name")
+]
 _OFFSET: Final = Annotated[
-    int, about("how many children of the step come before these", 0, ge=0, le=constants.CHILDREN_MAX - 1)
+    int, about("how many children were already enqueued for this step", 0, ge=0, le=constants.CHILDREN_MAX - 1)
 ]
 
 Field = tuple[str, Any, Any]
@@ -45,15 +47,19 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     """
     step, offset = getattr(body, "children", UNSET), getattr(body, "offset", UNSET)
     if offset is not UNSET and step is UNSET:
-        raise invalid_field("/offset", "it requires `children`")
+        raise invalid_field("/offset", "this field requires `children`")
     if body.enqueue is UNSET:
         if step is not UNSET:
-            raise invalid_field("/children", "it requires `enqueue`; to wait for earlier children, send `wait_for`")
+            raise invalid_field(
+                "/children", "this field requires `enqueue`; to wait for earlier children, send `wait_for`"
+            )
         return None
     if item.lease_token is None:
-        raise invalid_field("/enqueue", "it requires `lease_token`, so that only the job's consumer adds the jobs")
+        raise invalid_field(
+            "/enqueue", "this field requires `lease_token`, so that only the job's consumer adds the jobs"
+        )
     if getattr(body, "next", UNSET) is not UNSET:
-        raise invalid_field("/next", "`enqueue` is set, too; dequeue with a request of its own")
+        raise invalid_field("/next", "cannot be combined with `enqueue`; dequeue in a separate request")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
     alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, offset or 0)
     return Spawn([_with_report(alone, item)])
@@ -64,11 +70,17 @@ def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawni
         return replace(spawning, conclusion=item)
     if isinstance(item, Report):
         if not spawning.step or item != Report(item.id, item.lease_token):
-            raise invalid_field("/enqueue", "in a progress report, send it with `children` and without other progress")
+            raise invalid_field(
+                "/enqueue",
+                "in a progress report, this field requires `children` and cannot be combined with other progress "
+                "fields",
+            )
         return spawning
     if item.is_unbegun:
-        raise invalid_field("/begun", "`enqueue` is set, too, so work on the job has begun")
+        raise invalid_field("/begun", "cannot be false when `enqueue` is set, because work on the job has started")
     if spawning.step and item != Held(item.id, item.lease_token):
-        raise invalid_field("/children", "the job waits for its children: send it without a delay or other waits")
+        raise invalid_field(
+            "/children", "cannot be combined with a delay or other waits, because the job waits for its children"
+        )
     waiting = Held(item.id, item.lease_token, constants.DELAY_MS_MAX, spawning.step)
     return replace(spawning, held=waiting if spawning.step else item)

@@ -351,19 +351,19 @@ def candidates(diagnosis: Diagnosis, jobs: Iterable[FailedJob]) -> set[str]:
 
 
 class FailingAnswer(models.Failing, frozen=True, omit_defaults=True):
-    """A queue in which attempts fail now.
+    """A queue in which attempts are currently failing.
 
     since: when the failures began.
     per_second: the rate of failed attempts over the last one to two minutes.
     ratio: the share of failed attempts among all attempts that ended in that time.
     jobs: how many jobs failed their last attempt since `since`; `tags` and `consumers` show what they have in common.
     dead: how many of these jobs have no attempts left.
-    failure, error: the id of their most frequent group of errors, and the line that names its newest error.
+    failure, error: the id of their most frequent group of errors, and the summary line of its newest error.
     """
 
 
 class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
-    """A queue that needs attention for reasons other than attempts that fail now.
+    """A queue that needs attention for reasons other than currently failing attempts.
 
     dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
     ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.

@@ -126,9 +126,12 @@ class Msgpack(Json):
             # msgspec encodes binary, times and non-string keys as other JSON values, and NaN as null.
             is_the_same = _decode_any(text) == value
         except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
-            raise Refused(f"the frame is not msgpack of what JSON can say: {error}", code="invalid_json") from error
+            raise Refused(f"the frame is not valid JSON-compatible msgpack: {error}", code="invalid_json") from error
         if not is_the_same:
-            what = "the frame holds what JSON cannot say: binary, a time, NaN or a key that is no string"
+            what = (
+                "the frame contains a value that JSON cannot represent: binary data, a timestamp, NaN or a "
+                "non-string key"
+            )
             raise Refused(what, code="invalid_json")
         return super().read(text)
 

@@ -257,7 +257,8 @@ class Origins:
         headers.append(_VARY)
         if _changes(environ) and _is_foreign(environ):
             detail = (
-                f"pages of {origin or 'another origin'} may not call this node: --allowed-origins does not name them"
+                f"pages from {origin or 'another origin'} may not call this node: the origin is not in "
+                "--allowed-origins"
             )
             raise Problem("origin_not_allowed", detail)
         return None

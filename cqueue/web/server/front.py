@@ -200,7 +200,7 @@ def _answer_error(error: Exception, environ: Environ, route: Route) -> Answer:
     if problem is None:
         path = path_of(environ)
         log.error("request_failed", request_id=request_id, method=request.method, path=path, exc_info=error)
-        problem = Problem("internal", f"unexpected error; the node's log has it under {request_id}")
+        problem = Problem("internal", f"unexpected error; search the node's log for the request id {request_id}")
     if route.spec.speaks_sqs:
         return sqs.answer_problem(problem, environ, request_id)
     answer = Answer.refusing(problem, request.path, request_id)
@@ -221,7 +221,7 @@ def _problem_of(error: Exception, request: Request) -> Problem | None:
     if isinstance(error, MethodNotAllowed):
         methods = sorted(set(error.valid_methods or ()) - {"HEAD", "OPTIONS"})
         return Problem(code, f"{request.path} does not support {request.method}, only {' and '.join(methods)}")
-    return Problem(code, f"there is no {request.path}" if code == "not_found" else error.description or "")
+    return Problem(code, f"unknown path {request.path}" if code == "not_found" else error.description or "")
 
 
 def compress(answer: Answer, environ: Environ) -> None:

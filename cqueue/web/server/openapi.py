@@ -32,10 +32,10 @@ OPENAPI_VERSION: Final = "3.1.1"
 _BEARER: Final = "bearer"
 
 _DESCRIPTION: Final = """\
-A job queue over HTTP. docs/reference/protocol.md is the same contract in prose: what fields mean, and what to do with
-an answer.
+A job queue over HTTP. docs/reference/protocol.md explains what the fields mean, and how to handle
+each response.
 
-Every `GET` route also takes `HEAD`, and every route takes `OPTIONS`. A path that is none of these is answered 404
+Every `GET` route also accepts `HEAD`, and every route accepts `OPTIONS`. An unknown path returns 404
 `not_found`."""
 
 _REF: Final = "#/components/schemas/{name}"
@@ -67,7 +67,7 @@ _PROBLEM_HEADERS: Final[dict[str, dict[str, Any]]] = {
         "example": "a5976c7d52e56eaa",
     },
     "Retry-After": {
-        "description": "seconds until a retry is useful",
+        "description": "seconds to wait before retrying",
         "schema": {"type": "integer", "minimum": 1},
         "example": 1,
     },

@@ -290,8 +290,8 @@ class RequestReader(SocketUnreader):  # type: ignore[misc] # gunicorn has no typ
             return TooSlow(f"the headers did not arrive within {self._read_timeout_s:g} seconds")
         self._request.force_close()
         return TooSlow(
-            f"the body arrived too slowly: {self._read_timeout_s:g} seconds, "
-            f"and one more for each {BODY_BYTES_PER_S_MIN:,} bytes, were over"
+            f"the body arrived too slowly: the limit is {self._read_timeout_s:g} seconds, plus one second for every "
+            f"{BODY_BYTES_PER_S_MIN:,} bytes"
         )
 
 
@@ -343,7 +343,7 @@ class Request(message.Request):  # type: ignore[misc] # gunicorn has no types
         """Refuse a request without a valid `Host` header (RFC 9112, 3.2)."""
         host = next((value for name, value in self.headers if name == "HOST"), None)
         if (host is None and self.version >= (1, 1)) or (host is not None and not _HOST(host)):
-            raise ParseException(f"the header Host is {'missing' if host is None else 'no host'}")
+            raise ParseException(f"the header Host is {'missing' if host is None else 'invalid'}")
 
     def should_close(self) -> bool:
         """Whether to close the connection after the response."""

@@ -24,11 +24,13 @@ from cqueue.web.routes.route_spec import Application, ResponseSpec, RouteSpec, r
 if TYPE_CHECKING:
     from cqueue.web.sqs.endpoint import Endpoint
 
-Account = Annotated[str, Meta(pattern="^[0-9]{12}$", description="an account of AWS; any", examples=["000000000000"])]
+Account = Annotated[
+    str, Meta(pattern="^[0-9]{12}$", description="an AWS account id; any value is accepted", examples=["000000000000"])
+]
 REQUEST_MEDIA: Final = ("application/x-amz-json-1.0", "application/x-www-form-urlencoded")
 
 _MEDIA: Final = ("application/x-amz-json-1.0", "text/xml")
-_ERROR: Final = ResponseSpec("an error of SQS", headers=(), media=_MEDIA)
+_ERROR: Final = ResponseSpec("an SQS error", headers=(), media=_MEDIA)
 
 SPEC: Final = RouteSpec(
     {
@@ -40,7 +42,7 @@ SPEC: Final = RouteSpec(
     shed="never",
     speaks_sqs=True,
 )
-SPEC_OF_QUEUE: Final = replace(SPEC, name="call_sqs_queue", summary="The same, at the URL of a queue.")
+SPEC_OF_QUEUE: Final = replace(SPEC, name="call_sqs_queue", summary="Runs an Amazon SQS action at the URL of a queue.")
 
 
 def add_routes(app: Application, replica: ReplicaClient, access: Access, proxies: tuple[str, ...]) -> None:
@@ -55,7 +57,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access, proxies
     @route(app, "POST /", SPEC)
     @route(app, "POST /<account:account>/<name>", SPEC_OF_QUEUE)
     def call_sqs(environ: Environ, *_path: str) -> Handling[Answer]:
-        """Runs an action of Amazon SQS, for its clients."""
+        """Runs an Amazon SQS action."""
         return (yield from wait(lambda: endpoint().answer(environ)))
 
 

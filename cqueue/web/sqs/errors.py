@@ -76,7 +76,7 @@ _OF_PROBLEMS: Final = {
 Other codes become `ServiceUnavailable` if a retry can help, else `InvalidParameterValueException`.
 """
 _MESSAGES: Final = {
-    "unauthenticated": "This node takes a token as the access key id, in the header Authorization.",
+    "unauthenticated": "Authentication required: use a cqueue token as the access key id in the header Authorization.",
     "queue_not_found": "The specified queue does not exist.",
 }
 """The messages that SQS clients get instead of cqueue's own, by cqueue's error code."""

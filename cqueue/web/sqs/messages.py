@@ -202,7 +202,7 @@ def _prepare(queue: KnownQueue, new: NewMessage, trace: dict[str, Attribute]) ->
 def _system_attributes(given: dict[str, AttributeValue]) -> dict[str, Attribute]:
     for name, value in given.items():
         if name != TRACE_HEADER or value.data_type != "String" or not value.string_value:
-            raise errors.invalid("MessageSystemAttributes", name, f"It takes {TRACE_HEADER}, of type String.")
+            raise errors.invalid("MessageSystemAttributes", name, f"Only {TRACE_HEADER} of type String is supported.")
     return {name: Attribute(value.data_type, str(value.string_value)) for name, value in given.items()}
 
 
@@ -255,7 +255,7 @@ def _why_not_fifo(queue: KnownQueue, new: NewMessage) -> SqsError | None:
 def check_id(parameter: str, value: str) -> str:
     """Check the id of a message group, a deduplication or an attempt, and return it."""
     if not _ID(value):
-        raise errors.invalid(parameter, value, "It takes 1 to 128 letters, digits and punctuation characters.")
+        raise errors.invalid(parameter, value, "Must consist of 1 to 128 letters, digits and punctuation characters.")
     return value
 
 
@@ -275,8 +275,8 @@ def attributes_of(given: Mapping[str, AttributeValue]) -> dict[str, Attribute]:
 def _attribute(name: str, value: AttributeValue) -> Attribute:
     if not _NAME.fullmatch(name):
         raise errors.invalid_request(
-            f"Message (user) attribute name '{name[:100]}' is invalid: it takes letters, digits, '_', '-' and '.', "
-            "and must not begin with AWS. or Amazon."
+            f"Message (user) attribute name '{name[:100]}' is invalid: it may contain only letters, digits, '_', "
+            "'-' and '.', and must not begin with AWS. or Amazon."
         )
     kind = _DATA_TYPE.fullmatch(value.data_type)
     if kind is None:

@@ -158,7 +158,7 @@ def _parse(form: bytes) -> _Field:
         for part in name.split("."):
             found = found.part(part)
         if found.value is not None:
-            raise SqsError("MalformedQueryString", f"The field {_quoted(name)} is there more than once.")
+            raise SqsError("MalformedQueryString", f"The field {_quoted(name)} occurs more than once.")
         found.value = value
     return root
 
@@ -185,7 +185,7 @@ def _map(action: str, name: str, pairs: _Field) -> dict[str, Any]:
     for pair in pairs.elements():
         key = _value(pair.part(_MAPS[name][1]))
         if key in found:
-            raise SqsError("InvalidParameterValueException", f"{name} {_quoted(key)} is there more than once.")
+            raise SqsError("InvalidParameterValueException", f"{name} {_quoted(key)} occurs more than once.")
         value = pair.part("Value")
         # The values of message attributes are structures.
         found[key] = _parameters(action, value) if value.parts else _value(value)

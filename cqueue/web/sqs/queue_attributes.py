@@ -211,7 +211,7 @@ def _redrive(queue: str, text: str) -> tuple[dict[str, Any], str | None]:
     try:
         policy = msgspec.json.decode(text, type=_RedrivePolicy, strict=False)
     except msgspec.MsgspecError:
-        raise invalid(REDRIVE, text, "It takes deadLetterTargetArn and maxReceiveCount, in JSON.") from None
+        raise invalid(REDRIVE, text, "Must be a JSON object with deadLetterTargetArn and maxReceiveCount.") from None
     target = name_in_arn(policy.dead_letter_target_arn)
     if target is None:
         raise invalid(REDRIVE, text, "Invalid value for deadLetterTargetArn.")

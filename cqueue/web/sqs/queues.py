@@ -107,8 +107,8 @@ def create_queue(call: Call, given: _CreateQueue) -> _QueueUrl:
     is_fifo = queue_attributes.word(given.attributes.get(FIFO_QUEUE, "")) == "true"
     if not _NAME(name) or name.endswith(FIFO) != is_fifo:
         what = (
-            "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length. "
-            f"Names of queues with the attribute {FIFO_QUEUE} end with {FIFO}, and no others."
+            "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length. The name must "
+            f"end with {FIFO} if and only if the attribute {FIFO_QUEUE} is set."
         )
         raise errors.invalid("QueueName", name, what)
     changes = queue_attributes.changes_of(name, given.attributes)
@@ -173,7 +173,7 @@ def start_of(given: Page, prefix: str = "") -> str:
         try:
             return parameters.cursor(given.next_token) or _BEFORE_ALL
         except Refused:
-            raise errors.invalid("NextToken", given.next_token, "It is the NextToken of the page before.") from None
+            raise errors.invalid("NextToken", given.next_token, "Must be the NextToken of the previous page.") from None
     # Start just before the prefix. Use the character before its last one only if alphanumeric, so valid in a name.
     before = chr(max(ord(prefix[-1]) - 1, 0)) if prefix else ""
     return prefix[:-1] + (before + _LAST if before.isalnum() else "")
@@ -295,7 +295,7 @@ def _check_tags(tags: dict[str, str]) -> None:
         raise errors.invalid("Tags", len(tags), f"A queue can have at most {TAGS_MAX} tags.")
     for key, text in tags.items():
         if not 1 <= len(key) <= TAG_KEY_CHARS_MAX or len(text) > TAG_CHARS_MAX or key.startswith(SQS_LABEL):
-            what = f"It takes keys of up to {TAG_KEY_CHARS_MAX} characters, not starting with {SQS_LABEL}, "
+            what = f"Tags must have keys of up to {TAG_KEY_CHARS_MAX} characters, not starting with {SQS_LABEL}, "
             raise errors.invalid("Tags", key, f"{what}and values of up to {TAG_CHARS_MAX} characters.")
 
 

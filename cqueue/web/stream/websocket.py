@@ -77,9 +77,9 @@ def handshake(environ: Environ, subprotocols: list[str]) -> tuple[str, bytes]:
     response = protocol.accept(request)
     error = protocol.handshake_exc
     if isinstance(error, InvalidUpgrade):
-        raise Problem("upgrade_required", "this is a WebSocket (RFC 6455); ask for it with Upgrade: websocket")
+        raise Problem("upgrade_required", "this is a WebSocket endpoint (RFC 6455); send the header Upgrade: websocket")
     if error is not None or protocol.subprotocol is None:
-        raise Problem("invalid_handshake", f"{error}; the subprotocols here are {' and '.join(subprotocols)}")
+        raise Problem("invalid_handshake", f"{error}; the supported subprotocols are {' and '.join(subprotocols)}")
     return protocol.subprotocol, response.serialize()
 
 
@@ -231,7 +231,10 @@ class WebSocket:
 
     def _take(self, frame: Frame) -> None:
         if frame.opcode is not Opcode.CONT and (frame.opcode is Opcode.BINARY) != self._is_binary:
-            self.close(CloseCode.UNSUPPORTED_DATA, f"messages are {'binary' if self._is_binary else 'text'} here")
+            self.close(
+                CloseCode.UNSUPPORTED_DATA,
+                f"this subprotocol requires {'binary' if self._is_binary else 'text'} messages",
+            )
             return
         self._in_message = not frame.fin
         if frame.data:
@@ -272,7 +275,7 @@ class WebSocket:
             # Nothing is read now, or a ping would wait behind what the client has not taken.
             self._heard_s = now_s
         if is_unsent and now_s - self._taken_s >= self._silence_s:
-            self.close(STALLED, "nothing was taken for too long")
+            self.close(STALLED, "the client has not read any messages for too long")
         elif now_s - self._heard_s >= self._silence_s:
             if self._has_ping:
                 self._end()

@@ -70,9 +70,9 @@ _PAGE_RESPONSE: Final = ResponseSpec("the page", (), (), ("text/html",))
 
 def _part_spec(page: str, *media: str, **more: Any) -> RouteSpec:
     responses = {
-        200: ResponseSpec("the part", (), (), media),
+        200: ResponseSpec("the file", (), (), media),
         304: ResponseSpec("not modified", (), ()),
-        308: ResponseSpec(f"`{page}/` itself: the page is at `{page}`", (), (), ("text/html",)),
+        308: ResponseSpec(f"redirects `{page}/` to `{page}`", (), (), ("text/html",)),
     }
     return RouteSpec(responses, ("not_found",), roles=None, **more)
 

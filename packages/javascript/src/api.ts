@@ -5,7 +5,7 @@ export type Json = any;
 
 /** The node to add. wait: seconds it may take to catch up with the log; may be fractional. */
 export interface AddBody {
-  /** a node's `host:port` for the other nodes */
+  /** a node's Raft address, as `host:port` */
   id: string;
   wait?: number;
 }
@@ -21,7 +21,7 @@ export interface AnswerManyBody {
   /** any JSON value */
   value: Json;
   ids?: number[];
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
   /** printable */
   unique_key?: string;
@@ -31,7 +31,7 @@ export interface AnswerManyBody {
 }
 
 /**
- * A queue that needs attention for reasons other than attempts that fail now.
+ * A queue that needs attention for reasons other than currently failing attempts.
  *
  * dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
  * ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
@@ -40,24 +40,24 @@ export interface AnswerManyBody {
  * limited_by: with the reason `limited`, the limits that hold back its oldest QUEUED job, and until when.
  */
 export interface AttentionAnswer {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
   reasons: ("dead" | "expired" | "parent_failed" | "full" | "nearly_full" | "paused" | "late" | "limited" | "no_consumer")[];
-  /** how many */
+  /** a count */
   depth: number;
-  /** how many */
+  /** a count */
   dead: number;
   /** RFC 3339 */
   since?: string;
   /** seconds */
   oldest_age_seconds?: number;
-  /** how many */
+  /** a count */
   ready?: number;
-  /** how many */
+  /** a count */
   expired?: number;
   /** RFC 3339 */
   expired_at?: string;
-  /** how many */
+  /** a count */
   parent_failed?: number;
   limited_by?: Record<string, string | null>;
   /** the name of a cluster, if there are several */
@@ -68,7 +68,7 @@ export interface AttentionAnswer {
 export interface Attribute {
   /** `String`, `Number` or `Binary`, or one of them with a label, such as `Number.price` */
   data_type: string;
-  /** of `Binary`: Base64 */
+  /** the value; Base64-encoded for the type `Binary` */
   value: string;
 }
 
@@ -98,15 +98,15 @@ export interface BootstrapBody {
 
 /** The job counts and durations of the minute or half hour that begins at `at`. */
 export interface BucketAnswer {
-  /** how many */
+  /** a count */
   enqueued: number;
-  /** how many */
+  /** a count */
   concluded: number;
-  /** how many */
+  /** a count */
   failed: number;
-  /** how many */
+  /** a count */
   dead: number;
-  /** how many */
+  /** a count */
   depth: number;
   wait_seconds?: TimesAnswer;
   run_seconds?: TimesAnswer;
@@ -139,11 +139,11 @@ export interface ChangeAnswer {
   status: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
   /** RFC 3339 */
   at: string;
-  /** of an entry of the log */
+  /** the index of a log entry */
   index: number;
-  /** how many */
+  /** a count */
   attempt?: number;
-  /** how many */
+  /** a count */
   lease_token?: number;
   consumer?: string | null;
   error?: string | null;
@@ -159,19 +159,19 @@ export interface ChangeAnswer {
  * from_step: the job forgets this stored step, all later steps except answers sent to the job, and its waits.
  */
 export interface ChangesBody {
-  /** 0 is served first */
+  /** the priority; 0 is delivered first */
   priority?: number;
   /** RFC 3339 with an offset */
   run_at?: string | Date;
   delay_seconds?: number;
   /** any JSON value */
   payload?: Json;
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
   expires_in_seconds?: number | null;
   max_attempts?: number | null;
   backoff?: BackoffBody | null;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
   lease_seconds?: number | null;
   /** the name of a step */
@@ -187,31 +187,31 @@ export interface ChangesBody {
  * origin: where this node's data comes from. differing: the reachable members whose data has another origin or state.
  */
 export interface ClusterAnswer {
-  /** a node's `host:port` for the other nodes */
+  /** a node's Raft address, as `host:port` */
   node: string;
   role: "leader" | "follower" | "candidate";
   leader: string | null;
-  /** how many */
+  /** a count */
   term: number;
-  /** of an entry of the log */
+  /** the index of a log entry */
   commit_index: number;
-  /** of an entry of the log */
+  /** the index of a log entry */
   applied_index: number;
   members: Member[];
   mode: "memory" | "replicated-memory" | "durable";
-  /** what a version reads, see docs/reference/versions.md */
+  /** a feature level; see docs/reference/versions.md */
   level: number;
-  /** what a version reads, see docs/reference/versions.md */
+  /** a feature level; see docs/reference/versions.md */
   level_max: number;
   change: Change | null;
-  /** how many */
+  /** a count */
   consumers_waiting: number;
   accepts_jobs: boolean;
   disk_low: boolean;
   clock_offset_seconds: number | null;
-  /** of an entry of the log */
+  /** the index of a log entry */
   last_index: number;
-  /** how many */
+  /** a count */
   last_term: number;
   origin: string;
   differing: string[];
@@ -224,23 +224,23 @@ export interface ClusterNodeAnswer {
   same_file: boolean;
 }
 
-/** All clusters. `cluster` names the cluster of the answering node, and is null if it runs without `--clusters`. */
+/** All clusters. `cluster` names the cluster of the responding node, and is null if it runs without `--clusters`. */
 export interface ClustersAnswer {
   cluster: string | null;
   clusters: OneAnswer[];
 }
 
-/** The wanted settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults. */
+/** The desired settings of one queue, shared limit, quota or schedule. Omitted settings have their defaults. */
 export interface CompareBody {
   kind: "quotas" | "limits" | "queues" | "schedules";
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   name: string;
-  /** the body of the request that sets it */
+  /** the settings, in the format of the request body that sets them */
   settings: Json;
 }
 
 /**
- * What the wanted settings would change.
+ * What the desired settings would change.
  *
  * wanted, stored: the two declarations. `stored` is missing if nothing has this name yet.
  * patch: for a queue, the body of the `PATCH` that makes the change, without the secret.
@@ -257,26 +257,26 @@ export interface ComparisonAnswer {
 
 /** The job is done. */
 export interface ConcludeBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   /** any JSON value */
   result?: Json;
-  /** jobs to add in the same log entry; either both happen, or neither */
+  /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
   next?: DequeueBody;
 }
 
 /** The job is done. */
 export interface ConcludeBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   /** any JSON value */
   result?: Json;
@@ -299,11 +299,11 @@ export interface ConcludeManyBody {
  */
 export interface ConsumerAnswer {
   name: string | null;
-  /** how many */
+  /** a count */
   in_progress: number;
-  /** how many */
+  /** a count */
   concluded: number;
-  /** how many */
+  /** a count */
   failed: number;
   /** RFC 3339 */
   last_seen_at: string;
@@ -331,14 +331,14 @@ export interface CopyAnswer {
 
 /** How many jobs match. If `next` is not null, the count is partial: send `next` as `cursor` to count the rest. */
 export interface CountAnswer {
-  /** how many */
+  /** a count */
   matched: number;
   next: string | null;
 }
 
 /** A cluster that a status report covers. If its queues are missing from the report, `problem` says why. */
 export interface CoveredClusterAnswer {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   name: string;
   problem?: string;
 }
@@ -346,27 +346,27 @@ export interface CoveredClusterAnswer {
 /** One page of declarations, by name. Pass `next` as `cursor` to get the next page, even if this one is empty. */
 export interface DeclarationsAnswer {
   declarations: Record<string, Record<string, Json>>;
-  /** where the list continues: `next` of its last page */
+  /** the pagination cursor: the `next` value of the previous page */
   next?: string;
 }
 
 /**
- * Which jobs to hand out. Without `count` the response is a single job.
+ * Which jobs to deliver. Without `count` the response is a single job.
  *
  * wait: how many seconds to wait if no job is ready; may be fractional.
  */
 export interface DequeueBody {
   /** how long a job is leased */
   lease_seconds?: number;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
   queues?: string[] | Record<string, number>;
   /** printable */
   type?: string;
   types?: string[];
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
-  /** up to so many; 0: see Dequeue-Key */
+  /** the maximum number of jobs; 0 requires the header Dequeue-Key */
   count?: number;
   /** seconds to wait */
   wait?: number;
@@ -374,14 +374,14 @@ export interface DequeueBody {
 
 /** The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts. */
 export interface EndLeaseBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   in_seconds?: number;
 }
 
 /** The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts. */
 export interface EndLeaseBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   in_seconds?: number;
   /** a job's id */
@@ -395,9 +395,9 @@ export interface EndLeaseManyBody {
 }
 
 /**
- * A job to add. unique_replace: a waiting job with the key gets the payload and the delay of this one.
+ * A job to add. unique_replace: replace the payload and delay of a waiting job with the same unique key.
  *
- * unique_max_wait_seconds: its delay then ends this long after its creation, at the latest.
+ * unique_max_wait_seconds: the longest time after its creation that replacements may delay a job.
  */
 export interface EnqueueBody {
   /** printable */
@@ -406,38 +406,38 @@ export interface EnqueueBody {
   Type?: string;
   /** any JSON value */
   payload?: Json;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
-  /** 0 is served first */
+  /** the priority; 0 is delivered first */
   priority?: number;
   /** printable */
   on_failure?: string;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   cleanup_max_attempts?: number;
   cleanup_backoff?: BackoffBody;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   max_attempts?: number;
   backoff?: BackoffBody;
   /** printable */
   unique_key?: string;
   unique_scope?: "queued" | "unfinished";
   unique_seconds?: number;
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
-  /** printable; jobs with different ones take turns */
+  /** printable characters; jobs with different fairness keys are delivered in turn */
   fairness_key?: string;
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
   /** units of its shared limit that the job uses */
   limit_weight?: number;
-  /** printable; the queue's limits by key hold for all jobs with the same */
+  /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   cost?: number;
-  /** printable; jobs with the same are handed out one at a time, by id */
+  /** printable characters; jobs with the same order key are delivered one at a time, in id order */
   order_key?: string;
   /** by name */
   attributes?: Record<string, Attribute>;
@@ -477,7 +477,7 @@ export interface EnqueuedManyAnswer {
 
 /** How one attempt ended without success. */
 export interface ErrorAnswer {
-  /** how many */
+  /** a count */
   attempt: number;
   /** what happened */
   event: string;
@@ -490,7 +490,7 @@ export interface ErrorAnswer {
 /**
  * One change of a job, with the job's state after it.
  *
- * `attempt`, `lease_token` and `consumer` are those of the last time that the job was handed out.
+ * `attempt`, `lease_token` and `consumer` are those of the last time that the job was delivered.
  */
 export interface EventAnswer {
   /** what happened */
@@ -498,15 +498,15 @@ export interface EventAnswer {
   /** a job's id */
   id: number;
   status: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
   /** printable */
   type: string;
   /** RFC 3339 */
   at: string;
-  /** how many */
+  /** a count */
   attempt?: number;
-  /** how many */
+  /** a count */
   lease_token?: number;
   consumer?: string | null;
   error?: string | null;
@@ -532,10 +532,10 @@ export interface ExplanationAnswer {
   status: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
   reasons: string[];
   until?: string | null;
-  /** how many */
+  /** a count */
   ahead?: number;
   waits_for?: number[];
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   unset_limit?: string;
   children?: TallyAnswer;
   gathers?: Record<string, TallyAnswer>;
@@ -546,7 +546,7 @@ export interface ExplanationAnswer {
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
 export interface ExtendBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long a job is leased */
   lease_seconds?: number;
@@ -554,7 +554,7 @@ export interface ExtendBody {
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
 export interface ExtendBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long a job is leased */
   lease_seconds?: number;
@@ -571,16 +571,16 @@ export interface ExtendManyBody {
 /**
  * The attempt failed.
  *
- * error: what went wrong; of a long text, only the end is kept.
+ * error: what went wrong; a long text is truncated at the start.
  * retryable: false makes the job `DEAD` at once.
  * retry_in_seconds: the delay before the next attempt, instead of the backoff.
  */
 export interface FailBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   /** what went wrong */
   error?: string;
@@ -592,16 +592,16 @@ export interface FailBody {
 /**
  * The attempt failed.
  *
- * error: what went wrong; of a long text, only the end is kept.
+ * error: what went wrong; a long text is truncated at the start.
  * retryable: false makes the job `DEAD` at once.
  * retry_in_seconds: the delay before the next attempt, instead of the backoff.
  */
 export interface FailBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   /** what went wrong */
   error?: string;
@@ -628,40 +628,40 @@ export interface FailManyBody {
 export interface FailedNowAnswer {
   tags?: Record<string, number>;
   consumers?: Record<string, number>;
-  /** how many */
+  /** a count */
   jobs: number;
-  /** how many */
+  /** a count */
   dead: number;
-  /** how many */
+  /** a count */
   dead_letters: number;
   is_all: boolean;
   minutes: number[];
 }
 
 /**
- * A queue in which attempts fail now.
+ * A queue in which attempts are currently failing.
  *
  * since: when the failures began.
  * per_second: the rate of failed attempts over the last one to two minutes.
  * ratio: the share of failed attempts among all attempts that ended in that time.
  * jobs: how many jobs failed their last attempt since `since`; `tags` and `consumers` show what they have in common.
  * dead: how many of these jobs have no attempts left.
- * failure, error: the id of their most frequent group of errors, and the line that names its newest error.
+ * failure, error: the id of their most frequent group of errors, and the summary line of its newest error.
  */
 export interface FailingAnswer {
   tags?: Record<string, number>;
   consumers?: Record<string, number>;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
   /** RFC 3339 */
   since: string;
   per_second: number;
   ratio: number;
-  /** how many */
+  /** a count */
   jobs: number;
-  /** how many */
+  /** a count */
   dead: number;
-  /** of a group of failures */
+  /** the id of a failure group */
   failure?: string;
   error?: string;
   /** the name of a cluster, if there are several */
@@ -677,15 +677,15 @@ export interface FailingAnswer {
  * now: the jobs whose latest attempt has this error, if the request asked for them.
  */
 export interface FailureAnswer {
-  /** of a group of failures */
+  /** the id of a failure group */
   id: string;
   /** printable */
   type: string;
-  /** the line that names the newest one */
+  /** the summary line of the newest error */
   error: string;
-  /** how many */
+  /** a count */
   attempts: number;
-  /** how many */
+  /** a count */
   dead: number;
   /** RFC 3339 */
   first_at: string;
@@ -704,28 +704,28 @@ export interface FailuresAnswer {
 
 /** A filter that selects jobs. It needs at least one condition, and a job must match all that are given. */
 export interface FilterBody {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
   status?: "SCHEDULED" | "BLOCKED" | "QUEUED" | "IN_PROGRESS" | "CONCLUDED" | "DEAD" | "CANCELLED" | "EXPIRED";
   statuses?: ("SCHEDULED" | "BLOCKED" | "QUEUED" | "IN_PROGRESS" | "CONCLUDED" | "DEAD" | "CANCELLED" | "EXPIRED")[];
   /** printable */
   type?: string;
   types?: string[];
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
   /** RFC 3339 with an offset */
   created_before?: string | Date;
   /** RFC 3339 with an offset */
   created_from?: string | Date;
-  /** in the payload or an error, in upper or lower case */
+  /** text to search for in payloads and errors, case-insensitive */
   text?: string;
-  /** the consumer to which the job was handed out last */
+  /** the job's most recent consumer */
   consumer?: string;
-  /** the value of any of its tags */
+  /** the value of any of the job's tags */
   tag_value?: string;
-  /** the group of its newest error */
+  /** the failure group of the job's newest error */
   failure?: string;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   dead_letter_source?: string;
   /** the name of a step */
   waiting_for?: string;
@@ -737,7 +737,7 @@ export interface FilterBody {
   limit_key?: string;
   /** printable */
   order_key?: string;
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
   transient?: boolean;
   /** RFC 3339 with an offset */
@@ -758,18 +758,18 @@ export interface FilterBody {
  * after: if present, send this id as `after` in the repeated request.
  * refused: how many jobs match but were not changed, by error code.
  * cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
- * skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
+ * skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
  */
 export interface FilteredAnswer {
-  /** how many */
+  /** a count */
   matched: number;
   done: boolean;
   /** a job's id */
   after?: number;
   refused?: Record<string, number>;
-  /** how many */
+  /** a count */
   cancelled_dependents?: number;
-  /** how many */
+  /** a count */
   skipped_children?: number;
 }
 
@@ -812,19 +812,19 @@ export interface JobAnswer {
   /** printable */
   type: string;
   status: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
-  /** 0 is served first */
+  /** the priority; 0 is delivered first */
   priority: number;
   /** any JSON value */
   payload: Json;
   /** RFC 3339 */
   created_at: string;
-  /** how many */
+  /** a count */
   attempt: number;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   max_attempts: number;
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** RFC 3339 */
   lease_expires_at?: string;
@@ -836,49 +836,49 @@ export interface JobAnswer {
   result?: Json;
   /** RFC 3339 */
   run_at?: string;
-  /** the slot of its schedule that it is for (RFC 3339) */
+  /** the scheduled run time for which the job was enqueued (RFC 3339) */
   slot_at?: string;
   /** RFC 3339 */
   expires_at?: string;
   cancel_requested?: boolean;
   /** printable */
   unique_key?: string;
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
   progress?: ProgressAnswer;
   errors?: ErrorAnswer[];
   steps?: StepAnswer[];
   /** the name of a step */
   waiting_for?: string;
-  /** printable; jobs with different ones take turns */
+  /** printable characters; jobs with different fairness keys are delivered in turn */
   fairness_key?: string;
-  /** printable; the queue's limits by key hold for all jobs with the same */
+  /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
   /** units of its shared limit that the job uses */
   limit_weight?: number;
   depends_on?: number[];
   on_parent_failure?: "block" | "cancel" | "run";
-  /** printable; jobs with the same are handed out one at a time, by id */
+  /** printable characters; jobs with the same order key are delivered one at a time, in id order */
   order_key?: string;
   /** by name */
   attributes?: Record<string, Attribute>;
-  /** the queue that moved it to its dead-letter queue */
+  /** the queue that this dead letter came from */
   dead_letter_source?: string;
-  /** the line that names its newest error; empty: that has no text */
+  /** the summary line of the job's newest error; empty if the error has no text */
   last_error?: string;
-  /** how many other jobs are cancelled because they depend on it */
+  /** how many other jobs were cancelled because they depend on this job */
   cancelled_dependents?: number;
   step_errors?: StepErrorAnswer[];
   waits?: WaitAnswer[];
-  /** how many */
+  /** a count */
   uncounted_attempts?: number;
   /** a job's id */
   parent_id?: number;
   payload_updated?: boolean;
   enqueued?: number[];
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   cost?: number;
   /** printable */
   on_failure?: string;
@@ -886,11 +886,11 @@ export interface JobAnswer {
   cleanup_id?: number;
   /** a job's id */
   cleanup_of?: number;
-  /** how many */
+  /** a count */
   skipped_children?: number;
 }
 
-/** The jobs handed out. */
+/** The jobs delivered. */
 export interface JobsAnswer {
   jobs: JobAnswer[];
 }
@@ -899,7 +899,7 @@ export interface JobsAnswer {
 export interface LastAnswer {
   /** a job's id */
   id: number;
-  /** the slot of its schedule that it is for (RFC 3339) */
+  /** the scheduled run time for which the job was enqueued (RFC 3339) */
   slot_at?: string;
 }
 
@@ -910,15 +910,15 @@ export interface LastAnswer {
  * counts such jobs in paused queues. The other fields count jobs whatever their types and tags.
  */
 export interface LeftAnswer {
-  /** how many */
+  /** a count */
   ready: number;
-  /** how many */
+  /** a count */
   paused: number;
-  /** how many */
+  /** a count */
   scheduled: number;
-  /** how many */
+  /** a count */
   blocked: number;
-  /** how many */
+  /** a count */
   in_progress: number;
 }
 
@@ -931,21 +931,21 @@ export interface LeftAnswer {
  * unset: jobs name this limit, but it does not exist and so limits nothing. Only lists show such limits.
  */
 export interface LimitAnswer {
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   name: string;
-  /** how many */
+  /** a count */
   max_in_progress: number;
   rate_per_second: number;
-  /** how many */
+  /** a count */
   rate_burst: number;
-  /** how many */
+  /** a count */
   in_use: number;
   /** RFC 3339 */
   waiting_until?: string;
   unset?: boolean;
   /** seconds */
   cost_per_second?: number;
-  /** how many */
+  /** a count */
   cost_burst?: number;
   consumers_adjust?: boolean;
 }
@@ -955,7 +955,7 @@ export interface LimitAnswer {
  *
  * `max_in_progress` and the rate count units, of which each job uses its `limit_weight`. 0 means no limit.
  *
- * consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` that a job has paid to it.
+ * consumers_adjust: whether reports on jobs may pause the limit, and correct the `cost` charged for a job.
  */
 export interface LimitBody {
   max_in_progress?: number;
@@ -976,7 +976,7 @@ export interface LimitsAnswer {
 export interface LineAnswer {
   /** RFC 3339 */
   at: string;
-  /** how many */
+  /** a count */
   attempt: number;
   text: string;
 }
@@ -984,13 +984,13 @@ export interface LineAnswer {
 /** The newest lines of a job's log, oldest first. `forgotten` counts older lines that are no longer kept. */
 export interface LogAnswer {
   lines: LineAnswer[];
-  /** how many */
+  /** a count */
   forgotten: number;
 }
 
 /** A member of the cluster as this node sees it. Its version and highest level are known while it is connected. */
 export interface Member {
-  /** a node's `host:port` for the other nodes */
+  /** a node's Raft address, as `host:port` */
   id: string;
   state: "self" | "connected" | "disconnected";
   version?: string | null;
@@ -1003,7 +1003,7 @@ export interface Member {
  * state: "equal"; "differs"; "busy": the member could not compute a digest; "silent": it did not respond in time.
  */
 export interface MemberDigest {
-  /** a node's `host:port` for the other nodes */
+  /** a node's Raft address, as `host:port` */
   id: string;
   state: "equal" | "differs" | "busy" | "silent";
   digest: string;
@@ -1018,9 +1018,9 @@ export interface MemberDigest {
 export interface NearLimitAnswer {
   /** which limit; docs/reference/operations.md lists them */
   limit: string;
-  /** how many */
+  /** a count */
   used: number;
-  /** how many */
+  /** a count */
   allowed: number;
   /** the name of a cluster, if there are several */
   cluster?: string;
@@ -1043,7 +1043,7 @@ export interface NodeAnswer {
   /** printable */
   type: string;
   status: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
   depends_on?: number[];
   /** a job's id */
@@ -1074,7 +1074,7 @@ export interface NothingManyBody {
  * The state of one of several clusters.
  *
  * problem: why the cluster cannot serve requests, or null if it can.
- * nodes: the cluster's nodes. The list is empty for the cluster of the answering node.
+ * nodes: the cluster's nodes. The list is empty for the cluster of the responding node.
  */
 export interface OneAnswer {
   name: string;
@@ -1089,13 +1089,13 @@ export interface Ordered {
   leader: string | null;
 }
 
-/** The next events of the output of a job; none if nothing has happened in time. */
+/** The next output events of a job; empty if the wait timed out. */
 export interface OutputAnswer {
   events: OutputEventAnswer[];
 }
 
 /**
- * Chunks of output that were written in the step `step`, or without that field outside of steps.
+ * Chunks of output. `step` names the step that wrote them, and is omitted for output outside of steps.
  *
  * A `step` without chunks says that the consumer has passed that stored step, so that later chunks follow its output.
  */
@@ -1106,18 +1106,18 @@ export interface OutputBody {
 }
 
 /**
- * One event of the output of a job. To go on after this event, send its `position` as `after`.
+ * One event of the output of a job. To resume after this event, send its `position` as `after`.
  *
- * `chunk` adds `value` to the output. `drop` takes back all chunks but the first `keep`. `cut` says that chunks are
+ * `chunk` adds `value` to the output. `drop` discards all chunks but the first `keep`. `cut` says that chunks are
  * missing. `end` is the last event, with the `status` of the job, and with `cut` if the final output lacks chunks.
  */
 export interface OutputEventAnswer {
   kind: "chunk" | "cut" | "drop" | "end";
-  /** the `position` of an event of the output */
+  /** the `position` of an output event */
   position: string;
   /** any JSON value */
   value?: Json;
-  /** how many */
+  /** a count */
   keep?: number;
   status?: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED";
   cut?: boolean;
@@ -1125,7 +1125,7 @@ export interface OutputEventAnswer {
 
 /** A ticket for the output of one job, and its expiry. path: the stream of the output, with the ticket. */
 export interface OutputTicketAnswer {
-  /** allows to read the output */
+  /** grants read access to the job's output */
   ticket: string;
   /** RFC 3339 */
   expires_at: string;
@@ -1148,7 +1148,7 @@ export interface PageAnswer {
   jobs: JobAnswer[];
   next: string | null;
   gone?: number[];
-  /** how many */
+  /** a count */
   unfinished?: number;
 }
 
@@ -1159,21 +1159,21 @@ export interface PositionBody {
 
 /** An error (RFC 9457). `pointer` is a JSON pointer (RFC 6901) into the request's body. */
 export interface ProblemBody {
-  /** `urn:cqueue:problem:` and the code */
+  /** `urn:cqueue:problem:` followed by the error code */
   type: string;
-  /** the code in words */
+  /** a short, human-readable summary of the error */
   title: string;
   /** the HTTP status */
   status: number;
-  /** details of this error, for people */
+  /** human-readable details of this error */
   detail: string;
   /** the path of the request */
   instance: string;
-  /** the stable name, for programs */
+  /** the stable, machine-readable error code */
   code: string;
   /** identifies this request in the node's log */
   request_id: string;
-  /** into the body (RFC 6901) */
+  /** a JSON pointer (RFC 6901) to the invalid part of the request body */
   pointer?: string;
 }
 
@@ -1188,52 +1188,52 @@ export interface ProgressAnswer {
 /**
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
- * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+ * A consumer that stores step errors sends `step_errors`, even if empty, whenever it sends `steps`.
  *
  * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
- * used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
+ * used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
  */
 export interface ProgressBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   percent?: number;
-  /** in words */
+  /** a progress note */
   note?: string;
   log?: string[];
   steps?: StepBody[];
   step_errors?: StepErrorBody[];
   output?: OutputBody[];
   output_number?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
-  /** jobs to add in the same log entry; either both happen, or neither */
+  /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
-  /** the jobs are children under the step with this name */
+  /** makes the enqueued jobs children of the step with this name */
   children?: string;
-  /** how many children of the step come before these */
+  /** how many children were already enqueued for this step */
   offset?: number;
 }
 
 /**
  * The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
  *
- * A consumer that stores the errors of steps sends `step_errors`, even if empty, whenever it sends `steps`.
+ * A consumer that stores step errors sends `step_errors`, even if empty, whenever it sends `steps`.
  *
  * output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
- * used: the cost that the job has had under this lease so far. What exceeds its estimate is charged at once.
+ * used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
  */
 export interface ProgressBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   percent?: number;
-  /** in words */
+  /** a progress note */
   note?: string;
   log?: string[];
   steps?: StepBody[];
   step_errors?: StepErrorBody[];
   output?: OutputBody[];
   output_number?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   /** a job's id */
   id: number;
@@ -1245,12 +1245,12 @@ export interface ProgressManyBody {
   jobs?: ProgressBodyOfMany[];
 }
 
-/** `force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`. */
+/** `force` deletes a job even if its clean-up needs it or a consumer holds it. The consumer then gets `gone`. */
 export interface PurgeBody {
   force?: boolean;
 }
 
-/** Ids, jobs, or a filter. `force` deletes a job even if its clean-up needs it, or a consumer holds it, whose requests then get `gone`. */
+/** Ids, jobs, or a filter. `force` deletes a job even if its clean-up needs it or a consumer holds it. The consumer then gets `gone`. */
 export interface PurgeManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
@@ -1293,13 +1293,13 @@ export interface PushAnswer {
  * runnable: how many of its jobs run now, or could start within a minute as far as pauses and limits allow.
  */
 export interface QueueAnswer {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   name: string;
   paused: boolean;
   settings: SettingsAnswer;
   /** by status */
   jobs: Record<string, number>;
-  /** how many */
+  /** a count */
   depth: number;
   totals: Record<string, number>;
   rates: Record<string, number>;
@@ -1308,18 +1308,18 @@ export interface QueueAnswer {
   /** seconds */
   oldest_age_seconds?: number;
   push?: PushAnswer;
-  /** how many */
+  /** a count */
   bytes?: number;
   /** seconds */
   cost_rate?: number;
   limited_by?: Record<string, string | null>;
-  /** how many */
+  /** a count */
   runnable?: number;
 }
 
 /** Settings to change; omitted ones keep their value. */
 export interface QueueBody {
-  /** Whether no jobs are handed out. */
+  /** Whether delivery of jobs is paused. */
   paused?: boolean;
   /** Whether reports on a job need its `lease_token`. */
   require_lease_token?: boolean;
@@ -1328,9 +1328,9 @@ export interface QueueBody {
   /** The number of attempts, for jobs without their own `max_attempts`. */
   max_attempts?: number;
   backoff?: BackoffBody;
-  /** Priorities by job type, for jobs without their own. */
+  /** Priorities by job type, for jobs without their own `priority`. */
   priorities?: Record<string, number>;
-  /** How many jobs may wait; beyond it nothing can be enqueued. 0: no limit. */
+  /** The maximum number of waiting jobs; further enqueues are refused. 0: no limit. */
   max_depth?: number;
   /** How many finished jobs stay readable. */
   retention_jobs?: number;
@@ -1338,9 +1338,9 @@ export interface QueueBody {
   retention_seconds?: number;
   /** How many jobs may be in progress at a time. 0: no limit. */
   max_in_progress?: number;
-  /** How many jobs are handed out per second. 0: no limit. */
+  /** How many jobs are delivered per second. 0: no limit. */
   rate_per_second?: number;
-  /** How many jobs are handed out at once after a pause. 0: as many as in one second. */
+  /** How many jobs may be delivered in a burst after an idle period. 0: one second's worth. */
   rate_burst?: number;
   /** `max_in_progress` for each `limit_key`. */
   key_max_in_progress?: number;
@@ -1348,39 +1348,39 @@ export interface QueueBody {
   key_rate_per_second?: number;
   /** `rate_burst` for each `limit_key`. */
   key_rate_burst?: number;
-  /** The share of each `fairness_key` in the jobs that are handed out; 1 for other keys. */
+  /** The weight of each `fairness_key`, which sets its share of deliveries. Unlisted keys have weight 1. */
   fairness_weights?: Record<string, number>;
-  /** The priority of a waiting job improves by one per this many seconds. 0: never. */
+  /** The waiting time, in seconds, after which a job's priority improves by one. 0: never. */
   ageing_seconds?: number;
-  /** Where jobs are pushed; empty: consumers take them. */
+  /** The URL that jobs are pushed to. If it is empty, consumers dequeue the jobs. */
   push_url?: string;
-  /** Signs the pushes: `whsec_` and the Base64 of 24 to 64 bytes. */
+  /** The secret that signs pushed jobs: `whsec_` followed by 24 to 64 bytes in Base64. */
   push_secret?: string;
   /** How long the push target may take for a job. */
   push_timeout_seconds?: number;
   /** How many jobs are pushed at a time. */
   push_concurrency?: number;
-  /** The delay of jobs without their own. */
+  /** The default delay of new jobs. */
   delay_seconds?: number;
   /** How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit. */
   expires_in_seconds?: number;
   /** How long a dequeue without a `wait` waits for a job. The clients always send `wait`. */
   wait_seconds?: number;
-  /** Whether a job can be concluded after its lease, until it is handed out again. */
+  /** Whether a job can be concluded after its lease has expired, until it is delivered again. */
   accept_late_conclude?: boolean;
-  /** The queue that gets the jobs that would be DEAD here; empty: none. */
+  /** The queue to which jobs move instead of becoming DEAD; empty: none. */
   dead_letter_queue?: string;
-  /** Texts about the queue, for people and programs. */
+  /** Free-form metadata about the queue, as names and values. */
   labels?: Record<string, string | null>;
-  /** How much `cost` of jobs is allowed per second. 0: no limit. */
+  /** The maximum total `cost` of jobs per second. 0: no limit. */
   cost_per_second?: number;
-  /** How much unused `cost` is saved up. 0: as much as in one second. */
+  /** How much unused `cost` can accumulate for a burst. 0: one second's worth. */
   cost_burst?: number;
   /** `cost_per_second` for each `limit_key`. */
   key_cost_per_second?: number;
   /** `cost_burst` for each `limit_key`. */
   key_cost_burst?: number;
-  /** How long the output of a job stays after its end. */
+  /** How long a job's output is kept after the job has ended. */
   output_retention_seconds?: number;
   /** How many bytes all steps of one job may store. */
   max_steps_bytes?: number;
@@ -1403,20 +1403,20 @@ export interface QueuesAnswer {
 export interface QuotaAnswer {
   /** matches names of queues; `*` stands for any characters */
   pattern: string;
-  /** how many */
+  /** a count */
   max_bytes: number;
-  /** how many */
+  /** a count */
   bytes: number;
-  /** how many */
+  /** a count */
   deletable_bytes: number;
-  /** how many */
+  /** a count */
   reserved_bytes: number;
   warnings?: string[];
 }
 
 /** The size of a quota. */
 export interface QuotaBody {
-  /** the memory that the matching queues may take */
+  /** the memory that the matching queues may use */
   max_bytes: number;
 }
 
@@ -1428,7 +1428,7 @@ export interface QuotasAnswer {
 /**
  * With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
  *
- * `force` starts a job again even if its clean-up has begun. It excludes a filter.
+ * `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
  */
 export interface RedriveBody {
   /** the name of a step */
@@ -1439,7 +1439,7 @@ export interface RedriveBody {
 /**
  * Ids, jobs, or a filter. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
  *
- * `force` starts a job again even if its clean-up has begun. It excludes a filter.
+ * `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
  */
 export interface RedriveManyBody {
   ids?: number[];
@@ -1464,11 +1464,11 @@ export interface RedriveManyBody {
  * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
  */
 export interface ReleaseBody {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   delay_seconds?: number;
   /** the name of a step */
@@ -1477,11 +1477,11 @@ export interface ReleaseBody {
   begun?: boolean;
   pause_seconds?: number;
   pause_queue?: boolean;
-  /** jobs to add in the same log entry; either both happen, or neither */
+  /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
-  /** the jobs are children under the step with this name */
+  /** makes the enqueued jobs children of the step with this name */
   children?: string;
-  /** how many children of the step come before these */
+  /** how many children were already enqueued for this step */
   offset?: number;
   next?: DequeueBody;
 }
@@ -1498,11 +1498,11 @@ export interface ReleaseBody {
  * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
  */
 export interface ReleaseBodyOfMany {
-  /** of the hand-out; proves that the lease is still valid */
+  /** the fencing token of this delivery; proves that the lease is still valid */
   lease_token?: number;
   /** how long the handler ran under this lease */
   run_seconds?: number;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   delay_seconds?: number;
   /** the name of a step */
@@ -1535,10 +1535,10 @@ export interface ResultAnswer {
   status?: "BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED" | null;
   code?: string | null;
   cancel_requested?: boolean;
-  /** how many other jobs are cancelled because they depend on it */
+  /** how many other jobs were cancelled because they depend on this job */
   cancelled_dependents?: number;
   enqueued?: number[];
-  /** how many */
+  /** a count */
   skipped_children?: number;
 }
 
@@ -1559,7 +1559,7 @@ export interface ResultsAnswer {
  * `next` has the next ten times, or only one in a list of schedules. It is empty while the schedule is paused.
  */
 export interface ScheduleAnswer {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   name: string;
   paused: boolean;
   job: TemplateAnswer;
@@ -1568,11 +1568,11 @@ export interface ScheduleAnswer {
   next: string[];
   /** minute, hour, day of the month, month, day of the week */
   cron?: string;
-  /** of the IANA database; `cron` is in it */
+  /** the IANA time zone in which `cron` is evaluated */
   time_zone?: string;
-  /** between two slots, counted from 1970-01-01T00:00:00Z */
+  /** seconds between runs, counted from 1970-01-01T00:00:00Z */
   every_seconds?: number;
-  /** slots in a row that are made up for */
+  /** the maximum number of consecutive missed runs to catch up on */
   missed_max?: number;
   last?: LastAnswer;
   skipped?: SkippedAnswer;
@@ -1582,13 +1582,13 @@ export interface ScheduleAnswer {
 export interface ScheduleBody {
   /** minute, hour, day of the month, month, day of the week */
   cron?: string;
-  /** of the IANA database; `cron` is in it */
+  /** the IANA time zone in which `cron` is evaluated */
   time_zone?: string;
-  /** between two slots, counted from 1970-01-01T00:00:00Z */
+  /** seconds between runs, counted from 1970-01-01T00:00:00Z */
   every_seconds?: number;
   job?: TemplateBody;
   missed?: "skip" | "once" | "all";
-  /** slots in a row that are made up for */
+  /** the maximum number of consecutive missed runs to catch up on */
   missed_max?: number;
   overlap?: "start" | "skip" | "replace";
 }
@@ -1605,15 +1605,15 @@ export interface SchedulesAnswer {
  * The entry whose `queue` or `type` is null sums up all that are too rare to be counted separately.
  */
 export interface SeriesAnswer {
-  /** how many */
+  /** a count */
   enqueued: number;
-  /** how many */
+  /** a count */
   concluded: number;
-  /** how many */
+  /** a count */
   failed: number;
-  /** how many */
+  /** a count */
   dead: number;
-  /** how many */
+  /** a count */
   depth: number;
   wait_seconds?: TimesAnswer;
   run_seconds?: TimesAnswer;
@@ -1630,9 +1630,9 @@ export interface SettingsAnswer {
   /** The number of attempts, for jobs without their own `max_attempts`. */
   max_attempts: number;
   backoff: BackoffAnswer;
-  /** Priorities by job type, for jobs without their own. */
+  /** Priorities by job type, for jobs without their own `priority`. */
   priorities: Record<string, number>;
-  /** How many jobs may wait; beyond it nothing can be enqueued. 0: no limit. */
+  /** The maximum number of waiting jobs; further enqueues are refused. 0: no limit. */
   max_depth: number;
   /** How many finished jobs stay readable. */
   retention_jobs: number;
@@ -1640,9 +1640,9 @@ export interface SettingsAnswer {
   retention_seconds: number;
   /** How many jobs may be in progress at a time. 0: no limit. */
   max_in_progress: number;
-  /** How many jobs are handed out per second. 0: no limit. */
+  /** How many jobs are delivered per second. 0: no limit. */
   rate_per_second: number;
-  /** How many jobs are handed out at once after a pause. 0: as many as in one second. */
+  /** How many jobs may be delivered in a burst after an idle period. 0: one second's worth. */
   rate_burst: number;
   /** `max_in_progress` for each `limit_key`. */
   key_max_in_progress: number;
@@ -1650,37 +1650,37 @@ export interface SettingsAnswer {
   key_rate_per_second: number;
   /** `rate_burst` for each `limit_key`. */
   key_rate_burst: number;
-  /** The share of each `fairness_key` in the jobs that are handed out; 1 for other keys. */
+  /** The weight of each `fairness_key`, which sets its share of deliveries. Unlisted keys have weight 1. */
   fairness_weights: Record<string, number>;
-  /** The priority of a waiting job improves by one per this many seconds. 0: never. */
+  /** The waiting time, in seconds, after which a job's priority improves by one. 0: never. */
   ageing_seconds: number;
-  /** Where jobs are pushed; empty: consumers take them. */
+  /** The URL that jobs are pushed to. If it is empty, consumers dequeue the jobs. */
   push_url: string;
   /** How long the push target may take for a job. */
   push_timeout_seconds: number;
   /** How many jobs are pushed at a time. */
   push_concurrency: number;
-  /** The delay of jobs without their own. */
+  /** The default delay of new jobs. */
   delay_seconds: number;
   /** How long jobs without their own `expires_in_seconds` may wait for their first consumer. 0: no limit. */
   expires_in_seconds: number;
   /** How long a dequeue without a `wait` waits for a job. The clients always send `wait`. */
   wait_seconds: number;
-  /** Whether a job can be concluded after its lease, until it is handed out again. */
+  /** Whether a job can be concluded after its lease has expired, until it is delivered again. */
   accept_late_conclude: boolean;
-  /** The queue that gets the jobs that would be DEAD here; empty: none. */
+  /** The queue to which jobs move instead of becoming DEAD; empty: none. */
   dead_letter_queue: string;
-  /** Texts about the queue, for people and programs. */
+  /** Free-form metadata about the queue, as names and values. */
   labels: Record<string, string>;
-  /** How much `cost` of jobs is allowed per second. 0: no limit. */
+  /** The maximum total `cost` of jobs per second. 0: no limit. */
   cost_per_second: number;
-  /** How much unused `cost` is saved up. 0: as much as in one second. */
+  /** How much unused `cost` can accumulate for a burst. 0: one second's worth. */
   cost_burst: number;
   /** `cost_per_second` for each `limit_key`. */
   key_cost_per_second: number;
   /** `cost_burst` for each `limit_key`. */
   key_cost_burst: number;
-  /** How long the output of a job stays after its end. */
+  /** How long a job's output is kept after the job has ended. */
   output_retention_seconds: number;
   /** How many bytes all steps of one job may store. */
   max_steps_bytes: number;
@@ -1692,7 +1692,7 @@ export interface SettingsAnswer {
  * If `duplicate` is true, the earlier job held the unique key. Otherwise it was the schedule's previous job.
  */
 export interface SkippedAnswer {
-  /** the slot of its schedule that it is for (RFC 3339) */
+  /** the scheduled run time for which the job was enqueued (RFC 3339) */
   slot_at: string;
   why: "missed" | "overlap";
   duplicate?: boolean;
@@ -1708,9 +1708,9 @@ export interface SkippedAnswer {
 export interface StatsAnswer {
   /** by status */
   jobs: Record<string, number>;
-  /** how many */
+  /** a count */
   total: number;
-  /** the same by queue */
+  /** job counts by queue and status */
   queues: Record<string, Record<string, number>>;
   totals: Record<string, number>;
   /** RFC 3339 */
@@ -1734,13 +1734,13 @@ export interface StatsAnswer {
 export interface StatusAnswer {
   failing: FailingAnswer[];
   attention: AttentionAnswer[];
-  /** how many */
+  /** a count */
   total: number;
   limits?: NearLimitAnswer[];
   /** the code of an error */
   refused?: string;
   clusters?: CoveredClusterAnswer[];
-  /** how many */
+  /** a count */
   dead_letters?: number;
   is_partial?: boolean;
   summary?: string;
@@ -1768,7 +1768,7 @@ export interface StatusProblemAnswer {
   advice: string;
   command?: string;
   jobs?: Record<string, string[]>;
-  /** how many */
+  /** a count */
   job_id?: number;
   /** what went wrong */
   error?: string;
@@ -1778,13 +1778,13 @@ export interface StatusProblemAnswer {
 
 /** A named checkpoint stored with a job, from which the job's next consumer continues. */
 export interface StepAnswer {
-  /** the name of a step, from its second outcome on with `#` and a number */
+  /** the name of a step; repeated outcomes have the suffix `#` and a number */
   name: string;
   /** any JSON value */
   value: Json;
   /** RFC 3339 */
   at: string;
-  /** how many */
+  /** a count */
   attempt?: number;
   timed_out?: boolean;
   with_errors?: boolean;
@@ -1807,7 +1807,7 @@ export interface StepErrorAnswer {
   error: Json;
   /** RFC 3339 */
   at: string;
-  /** how many */
+  /** a count */
   attempt: number;
   will_retry?: boolean;
 }
@@ -1831,32 +1831,32 @@ export interface StepErrorBody {
  * `first_failed` has the ids of the first ten failed children.
  */
 export interface TallyAnswer {
-  /** how many */
+  /** a count */
   total: number;
-  /** how many */
+  /** a count */
   concluded: number;
-  /** how many */
+  /** a count */
   failed: number;
-  /** how many */
+  /** a count */
   unfinished: number;
   first_failed: number[];
 }
 
-/** The job that is enqueued for each slot. Omitted fields follow the settings of its queue. */
+/** The job that is enqueued for each scheduled run. Omitted fields follow the settings of its queue. */
 export interface TemplateAnswer {
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue: string;
   /** printable */
   type: string;
   /** any JSON value */
   payload: Json;
-  /** 0 is served first */
+  /** the priority; 0 is delivered first */
   priority?: number;
   /** seconds */
   expires_in_seconds?: number;
   /** seconds */
   lease_seconds?: number;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   max_attempts?: number;
   backoff?: BackoffAnswer;
   /** printable */
@@ -1864,26 +1864,26 @@ export interface TemplateAnswer {
   unique_scope?: "queued" | "unfinished";
   /** seconds */
   unique_seconds?: number;
-  /** printable; jobs with different ones take turns */
+  /** printable characters; jobs with different fairness keys are delivered in turn */
   fairness_key?: string;
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
   /** units of its shared limit that the job uses */
   limit_weight?: number;
-  /** printable; the queue's limits by key hold for all jobs with the same */
+  /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
-  /** printable; jobs with the same are handed out one at a time, by id */
+  /** printable characters; jobs with the same order key are delivered one at a time, in id order */
   order_key?: string;
   /** by name */
   attributes?: Record<string, Attribute>;
   /** printable */
   on_failure?: string;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   cleanup_max_attempts?: number;
   cleanup_backoff?: BackoffAnswer;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   cost?: number;
 }
 
@@ -1895,38 +1895,38 @@ export interface TemplateBody {
   Type?: string;
   /** any JSON value */
   payload?: Json;
-  /** printable, no `/`, no `$` in front, neither `.` nor `..` */
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
   queue?: string;
-  /** 0 is served first */
+  /** the priority; 0 is delivered first */
   priority?: number;
   /** printable */
   on_failure?: string;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   cleanup_max_attempts?: number;
   cleanup_backoff?: BackoffBody;
   expires_in_seconds?: number;
   /** how long a job is leased */
   lease_seconds?: number;
-  /** how often a job may be handed out */
+  /** the maximum number of attempts */
   max_attempts?: number;
   backoff?: BackoffBody;
   /** printable */
   unique_key?: string;
   unique_scope?: "queued" | "unfinished";
   unique_seconds?: number;
-  /** printable; no `:` in names */
+  /** printable characters; tag names must not contain `:` */
   tags?: Record<string, string>;
-  /** printable; jobs with different ones take turns */
+  /** printable characters; jobs with different fairness keys are delivered in turn */
   fairness_key?: string;
-  /** of a limit that jobs of several queues share */
+  /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
   /** units of its shared limit that the job uses */
   limit_weight?: number;
-  /** printable; the queue's limits by key hold for all jobs with the same */
+  /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
-  /** in the unit of the limits on cost, such as tokens */
+  /** a cost, in the unit of the cost limits, such as tokens */
   cost?: number;
-  /** printable; jobs with the same are handed out one at a time, by id */
+  /** printable characters; jobs with the same order key are delivered one at a time, in id order */
   order_key?: string;
   /** by name */
   attributes?: Record<string, Attribute>;
@@ -1968,7 +1968,7 @@ export interface UpdateManyBody {
  * result: "equal"; "differ"; or "incomplete": no digests differ, but some members sent none.
  */
 export interface Verdict {
-  /** of an entry of the log */
+  /** the index of a log entry */
   index: number;
   result: "equal" | "differ" | "incomplete";
   members: MemberDigest[];
@@ -2012,7 +2012,7 @@ export interface JobHistoryAnswer {
   /** a job's id */
   id: number;
   changes: ChangeAnswer[];
-  /** how many */
+  /** a count */
   forgotten?: number;
 }
 
@@ -2023,7 +2023,7 @@ export interface JobHistoryAnswer {
  */
 export interface StatisticsHistoryAnswer {
   range: string;
-  /** how many */
+  /** a count */
   step_seconds: number;
   buckets: BucketAnswer[];
   series?: SeriesAnswer[];
@@ -2088,7 +2088,7 @@ export interface Routes {
     body: AddBody;
     answer: Ordered;
   };
-  /** Removes a member, whether it runs or not. */
+  /** Removes a member, whether it is running or not. */
   "DELETE /cluster/members/{id}": {
     parameters: { id: string; };
     body: undefined;
@@ -2106,13 +2106,13 @@ export interface Routes {
     body: VerifyBody;
     answer: Verdict;
   };
-  /** Shows the clusters that answer as one, and whether they can serve. */
+  /** Shows the clusters of a multi-cluster setup, and whether each is available. */
   "GET /clusters": {
     parameters: Record<string, never>;
     body: undefined;
     answer: ClustersAnswer;
   };
-  /** Shows the settings of a queue that nodes of other clusters copy; only those nodes need this call. */
+  /** Shows a queue's settings in the format that other clusters copy. For internal use by nodes. */
   "GET /clusters/queues/{name}": {
     parameters: { name: string; consistency?: "linearizable" | "stale"; min_index?: number; };
     body: undefined;
@@ -2172,7 +2172,7 @@ export interface Routes {
     body: undefined;
     answer: JobAnswer;
   };
-  /** Stores a step of a job, which need not wait for it yet. */
+  /** Sends an answer to a job. The answer is stored as a step, even if the job is not waiting for it yet. */
   "POST /jobs/{id}/answer": {
     parameters: { id: number; };
     body: StepBody;
@@ -2244,7 +2244,7 @@ export interface Routes {
     body: undefined;
     answer: OutputAnswer;
   };
-  /** Creates a ticket that allows to read the output of this job, and nothing else. */
+  /** Creates a ticket that grants read access to this job's output only. */
   "POST /jobs/{id}/output-ticket": {
     parameters: { id: number; };
     body: OutputTicketBody;
@@ -2268,7 +2268,7 @@ export interface Routes {
     body: PurgeBody;
     answer: null;
   };
-  /** Starts a job again, with all its attempts, that ended without success. */
+  /** Restarts a job that ended without success, and resets its attempt count. */
   "POST /jobs/{id}/redrive": {
     parameters: { id: number; };
     body: RedriveBody;
@@ -2286,19 +2286,19 @@ export interface Routes {
     body: ChangesBody;
     answer: JobAnswer | ResultAnswer;
   };
-  /** Stores a step of a job, which need not wait for it yet. Of many jobs. */
+  /** Sends an answer to a job. The answer is stored as a step, even if the job is not waiting for it yet. This is the batch version, for many jobs. */
   "POST /jobs/answer": {
     parameters: Record<string, never>;
     body: AnswerManyBody;
     answer: ResultsAnswer | FilteredAnswer;
   };
-  /** Cancels a job, or asks its consumer to stop. Of many jobs. */
+  /** Cancels a job, or asks its consumer to stop. This is the batch version, for many jobs. */
   "POST /jobs/cancel": {
     parameters: Record<string, never>;
     body: NothingManyBody;
     answer: ResultsAnswer | FilteredAnswer;
   };
-  /** Concludes a job. Of many jobs. */
+  /** Concludes a job. This is the batch version, for many jobs. */
   "POST /jobs/conclude": {
     parameters: Record<string, never>;
     body: ConcludeManyBody;
@@ -2316,13 +2316,13 @@ export interface Routes {
     body: undefined;
     answer: CountAnswer;
   };
-  /** Hands out the next job or jobs. */
+  /** Delivers the next job or jobs. */
   "POST /jobs/dequeue": {
     parameters: Record<string, never>;
     body: DequeueBody;
     answer: JobAnswer | JobsAnswer | null;
   };
-  /** Ends a lease early. Of many jobs. */
+  /** Ends a lease early. This is the batch version, for many jobs. */
   "POST /jobs/end-lease": {
     parameters: Record<string, never>;
     body: EndLeaseManyBody;
@@ -2334,43 +2334,43 @@ export interface Routes {
     body: EnqueueBody | EnqueueBody[];
     answer: EnqueuedAnswer | EnqueuedManyAnswer;
   };
-  /** Extends a lease. Of many jobs. */
+  /** Extends a lease. This is the batch version, for many jobs. */
   "POST /jobs/extend": {
     parameters: Record<string, never>;
     body: ExtendManyBody;
     answer: ResultsAnswer;
   };
-  /** Fails the current attempt. Of many jobs. */
+  /** Fails the current attempt. This is the batch version, for many jobs. */
   "POST /jobs/fail": {
     parameters: Record<string, never>;
     body: FailManyBody;
     answer: ResultsAnswer | ResultsAndNextAnswer;
   };
-  /** Counts the unfinished jobs, in all clusters, in the queues that a dequeue with this body would take from. */
+  /** Counts the unfinished jobs in the queues that this dequeue body selects, across all clusters. */
   "POST /jobs/left": {
     parameters: Record<string, never>;
     body: DequeueBody;
     answer: LeftAnswer;
   };
-  /** Reports the progress of a job. Of many jobs. */
+  /** Reports the progress of a job. This is the batch version, for many jobs. */
   "POST /jobs/progress": {
     parameters: Record<string, never>;
     body: ProgressManyBody;
     answer: ResultsAnswer;
   };
-  /** Deletes a job. Of many jobs. */
+  /** Deletes a job. This is the batch version, for many jobs. */
   "POST /jobs/purge": {
     parameters: Record<string, never>;
     body: PurgeManyBody;
     answer: ResultsAnswer | FilteredAnswer;
   };
-  /** Starts a job again, with all its attempts, that ended without success. Of many jobs. */
+  /** Restarts a job that ended without success, and resets its attempt count. This is the batch version, for many jobs. */
   "POST /jobs/redrive": {
     parameters: Record<string, never>;
     body: RedriveManyBody;
     answer: ResultsAnswer | FilteredAnswer;
   };
-  /** Returns a job to its queue; the attempt does not count. Of many jobs. */
+  /** Returns a job to its queue; the attempt does not count. This is the batch version, for many jobs. */
   "POST /jobs/release": {
     parameters: Record<string, never>;
     body: ReleaseManyBody;
@@ -2382,7 +2382,7 @@ export interface Routes {
     body: undefined;
     answer: StatsAnswer;
   };
-  /** Changes a waiting job. Of many jobs. */
+  /** Changes a waiting job. This is the batch version, for many jobs. */
   "POST /jobs/update": {
     parameters: Record<string, never>;
     body: UpdateManyBody;
@@ -2418,7 +2418,7 @@ export interface Routes {
     body: NothingBody;
     answer: LimitAnswer;
   };
-  /** Whether this node's web process answers. */
+  /** Whether this node's web process responds. */
   "GET /livez": {
     parameters: Record<string, never>;
     body: undefined;
@@ -2454,7 +2454,7 @@ export interface Routes {
     body: NothingBody;
     answer: null;
   };
-  /** Pauses a queue: it hands out no jobs. */
+  /** Pauses a queue: it delivers no jobs. */
   "POST /queues/{name}/pause": {
     parameters: { name: string; };
     body: NothingBody;

@@ -39,7 +39,7 @@ let answered = 0;
 let silence = null;
 let seenIndex = 0;
 let token = null;
-let askForToken = () => Promise.reject(new Error("no token can be asked for yet"));
+let askForToken = () => Promise.reject(new Error("the sign-in form is not ready yet"));
 /** When each node last sent data, by its address. */
 const heardMs = new Map();
 /** How long answers took to begin lately, in milliseconds; at first, how long that of the page took. */
@@ -103,7 +103,7 @@ export class Problem extends Error {
 /** No node answered. isSlow: connections did not fail, but nothing arrived in time. */
 export class Unreachable extends Error {
   constructor(isSlow) {
-    super(isSlow ? "no answer arrived in time" : "no node answers");
+    super(isSlow ? "the request timed out" : "no node responds");
     this.isSlow = isSlow;
   }
 }
@@ -148,7 +148,7 @@ async function call(method, path, request) {
       }
       // The newest changes may be lost with that node, or out of reach.
       if (!isAnswer || error.code === "index_not_reached") seenIndex = 0;
-      if (!isAnswer && request.once) throw new Error("the node did not answer, so it may have been done: check before you try again");
+      if (!isAnswer && request.once) throw new Error("the node did not respond, so the action may or may not have been applied: check before you try again");
       if (isAnswer) wire.dispatchEvent(new Event("refused"));
       // The reason that one node gives says more than the silence of the next.
       if (!(failure instanceof Problem)) failure = isAnswer ? error : new Unreachable(error instanceof Silence);

@@ -74,7 +74,7 @@ async function showView() {
     const module = await view.load().catch(() => null);
     if (signal.aborted) return;
     if (module) module.show(main, { parts, query, kept, signal });
-    else fill(main, head(at.name), empty("This view could not be loaded", "Reload the page when a node answers."));
+    else fill(main, head(at.name), empty("This view could not be loaded", "Reload the page when a node is available."));
   }
   viewName = (parts.length ? main.querySelector("h1")?.textContent : null) ?? at?.name;
   drawTab();
@@ -136,9 +136,9 @@ function drawHealth() {
   const inside = [
     h("b", {}, title),
     about && h("span", { class: "wide" }, about),
-    nodes.length > 1 && h("span", { class: "node wide", title: "the node that answers" }, new URL(node()).host),
+    nodes.length > 1 && h("span", { class: "node wide", title: "the connected node" }, new URL(node()).host),
   ];
-  const attributes = { class: "health", "data-health": kind, title: advice || "The cluster can be written" };
+  const attributes = { class: "health", "data-health": kind, title: advice || "The cluster accepts writes" };
   fill(document.getElementById("health"), may("GET /cluster") ? h("a", { ...attributes, href: to(["cluster"]) }, inside) : h("span", attributes, inside));
   clearTimeout(noticing);
   if (kind !== "bad") fill(notice);

@@ -43,7 +43,7 @@ function group({ name, tally, filter, jobs }) {
       { class: "row" },
       h("b", {}, name),
       h("span", { class: "hint" }, tallied(tally), unfinished > 0 && `, ${count(unfinished)} unfinished`),
-      may("GET /jobs") && h("span", { class: "actions" }, failed > LISTED_MAX && link({ status: FAILED }, "List the failed"), link({}, `List all ${count(total)}`)),
+      may("GET /jobs") && h("span", { class: "actions" }, failed > LISTED_MAX && link({ status: FAILED }, "List failed children"), link({}, `List all ${count(total)}`)),
     ),
     h("div", { class: "outcomes", "aria-hidden": "true" }, Object.entries(parts).map(([status, number]) => number > 0 && share(status, number))),
     jobs.length > 0 && h("ul", {}, jobs.map(child)),

@@ -65,7 +65,7 @@ function view(seen, refresh) {
       "section",
       { class: "card" },
       table("Nodes", canTransfer ? COLUMNS : COLUMNS.slice(0, -1), ids.map((id) => row(id, seen, told.get(id), { committed, canTransfer, refresh }))),
-      told.size < ids.length && !isElsewhere() && h("p", { class: "hint foot-note" }, "A node without figures is down, or this browser cannot reach it. The setting --node-urls lists the addresses for browsers."),
+      told.size < ids.length && !isElsewhere() && h("p", { class: "hint foot-note" }, "A node without statistics is down, or this browser cannot reach it. The setting --node-urls lists the addresses for browsers."),
     ),
     h(
       "section",
@@ -84,7 +84,7 @@ function view(seen, refresh) {
 
 function row(id, seen, told, { committed, canTransfer, refresh }) {
   const role = id === seen.leader ? "LEADER" : told && told.role === "candidate" ? "CANDIDATE" : "FOLLOWER";
-  const { state = "no member", version } = seen.members.find((one) => one.id === id) ?? {};
+  const { state = "not a member", version } = seen.members.find((one) => one.id === id) ?? {};
   const isUp = told || state === "connected" || state === "self";
   return {
     key: id,
@@ -110,7 +110,7 @@ function transfer(id, seen, refresh) {
   );
   openDialog({
     title: "Transfer leadership?",
-    text: "Writes wait for some milliseconds. No data is lost.",
+    text: "Writes pause for a few milliseconds. No data is lost.",
     fields: [field("To", to)],
     submit: "Transfer",
     onSubmit: async () => {

@@ -46,7 +46,7 @@ function draw() {
     "select",
     {
       "aria-label": "Cluster",
-      title: isWell ? "All clusters are well" : clusters.filter((one) => one.problem).map((one) => `${one.name}: ${one.problem}`).join("\n"),
+      title: isWell ? "All clusters are healthy" : clusters.filter((one) => one.problem).map((one) => `${one.name}: ${one.problem}`).join("\n"),
       onchange: ({ target }) => {
         // From one job or queue to the list of those in the other cluster.
         if (place().parts.length > 1) go(place().parts.slice(0, 1));

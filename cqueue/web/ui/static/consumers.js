@@ -41,7 +41,7 @@ export function show(main, { query, signal, kept }) {
     orders: ORDERS,
     name: (consumer) => consumer.name ?? NAMELESS,
     rows: (consumers, sorting) => table("Consumers", COLUMNS, consumers.map((consumer) => ({ key: consumer.name ?? NAMELESS, faded: consumer.isGone, cells: cells(consumer) })), sorting),
-    none: () => empty("No consumers yet", "A consumer appears here once it waits for a job or gets one. Its name is the header Consumer-Id, which workers of cqueue send."),
+    none: () => empty("No consumers yet", "A consumer appears here once it waits for a job or gets one. Its name comes from the header Consumer-Id, which cqueue workers send."),
   });
   fill(main, head("Consumers"), list.element);
 

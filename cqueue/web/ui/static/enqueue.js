@@ -32,9 +32,9 @@ function open(given, text) {
   const queue = h("input", { value: given.queue ?? "default", required: true, maxlength: 128, list: "queue-names", spellcheck: "false" });
   const type = h("input", { value: given.type, maxlength: 128, placeholder: `none: ${UNTYPED}`, list: "type-names", spellcheck: "false" });
   const payload = h("textarea", { rows: 6, spellcheck: "false", class: "code" }, text);
-  const delay = h("input", { type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "the queue's" });
+  const delay = h("input", { type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "queue default" });
   const priority = h("input", { type: "number", value: given.priority, min: 0, max: 1_000, placeholder: "by type" });
-  const attempts = h("input", { type: "number", value: given.max_attempts, min: 1, max: 1_000, placeholder: "the queue's" });
+  const attempts = h("input", { type: "number", value: given.max_attempts, min: 1, max: 1_000, placeholder: "queue default" });
   const tags = h("textarea", { rows: 2, placeholder: "campaign:spring", spellcheck: "false" }, tagLines(given.tags));
   const unique = h("input", { value: given.unique_key, maxlength: 255, spellcheck: "false" });
   const order = h("input", { value: given.order_key, maxlength: 128, spellcheck: "false" });
@@ -57,11 +57,11 @@ function open(given, text) {
           field("Delay", delay, "seconds"),
           field("Priority", priority, "0 is served first, 1000 last"),
           field("Attempts", attempts, "at most"),
-          field("Unique key", unique, "for one unfinished job at a time"),
-          field("Order key", order, "its jobs run one at a time"),
+          field("Unique key", unique, "only one unfinished job can have this key"),
+          field("Order key", order, "jobs with the same key run one at a time"),
         ),
         field("Tags", tags, "name:value, one on each line"),
-        field("Other fields", more, "of an enqueue, as a JSON object"),
+        field("Other fields", more, "additional enqueue options, as a JSON object"),
       ),
     ],
     submit: "Enqueue",
@@ -90,7 +90,7 @@ function objectOf(text) {
   } catch {
     // Reported below.
   }
-  if (value === null || typeof value !== "object" || Array.isArray(value)) throw new Error("the other fields are no JSON object");
+  if (value === null || typeof value !== "object" || Array.isArray(value)) throw new Error("the other fields are not a JSON object");
   return value;
 }
 

@@ -43,7 +43,7 @@ const WORDED = {
   died_from: (value) => (value === EVER ? "that are dead or dead letters" : `that died from ${clock(value)} on`),
   waiting_for: (value) => `that wait for ${value}`,
   asleep: () => "that wait for an answer or sleep",
-  parent_failed: () => "whose parent has failed",
+  parent_failed: () => "with a failed dependency",
   parent_id: (value) => `that are children of job ${value}`,
   gather: (value) => `of the step ${value}`,
   created_from: (value) => `created from ${clock(value)} on`,

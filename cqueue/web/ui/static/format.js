@@ -20,7 +20,7 @@ export const jobsNamed = (ids) => `${ids.length === 1 ? "job" : "jobs"} ${ids.sl
 export const UNTYPED = "NOT_TIME_CRITICAL";
 
 /** "type receipt"; the type of jobs without one is explained. */
-export const typed = (type) => `type ${type}${type === UNTYPED ? " (that of jobs without one)" : ""}`;
+export const typed = (type) => `type ${type}${type === UNTYPED ? " (the default type)" : ""}`;
 
 const TRACEBACK = "Traceback (most recent call last)";
 const EXCEPTION = /^(?:Uncaught |Exception in thread "[^"]*" |\S* ?Fatal error: )?(?:[\w$.:\\]*(?:Error|Exception|Failure)\b|panic: |fatal error: )/;
@@ -77,14 +77,14 @@ const EVENTS = {
   update: "Changed",
   hold_back: "Not ready",
   become_due: "Due",
-  hand_out: "Handed out",
+  hand_out: "Delivered",
   extend: "Lease extended",
   progress: "Progress",
   answer: "Answered",
   conclude: "Concluded",
   retry: "Failed, will be retried",
   retry_now: "Failed, queued again",
-  give_up: "Failed for good",
+  give_up: "Failed permanently",
   release: "Released",
   release_later: "Released, waits",
   lose_lease: "Lease expired",
@@ -97,7 +97,7 @@ const EVENTS = {
   purge: "Purged",
 };
 
-/** hand_out → "Handed out". */
+/** hand_out → "Delivered". */
 export const happened = (event) => EVENTS[event] ?? words(event);
 
 /** IN_PROGRESS → "In progress". */

@@ -45,8 +45,8 @@ export function graph(id, signal) {
 const leftOf = (job) => [...(job.depends_on ?? []), ...(job.parent_id ? [job.parent_id] : [])];
 
 function about({ length: drawn }, jobs, complete) {
-  if (jobs.some((job) => job.parent_id)) return `The nearest ${count(drawn)} jobs; arrows lead to children, and to those that wait`;
-  if (complete && drawn === jobs.length) return `${count(drawn)} jobs; arrows lead to those that wait`;
+  if (jobs.some((job) => job.parent_id)) return `The nearest ${count(drawn)} jobs; arrows lead to children and dependents`;
+  if (complete && drawn === jobs.length) return `${count(drawn)} jobs; arrows lead to dependents`;
   return `The nearest ${count(drawn)} of ${complete ? "" : "more than "}${count(jobs.length)} jobs`;
 }
 

@@ -127,8 +127,8 @@ export function judged(seen) {
 }
 
 function unreachable() {
-  const which = nodes.length > 1 ? `None of the ${count(nodes.length)} nodes answers` : `${new URL(node()).host} does not answer`;
-  if (!navigator.onLine) return { kind: "bad", title: "Offline", about: "", advice: "This browser has no network connection. The page continues when it has." };
-  if (reach() === "slow") return { kind: "warn", title: "Slow connection", about: "", advice: "No answer for some seconds: the network is slow, or the node is busy. The page keeps trying." };
-  return { kind: "bad", title: "Unreachable", about: "", advice: `${which}. Check that it runs, and that this browser can reach it. The page keeps trying.` };
+  const which = nodes.length > 1 ? `None of the ${count(nodes.length)} nodes responds` : `${new URL(node()).host} does not respond`;
+  if (!navigator.onLine) return { kind: "bad", title: "Offline", about: "", advice: "This browser has no network connection. The page resumes when the connection is back." };
+  if (reach() === "slow") return { kind: "warn", title: "Slow connection", about: "", advice: "No response for several seconds: the network is slow, or the node is busy. The page keeps trying." };
+  return { kind: "bad", title: "Unreachable", about: "", advice: `${which}. Check that the node is running, and that this browser can reach it. The page keeps trying.` };
 }

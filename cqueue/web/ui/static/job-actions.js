@@ -47,8 +47,8 @@ function answer(job, path, refresh) {
   const value = h("textarea", { rows: 3, required: true, spellcheck: "false", class: "code", placeholder: "true" });
   openDialog({
     title: `Answer ${job.waiting_for}`,
-    text: `Job ${job.id} goes on with this value, and keeps it.`,
-    fields: [field("Value", value, 'any JSON value, such as true, 3 or "a text"')],
+    text: `Job ${job.id} stores this value and continues with it.`,
+    fields: [field("Value", value, 'any JSON value, such as true, 3 or "a string"')],
     submit: "Answer",
     onSubmit: async () => {
       await change("POST", `${path}/answer`, joined({ name: nextOutcome(job) }, "value", value.value));
@@ -62,7 +62,7 @@ function answer(job, path, refresh) {
 export const stepsOf = (job) => [...(job.steps ?? []), ...(job.step_errors ?? [])].sort((one, other) => Date.parse(one.at) - Date.parse(other.at));
 
 /** A field to choose the step at which a job begins again, the newest first. */
-const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it was"), stepsOf(job).map(({ name }) => h("option", { value: name }, name)).toReversed());
+const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it stopped"), stepsOf(job).map(({ name }) => h("option", { value: name }, name)).toReversed());
 const FORGETS = "this step and all later ones are forgotten, and run again; later answers stay";
 
 function redrive(job, path, refresh) {
@@ -70,7 +70,7 @@ function redrive(job, path, refresh) {
   const force = h("input", { type: "checkbox" });
   openDialog({
     title: `Redrive job ${job.id}?`,
-    fields: [field("Go on from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Even if its clean-up has begun, and may have undone its steps")],
+    fields: [field("Continue from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Even if its clean-up has started, and may have undone its steps")],
     submit: "Redrive",
     onSubmit: async () => {
       const { skipped_children: skipped } = await change("POST", `${path}/redrive`, { ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
@@ -98,9 +98,9 @@ function edit(job, path, refresh) {
         field("Priority", priority, "0 is served first, 1000 last"),
         field("Attempts", attempts, "at most"),
         field("Delay", delay, "seconds from now; 0: run now"),
-        field("Queue", queue, "another one: the job moves there"),
+        field("Queue", queue, "change this to move the job"),
       ),
-      from && field("Go on from", from, FORGETS),
+      from && field("Continue from", from, FORGETS),
       field("Tags", tags, "name:value, one on each line"),
     ],
     submit: "Save",
@@ -123,7 +123,7 @@ function edit(job, path, refresh) {
 function endLease(job, path, refresh) {
   openDialog({
     title: `End the lease of job ${job.id}?`,
-    text: `Do this if ${job.consumer ?? "its consumer"} is gone. The attempt counts as failed, and ${job.attempt < job.max_attempts ? "the next one follows after the backoff" : "it was the last one: the job is dead then"}. A consumer that still runs can no longer report on the job.`,
+    text: `Do this if ${job.consumer ?? "its consumer"} is gone. The attempt counts as failed, and ${job.attempt < job.max_attempts ? "the next one follows after the backoff" : "the job becomes dead because it has no attempts left"}. A consumer that still runs can no longer report on the job.`,
     submit: "End the lease",
     dismiss: "Keep",
     onSubmit: async () => {
@@ -139,7 +139,7 @@ function cancel(job, path, refresh) {
   confirm({
     title: `Cancel job ${job.id}?`,
     text: isHeld
-      ? "Its consumer is asked to stop. However the attempt ends, the job is cancelled then. If the consumer is gone, end the lease, too."
+      ? "Its consumer is asked to stop. The job is cancelled when the attempt ends, whatever the outcome. If the consumer is gone, end the lease, too."
       : "It is cancelled at once, with the jobs that depend on it. A redrive starts them again.",
     submit: "Cancel the job",
     onSubmit: async () => {

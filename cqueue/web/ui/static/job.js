@@ -22,33 +22,33 @@ const VALUE_LENGTH_MAX = 90;
 /** Fields that are shown in their own way, or not at all. Other texts are shown under their names. */
 const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|on_failure|dead_letter_source|last_error|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
 const REASONS = {
-  next: () => "It is the next one, for a consumer that takes its type and tags.",
+  next: () => "It is next in line for a consumer that takes its type and tags.",
   behind: ({ ahead }, { type }) => `It waits for a consumer that takes the ${typed(type)}, with ${many(ahead, "job")} before it.`,
   blocked: ({ waits_for: ids }) => ["It waits for ", links(ids), "."],
   order: ({ waits_for: ids }, job) => ["Jobs with its order key ", keyLink(job, "order_key"), " run one at a time, and it is the turn of ", links(ids.slice(-1)), "."],
-  parent_failed: () => "One of these failed or was purged: redrive that one, or this one to run without it.",
+  parent_failed: () => "A dependency failed or was purged: redrive the dependency, or redrive this job to run without it.",
   queue_paused: () => "Its queue is paused.",
-  expires_first: () => "It expires before that.",
+  expires_first: () => "It will expire before it can run.",
   in_progress_limit: () => "Its queue has as many jobs in progress as it allows.",
-  rate_limit: ({ until }) => `Its queue limits the rate; the next job is handed out ${ago(until)}.`,
-  key_in_progress_limit: () => "As many jobs with its limit key are in progress as the queue allows.",
-  key_rate_limit: ({ until }) => `The queue limits the rate of its limit key; the next job is handed out ${ago(until)}.`,
-  shared_in_progress_limit: () => "Its shared limit has not enough free units.",
+  rate_limit: ({ until }) => `Its queue limits the rate; the next job is delivered ${ago(until)}.`,
+  key_in_progress_limit: () => "Its limit key has reached its limit of jobs in progress.",
+  key_rate_limit: ({ until }) => `The queue limits the rate of its limit key; the next job is delivered ${ago(until)}.`,
+  shared_in_progress_limit: () => "Its shared limit has too few free units.",
   shared_rate_limit: ({ until }) => `Its shared limit has enough units again ${ago(until)}.`,
-  cost_limit: ({ until }) => `Its queue has reached its limit on cost; the next job is handed out ${ago(until)}.`,
-  key_cost_limit: ({ until }) => `Its limit key has reached its limit on cost; the next job is handed out ${ago(until)}.`,
-  shared_cost_limit: ({ until }) => `Its shared limit has reached its limit on cost; the next job is handed out ${ago(until)}.`,
-  throttled: ({ until }) => `A job was throttled, and has paused the queue; the next job is handed out ${ago(until)}.`,
-  key_throttled: ({ until }) => `A job was throttled, and has paused this limit key; the next job is handed out ${ago(until)}.`,
-  shared_throttled: ({ until }) => `A job was throttled, and has paused the shared limit; the next job is handed out ${ago(until)}.`,
+  cost_limit: ({ until }) => `Its queue has reached its cost limit; the next job is delivered ${ago(until)}.`,
+  key_cost_limit: ({ until }) => `Its limit key has reached its cost limit; the next job is delivered ${ago(until)}.`,
+  shared_cost_limit: ({ until }) => `Its shared limit has reached its cost limit; the next job is delivered ${ago(until)}.`,
+  throttled: ({ until }) => `The queue is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
+  key_throttled: ({ until }) => `This limit key is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
+  shared_throttled: ({ until }) => `The shared limit is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
   throttled_again: ({ until }) => `It was throttled several times in a row, and can run again ${ago(until)}, or when its queue is resumed.`,
-  spawn_refused: ({ refusal }) => `The jobs that it adds were refused: ${refusal}.`,
-  other_turn: () => "It is the turn of a consumer of other jobs at its limit.",
+  spawn_refused: ({ refusal }) => `The jobs that it tried to enqueue were refused: ${refusal}.`,
+  other_turn: () => "The next free capacity of its limit is reserved for a consumer of other jobs.",
   delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
   asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
   children: ({ until }, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
   cleanup_waits: () => "It is a clean-up, and starts when the children of the failed job have ended.",
-  step_errors: () => "It has errors of steps, so only workers of version 0.6 or later get it.",
+  step_errors: () => "It has stored step errors, so it is delivered only to workers of version 0.6 or later.",
   backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
@@ -81,7 +81,7 @@ export function show(main, { parts, signal }) {
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "It finished some time ago, or it was purged."));
-      else if (error.code === "not_found") fill(main, head(`Job ${id}`, { above: crumb() }), empty("There is no such job", "No job has this id yet, or its queue is not one of yours."));
+      else if (error.code === "not_found") fill(main, head(`Job ${id}`, { above: crumb() }), empty("There is no such job", "No job has this id yet, or your token cannot access its queue."));
       else complain(error);
     }
   }
@@ -134,7 +134,7 @@ function explained(why, job) {
 }
 
 /** Why a job waits that lacks a consumer: that comes first. */
-const unattended = ({ ahead }, { queue, type }) => [`No consumer has taken a job from the queue ${queue} for a minute. It waits for one that takes the ${typed(type)}.`, ahead > 0 && `${many(ahead, "job")} will be handed out before it.`].filter(Boolean);
+const unattended = ({ ahead }, { queue, type }) => [`No consumer has taken a job from the queue ${queue} for a minute. It waits for one that takes the ${typed(type)}.`, ahead > 0 && `${many(ahead, "job")} will be delivered before it.`].filter(Boolean);
 
 /** The steps on a line of time. */
 function steps(stored, changes) {
@@ -148,7 +148,7 @@ function steps(stored, changes) {
     h("div", { class: "card-head" }, h("h2", {}, "Steps"), h("span", { class: "hint" }, count(stored.length))),
     h(
       "div",
-      { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Line of time" },
+      { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Timeline" },
       h("ol", { class: "timeline" }, stored.map((step) => stepped(step, began(step)))),
     ),
   );
@@ -156,7 +156,7 @@ function steps(stored, changes) {
 
 /** beganMs: when something happened to the job before. */
 function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren }, beganMs) {
-  const line = timedOut ? "the time was over" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : JSON.stringify(value);
+  const line = timedOut ? "timed out" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : JSON.stringify(value);
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
   return h(
     "li",
@@ -224,7 +224,7 @@ function about(job, changes) {
       job.cleanup_of && ["Cleans up after", ...links([job.cleanup_of]).flat(Infinity)],
       job.parent_id && ["Child of", ...links([job.parent_id]).flat(Infinity)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
-      ["Type", jobsLink({ type: job.type }, job.type), job.type === UNTYPED && h("span", { class: "hint" }, " that of jobs without one")],
+      ["Type", jobsLink({ type: job.type }, job.type), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
       consumer && [job.consumer ? "Consumer" : "Last consumer", consumerLink(consumer)],
       ["Priority", count(job.priority)],
       ["Attempt", `${count(job.attempt)} of ${count(job.max_attempts)}`],

@@ -26,7 +26,7 @@ const SEARCH_EVERY_MS = 15_000;
 const ORDERS = ["newest", "oldest"];
 /** Filters that only links set. Above the rows, each has a tag that removes it. */
 const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
-const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a whole number from 1 on" };
+const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a positive whole number" };
 const COLUMNS = [
   { title: "Selected", unseen: true },
   { title: "Job" },

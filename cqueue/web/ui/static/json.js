@@ -23,7 +23,7 @@ export function joined(object, name, text) {
   try {
     JSON.parse(text);
   } catch (error) {
-    throw new Error(`the ${name} is no valid JSON: ${error.message}`);
+    throw new Error(`the ${name} is not valid JSON: ${error.message}`);
   }
   return `${JSON.stringify(object).slice(0, -1)},"${name}":${text}}`;
 }

@@ -8,7 +8,7 @@ import { allOf } from "./listing.js";
 import { may } from "./session.js";
 import { button, complain, field, openDialog, table, toast } from "./widgets.js";
 
-const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "A second", number: true }, { title: "Cost a second", number: true }, { title: "Actions", unseen: true, number: true }];
+const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "Per second", number: true }, { title: "Cost per second", number: true }, { title: "Actions", unseen: true, number: true }];
 
 /** An element that keeps itself up to date; it is empty without limits. */
 export function sharedLimits(signal) {
@@ -76,7 +76,7 @@ function edit(limit, refresh) {
   openDialog({
     title: `Change ${limit.name}`,
     text: "0: no limit. The change applies at once.",
-    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Handed out per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after a pause"), field("Cost per second", inputs.cost_per_second, "at most"), field("Burst of cost", inputs.cost_burst, "saved up at most")), h("label", { class: "check" }, adjust, "Consumers may pause the limit, and correct the cost of their jobs")],
+    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "maximum that accumulates")), h("label", { class: "check" }, adjust, "Consumers may pause the limit, and correct the cost of their jobs")],
     submit: "Save",
     onSubmit: async () => {
       // Omitted settings are off. A node of an older version knows only some of them.

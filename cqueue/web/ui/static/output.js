@@ -30,7 +30,7 @@ export function output(id, signal) {
       card.hidden = texts.length === 0 && !isCut;
       fill(
         card,
-        h("div", { class: "card-head" }, h("h2", {}, "Output"), isCut && h("span", { class: "hint" }, "cut: chunks are missing")),
+        h("div", { class: "card-head" }, h("h2", {}, "Output"), isCut && h("span", { class: "hint" }, "incomplete: chunks are missing")),
         h("div", { class: "log from-end", role: "group", tabindex: "0", "aria-label": "Text" }, h("div", { class: "code" }, texts.join(""))),
       );
     }

@@ -99,7 +99,7 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  if (!seen.summary) return [head("Overview", { actions }), h("p", { class: "callout" }, "The node that answers runs a version before 0.8. Open its own page to see its status.")];
+  if (!seen.summary) return [head("Overview", { actions }), h("p", { class: "callout" }, "The connected node runs a version before 0.8. Open its own page to see its status.")];
   return [head(seen.summary, { actions }), troubles(seen, refresh)];
 }
 
@@ -128,7 +128,7 @@ function tilesOf({ jobs, oldest_ready_at: readyAt }) {
     tile("In progress", count(jobs.IN_PROGRESS), "held by consumers", to(["jobs"], { status: "IN_PROGRESS" })),
     letters
       ? tile("Dead", `${count(jobs.DEAD + letters)}${orMore()}`, `${count(letters)}${orMore()} in dead-letter queues`, to(["jobs"], { died_from: EVER }), "bad")
-      : tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no job gave up", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
+      : tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no dead jobs", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
     tile("Oldest waiting", oldest === null ? "–" : span(oldest < 10 ? oldest : Math.floor(oldest)), !knowsLeader() ? "not known without a leader" : oldest === null ? "no job is ready" : "since it became ready", to(["queues"], { order: "oldest" })),
     tile("Ready consumers", consumers === null ? "–" : count(consumers), consumers === null ? "not known" : consumers ? "wait for a job" : "none waits for a job now", to(["consumers"])),
     tile("Concluded", short(jobs.CONCLUDED), "and still kept", to(["jobs"], { status: "CONCLUDED" })),

@@ -15,15 +15,15 @@ const NUMBERS = [
     "Limits",
     [
       ["max_in_progress", "In progress at most", whole(0, COUNT_MAX), "jobs; 0: no limit"],
-      ["rate_per_second", "Handed out per second", decimal(1_000_000), "jobs at most; 0: no limit"],
-      ["rate_burst", "Burst", whole(0, 1_000_000), "jobs at once after a pause; 0: those of one second"],
+      ["rate_per_second", "Delivered per second", decimal(1_000_000), "jobs at most; 0: no limit"],
+      ["rate_burst", "Burst", whole(0, 1_000_000), "jobs at once after an idle period; 0: one second's worth"],
       ["key_max_in_progress", "In progress, by key", whole(0, COUNT_MAX), "for each limit key; 0: no limit"],
       ["key_rate_per_second", "Per second, by key", decimal(1_000_000), "for each limit key; 0: no limit"],
       ["key_rate_burst", "Burst, by key", whole(0, 1_000_000), "for each limit key"],
       ["cost_per_second", "Cost per second", decimal(COUNT_MAX), "at most; 0: no limit"],
-      ["cost_burst", "Burst of cost", whole(0, COUNT_MAX), "saved up at most; 0: that of one second"],
+      ["cost_burst", "Cost burst", whole(0, COUNT_MAX), "maximum that accumulates; 0: one second's worth"],
       ["key_cost_per_second", "Cost per second, by key", decimal(COUNT_MAX), "for each limit key; 0: no limit"],
-      ["key_cost_burst", "Burst of cost, by key", whole(0, COUNT_MAX), "for each limit key"],
+      ["key_cost_burst", "Cost burst, by key", whole(0, COUNT_MAX), "for each limit key"],
       ["max_depth", "Waiting at most", whole(0, COUNT_MAX), "jobs; 0: no limit"],
     ],
   ],
@@ -39,7 +39,7 @@ const NUMBERS = [
   [
     "Consumers and finished jobs",
     [
-      ["wait_seconds", "Consumers wait", decimal(60), "seconds, if they set no time"],
+      ["wait_seconds", "Consumers wait", decimal(60), "seconds, unless the dequeue sets a wait"],
       ["max_steps_bytes", "Steps of a job", whole(1, 25_165_824), "bytes at most"],
       ["retention_jobs", "Finished jobs kept", whole(1, COUNT_MAX), "at most"],
       ["retention_seconds", "Finished jobs stay", decimal(316_224_000), "seconds"],
@@ -79,7 +79,7 @@ export function configure(queue, path, refresh) {
       field("Backoff", kind, "how the wait between attempts grows"),
       field("First wait", backoff[0], "seconds"),
       field("Longest wait", backoff[1], "seconds"),
-      field("Jitter", backoff[2], "% that a wait may be shorter"),
+      field("Jitter", backoff[2], "maximum random reduction of a wait, in %"),
       field("Dead-letter queue", dead, "gets jobs without attempts left"),
     ]),
     section("Order", [
@@ -89,14 +89,14 @@ export function configure(queue, path, refresh) {
     ]),
     section("Push", [
       field("URL", url, "where jobs are sent; empty: nowhere"),
-      field("Secret", secret, "signs the jobs; a new URL needs a new one"),
+      field("Secret", secret, "signs the jobs; a new URL needs a new secret"),
       field("Timeout", number(set, "push_timeout_seconds", whole(1, 3_600)), "seconds for each job"),
       field("Concurrency", number(set, "push_concurrency", whole(1, 1_000)), "jobs at a time"),
     ]),
     rest,
-    field("Labels", labels, "texts about the queue, as a JSON object"),
+    field("Labels", labels, "metadata about the queue, as a JSON object"),
     flag("require_lease_token", "Consumers must send the lease token of a job"),
-    flag("accept_late_conclude", "Jobs can be concluded after their lease"),
+    flag("accept_late_conclude", "Jobs can be concluded after their lease has expired"),
   ];
   const others = Object.keys(set).filter((name) => !(name in inputs || name in flags || TEXTS.includes(name)));
 
@@ -153,7 +153,7 @@ function labelsOf(text, before) {
   try {
     after = JSON.parse(text || "{}");
   } catch (error) {
-    throw new Error(`the labels are no valid JSON: ${error.message}`);
+    throw new Error(`the labels are not valid JSON: ${error.message}`);
   }
   const changed = Object.entries(after).filter(([name, value]) => before[name] !== value);
   const removed = Object.keys(before).filter((name) => !(name in after)).map((name) => [name, null]);

@@ -82,7 +82,7 @@ function view(queue, path, { letters, range, wrong, charts, refresh }) {
         may("DELETE /queues/{name}") && button("Delete…", () => remove(queue, path), { kind: "danger-quiet" }),
       ],
     }),
-    queue.paused && h("p", { class: "callout" }, "This queue is paused: it hands out no jobs. Jobs in progress continue, and new jobs can be enqueued."),
+    queue.paused && h("p", { class: "callout" }, "This queue is paused: it delivers no jobs. Jobs in progress continue, and new jobs can be enqueued."),
     letters.map(({ source, jobs }) =>
       h("p", { class: "callout row", "data-key": source }, h("a", { href: to(["jobs"], { dead_letter_source: source }) }, `${many(jobs, "dead letter")} of ${source}`), moveBackButton({ dead_letter_source: source }, jobs, refresh, { kind: "small" })),
     ),
@@ -95,7 +95,7 @@ function view(queue, path, { letters, range, wrong, charts, refresh }) {
       h(
         "section",
         { class: "card" },
-        h("div", { class: "card-head" }, h("h2", {}, "Events"), may("GET /failures") ? h("a", { href: to(["failures"], { search: queue.name }) }, "Failures") : h("span", { class: "hint" }, "since the queue exists")),
+        h("div", { class: "card-head" }, h("h2", {}, "Events"), may("GET /failures") ? h("a", { href: to(["failures"], { search: queue.name }) }, "Failures") : h("span", { class: "hint" }, "since the queue was created")),
         table("Events", [{ title: "Event" }, { title: "Jobs", number: true }, { title: "Per second", number: true }], happened(queue)),
       ),
       settings(queue, path, refresh),
@@ -120,10 +120,10 @@ function settings(queue, path, refresh) {
     h("div", { class: "card-head" }, h("h2", {}, "Settings"), may("PATCH /queues/{name}") && button("Change…", () => configure(queue, path, refresh), { kind: "small" })),
     facts([
       ["In progress at most", set.max_in_progress ? `${count(set.max_in_progress)} jobs` : "no limit"],
-      ["Handed out at most", set.rate_per_second ? `${set.rate_per_second} a second${set.rate_burst ? `, ${count(set.rate_burst)} at once` : ""}` : "no limit"],
+      ["Delivered at most", set.rate_per_second ? `${set.rate_per_second} a second${set.rate_burst ? `, ${count(set.rate_burst)} at once` : ""}` : "no limit"],
       (set.cost_per_second > 0 || queue.cost_rate > 0) && ["Cost", `${count(Math.round(queue.cost_rate))} a second used, of ${set.cost_per_second ? count(set.cost_per_second) : "any amount"}`],
       limitsOf(queue) && ["Held back by", limitsOf(queue)],
-      ["Of each limit key", [set.key_cost_per_second && `a cost of ${count(set.key_cost_per_second)} a second`, set.key_max_in_progress && `${count(set.key_max_in_progress)} in progress`, set.key_rate_per_second && `${set.key_rate_per_second} a second${set.key_rate_burst ? `, ${count(set.key_rate_burst)} at once` : ""}`].filter(Boolean).join("; ") || "no limit"],
+      ["Per limit key", [set.key_cost_per_second && `a cost of ${count(set.key_cost_per_second)} a second`, set.key_max_in_progress && `${count(set.key_max_in_progress)} in progress`, set.key_rate_per_second && `${set.key_rate_per_second} a second${set.key_rate_burst ? `, ${count(set.key_rate_burst)} at once` : ""}`].filter(Boolean).join("; ") || "no limit"],
       ["Weights of fairness keys", Object.entries(set.fairness_weights).map(([key, weight]) => `${key} ${weight}`).join(", ") || "1 for all"],
       set.ageing_seconds && ["Priorities improve", `by one in ${span(set.ageing_seconds)}`],
       ["Waiting at most", set.max_depth ? `${count(set.max_depth)} jobs` : "no limit"],

@@ -14,10 +14,10 @@ import { changeSchedule, scheduleButton } from "./set-schedule.js";
 
 const MISSED = {
   skip: () => "no job",
-  once: () => "one job for the first of them",
+  once: () => "one job for the first missed run",
   all: (most) => `a job for each, ${count(most)} in a row at most`,
 };
-const OVERLAP = { start: "another job all the same", skip: "no other job", replace: "it is cancelled for another job" };
+const OVERLAP = { start: "enqueue another job anyway", skip: "skip the run", replace: "cancel and replace it" };
 const SKIPPED = { missed: "it was missed", overlap: "the last job was not finished", duplicate: "another job has its unique key" };
 
 export function show(main, { parts, signal }) {
@@ -63,7 +63,7 @@ function view(schedule, text, last, path, refresh) {
         may("DELETE /schedules/{name}") && button("Delete…", () => remove(schedule, path), { kind: "danger-quiet" }),
       ],
     }),
-    schedule.paused && h("p", { class: "callout" }, "This schedule is paused: it enqueues nothing. After you resume it, it continues with its next time."),
+    schedule.paused && h("p", { class: "callout" }, "This schedule is paused: it enqueues nothing. After you resume it, it continues with its next run."),
     h("div", { class: "two" }, h("div", { class: "column" }, times(schedule), block("Job", member(text, "job"))), settings(schedule, text, last, refresh)),
   ];
 }
@@ -72,8 +72,8 @@ const times = (schedule) =>
   h(
     "section",
     { class: "card" },
-    h("div", { class: "card-head" }, h("h2", {}, "Next times"), h("span", { class: "hint" }, "in the time zone of this browser")),
-    schedule.paused ? empty("None", "It has no times while it is paused.") : table("Next times", [{ title: "Time" }, { title: "From now", number: true }], schedule.next.map((at) => ({ key: at, cells: [h("time", { datetime: at }, clock(at)), ago(at)] }))),
+    h("div", { class: "card-head" }, h("h2", {}, "Next runs"), h("span", { class: "hint" }, "in the time zone of this browser")),
+    schedule.paused ? empty("None", "No runs are scheduled while it is paused.") : table("Next runs", [{ title: "Time" }, { title: "From now", number: true }], schedule.next.map((at) => ({ key: at, cells: [h("time", { datetime: at }, clock(at)), ago(at)] }))),
   );
 
 const settings = (schedule, text, last, refresh) =>
@@ -85,10 +85,10 @@ const settings = (schedule, text, last, refresh) =>
       ["When", rule(schedule)],
       ["Queue", h("a", { href: to(["queues", schedule.job.queue]) }, schedule.job.queue)],
       ["Type", schedule.job.type],
-      ["For times that were missed", MISSED[schedule.missed](schedule.missed_max)],
+      ["For missed runs", MISSED[schedule.missed](schedule.missed_max)],
       ["While the last job is unfinished", OVERLAP[schedule.overlap]],
       schedule.last && ["Last job", h("a", { href: to(["jobs", String(schedule.last.id)]) }, `#${schedule.last.id}`), " ", last ? badge(last.status) : "no longer kept", " ", reason(schedule.last)],
-      schedule.skipped && ["Left out last", `${clock(schedule.skipped.slot_at)}, as ${SKIPPED[schedule.skipped.duplicate ? "duplicate" : schedule.skipped.why]}`],
+      schedule.skipped && ["Last skipped", `${clock(schedule.skipped.slot_at)}, as ${SKIPPED[schedule.skipped.duplicate ? "duplicate" : schedule.skipped.why]}`],
       ["All its jobs", h("a", { href: to(["jobs"], { tag: `schedule:${schedule.name}` }) }, `tag schedule:${schedule.name}`)],
     ]),
   );

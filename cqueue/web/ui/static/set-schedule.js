@@ -9,7 +9,7 @@ import { button, field, openDialog, toast } from "./widgets.js";
 
 const JOB = '{\n  "queue": "default",\n  "payload": {}\n}';
 const MISSED = { skip: "No job", once: "One job", all: "A job for each" };
-const OVERLAP = { start: "Another job", skip: "No other job", replace: "Cancel it for another" };
+const OVERLAP = { start: "Enqueue anyway", skip: "Skip the run", replace: "Cancel and replace it" };
 
 /** A button that opens the form for a new schedule; nothing if the caller may not create one. */
 export const scheduleButton = (text = "New schedule", name = "") =>
@@ -71,7 +71,7 @@ function open({ title, above, schedule, job }, onSubmit) {
         "details",
         {},
         h("summary", {}, "More"),
-        h("div", { class: "fields" }, field("While the last job is unfinished", overlap), field("For times that were missed", missed), field("In a row", most, "at most, with a job for each")),
+        h("div", { class: "fields" }, field("While the last job is unfinished", overlap), field("For missed runs", missed), field("In a row", most, "maximum number of missed runs to catch up on")),
       ),
     ],
     submit: "Save",

@@ -93,10 +93,10 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
 
 const minute = (time) => clock(time).replace(/:\d\d$/, "");
 
-const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the limit on cost", throttled: "the pause, after a throttled job," };
+const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the cost limit", throttled: "the pause, after a throttled job," };
 const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };
 
-/** "the limit on cost of the queue until 12:00:20", for each limit that holds back the oldest job of a queue. */
+/** "the cost limit of the queue until 12:00:20", for each limit that holds back the oldest job of a queue. */
 export const limitsOf = ({ limited_by: limits = {} }) =>
   Object.entries(limits)
     .map(([reason, until]) => {

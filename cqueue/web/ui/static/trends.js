@@ -15,7 +15,7 @@ const HOUR_MS = 3_600_000;
 const RANGES = { hour: "Hour", day: "Day" };
 const TIMES = [
   { name: "p95", title: "95 % within", colour: "--amber" },
-  { name: "median", title: "Half within", colour: "--blue" },
+  { name: "median", title: "Median", colour: "--blue" },
 ];
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit" });
 
