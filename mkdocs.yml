@@ -111,7 +111,6 @@ nav:
           - reference/steps.md
           - reference/step-examples.md
           - reference/dependencies.md
-          - reference/limits-and-fairness.md
           - reference/schedules.md
           - reference/push.md
       - Programs:
