@@ -530,5 +530,5 @@ def turn_limit() -> str:
 def kind_of(url: str) -> type[SQLite | PostgreSQL]:
     """Return the database class for a URL. Raises `Unusable` if the URL's scheme is not supported."""
     if not url.startswith(SCHEMES):
-        raise Unusable(f"the URL of the database has to begin with {', '.join(SCHEMES)}", exit_code=2)
+        raise Unusable(f"the database URL must start with {', '.join(SCHEMES)}", exit_code=2)
     return SQLite if url.startswith("sqlite:") else PostgreSQL

@@ -155,7 +155,7 @@ class AsyncStream(StreamOperations):
         link = self._links.get()
         if not self._is_closed:
             if not self._is_opened:
-                raise RuntimeError("a stream is opened by an `async with` statement")
+                raise RuntimeError("open the stream with `async with` first")
             link.start()
         return link
 

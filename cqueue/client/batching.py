@@ -191,7 +191,7 @@ class Batches:
                 if self._has_added_nothing(batch, reply, node):
                     self._halve(batch, call)
                     return
-                reply = Lost("it refuses a request that another node may have carried out")
+                reply = Lost("it refused a request that another node may have applied")
         batch.reply = call.reply = reply
 
     def end(self, call: Call | None = None) -> None:

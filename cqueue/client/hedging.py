@@ -26,7 +26,7 @@ CHECK_EVERY_S: Final = 2.0
 COPIES_MAX: Final = 10
 REQUESTS_PER_COPY: Final = 10
 """A process may send `COPIES_MAX` copies at once, and earns another one with this many requests."""
-PASSED_OVER: Final = NotSent("it is silent or not ready, while another node is ready")
+PASSED_OVER: Final = NotSent("it is unresponsive or not ready, while another node is ready")
 """The outcome of a check that has failed."""
 
 _OK: Final = range(200, 300)

@@ -138,7 +138,7 @@ def _class_named(name: str) -> Any:
             import_module(module)
     kind = class_in_module(name)
     if kind is None or getattr(kind, "__pydantic_custom_init__", False):
-        raise ValueError(f"{name} has to be a class without an `__init__` of its own, at the top of an imported module")
+        raise ValueError(f"{name} must be a top-level class of an imported module, without a custom `__init__`")
     if not _is_agent_record(kind) and (hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_attrs__")):
-        raise ValueError(f"{name} cannot be stored by its name, because it may run code when it is made")
+        raise ValueError(f"{name} cannot be stored by its name, because its constructor may run code")
     return kind

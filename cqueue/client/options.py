@@ -23,7 +23,7 @@ def id_of(job: WhichJob) -> int:
     if isinstance(job, int):
         return job
     if isinstance(job, str):
-        raise TypeError(f"job: expected a number or a job, not the text {job!r}; convert it with int()")
+        raise TypeError(f"job: expected a number or a job, not the string {job!r}; convert it with int()")
     return job.id
 
 

@@ -166,7 +166,7 @@ def set_schedule(name: str, *, key: str | None = None, **options: Unpack[Timetab
         TypeError: `job` is missing; `{}` is a job with all defaults.
     """
     if "job" not in options:
-        raise TypeError("set_schedule() needs `job`, what it enqueues: job={'payload': ...}")
+        raise TypeError("set_schedule() needs the job to enqueue, as in job={'payload': ...}")
     return Request("PUT", path("schedules", name), read_schedule, encode_fields(options), key=key)
 
 

@@ -97,7 +97,7 @@ def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueEr
         problem = _read(body)
     except msgspec.DecodeError:
         request_id = headers.get("x-request-id")
-        problem = _Problem(f"answered with status {status}, unlike a cqueue node", f"{FOREIGN}{status}", request_id)
+        problem = _Problem(f"responded with status {status}, unlike a cqueue node", f"{FOREIGN}{status}", request_id)
     detail, code, request_id = problem.detail, problem.code, problem.request_id
     retry_after = headers.get("retry-after")
     is_foreign = code.startswith(FOREIGN)
@@ -521,7 +521,7 @@ class RetryPolicy:
             case NotSent(why):
                 return Unavailable(f"{node} cannot be reached: {why}", code=UNREACHABLE)
             case Lost(why):
-                return OutcomeUnknown(f"{node} did not answer to the end: {why}", code=NO_ANSWER)
+                return OutcomeUnknown(f"{node} sent no complete response: {why}", code=NO_ANSWER)
         error = failure_of(reply.status, reply.headers, reply.body)
         if error.code not in MISDIRECTED:
             self._has_answered = self._has_answered or not error.code.startswith(FOREIGN)
@@ -545,7 +545,7 @@ class RetryPolicy:
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:
     for several in nodes:
         if not isinstance(several, str):
-            raise TypeError(f"nodes: expected each address as an argument of its own, but got {several!r}")
+            raise TypeError(f"nodes: expected each address as a separate argument, but got {several!r}")
         scheme = "http"
         for node in several.split(","):
             if node.strip() or "," not in several:

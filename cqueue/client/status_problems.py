@@ -31,7 +31,7 @@ class Kind(NamedTuple):
 # fmt: off
 KINDS: Final = {
     "no_leader": Kind("critical", "member", "No leader",
-        "The member knows no leader, so it accepts no changes.",
+        "The member has no leader, so it accepts no changes.",
         "Start the members that are down, or repair the network between the members.", "cluster status"),
     "cluster_unreachable": Kind("critical", "cluster", "Cluster without a status",
         "The status of this cluster is missing: {detail}.",
@@ -40,7 +40,7 @@ KINDS: Final = {
         "The data of this member differs from that of other members.",
         "If its /readyz says that it is excluded, run `cqueue cluster rejoin` on its machine, and restart it."),
     "member_down": Kind("critical", "member", "Member down",
-        "The member does not respond, so the cluster tolerates one failure less.",
+        "The member does not respond, so the cluster tolerates one fewer failure.",
         "Restart the member, or replace it if its machine is lost.", "cluster status"),
     "limit_full": Kind("critical", "limit", "Full",
         "Requests are refused at this limit: {detail}.",
@@ -164,10 +164,10 @@ def with_problems(report: StatusReport, problems: Iterable[StatusProblem]) -> St
     elif report.is_partial:
         summary = "No problem found so far, but not all failed jobs have been examined"
     elif report.clusters and report.total:
-        summary = f"All queues of {' and '.join(cluster.name for cluster in report.clusters)} are well"
+        summary = f"All queues of {' and '.join(cluster.name for cluster in report.clusters)} are healthy"
     else:
-        summary = {0: "No queues yet", 1: "The queue is well"}.get(
-            report.total, f"All {report.total:,} queues are well"
+        summary = {0: "No queues yet", 1: "The queue is healthy"}.get(
+            report.total, f"All {report.total:,} queues are healthy"
         )
     return replace(report, problems=tuple(found), summary=summary)
 

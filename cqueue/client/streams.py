@@ -261,7 +261,7 @@ class StreamProtocol:
         """Return the outcome of a request made without a connection. Raises `failure` if the stream has failed."""
         if self.failure is not None:
             raise self.failure
-        return NotSent("there is no connection just now")
+        return NotSent("the stream is not connected")
 
     def connect_options(self, node: str) -> dict[str, Any]:
         """Return the arguments for `websockets`' `connect`, to open the next connection."""
@@ -314,7 +314,7 @@ class StreamProtocol:
 
     def pop_reply(self, message: int) -> SendOutcome:
         """Remove and return the outcome of the message with this id, which is `Lost` if no response has arrived."""
-        return self.answers.pop(message) or Lost("no answer in time")
+        return self.answers.pop(message) or Lost("timed out waiting for a response")
 
     def connection_ended(self, error: Exception) -> bool:
         """Handle the error that ended a connection, or prevented it. Returns whether the node has failed to respond."""

@@ -175,7 +175,7 @@ class Stream(StreamOperations):
         link = self._links.get()
         if not self._is_closed:
             if not self._is_opened:
-                raise RuntimeError("a stream is opened by a `with` statement")
+                raise RuntimeError("open the stream in a `with` statement first")
             link.start()
         return link
 

@@ -180,13 +180,13 @@ def _maker_of(kind: Any) -> Callable[[Any], Any]:
         by_name = {"by_name": True} if _accepts_names(kind) else {}
         return lambda value: kind.model_validate_json(encode(value), **by_name)
     if (get_origin(kind) or kind) is Iterable:
-        raise TypeError("an `Iterable` cannot be made from JSON: annotate it as a `list` or a `Sequence`")
+        raise TypeError("an `Iterable` cannot be decoded from JSON: annotate it as a `list` or a `Sequence`")
     if kind is object:
         return lambda value: value
     if isinstance(kind, type) and issubclass(kind, PurePath | str | int | float):
         plain = next((base for base in (int, float) if issubclass(kind, base)), str)
         return partial(_of_subclass, kind, plain)
-    raise TypeError(f"{kind.__name__} cannot be made from JSON")
+    raise TypeError(f"{kind.__name__} cannot be decoded from JSON")
 
 
 def _of_subclass(kind: Any, plain: type, value: Any) -> Any:
@@ -232,7 +232,7 @@ def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
         origin, parts = get_origin(kind), get_args(kind)
         if origin in {Union, UnionType}:
             if bytes in parts and str in parts:
-                raise TypeError("bytes and str cannot be told apart in JSON, which has bytes as Base64") from None
+                raise TypeError("bytes and str are ambiguous in JSON, where bytes are Base64 strings") from None
             return _OwnType("Union", (), {"convert": partial(_one_of, parts)})
         if origin is Literal:  # with members of an enum
             return _OwnType("Literal", (), {"convert": partial(_literal_of, parts)})

@@ -74,7 +74,7 @@ def encode_request(request: Send, address: Address) -> bytes:
     own = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     if own.count("\n") != len(headers) or own.count("\r") != len(headers):
         name = next(name for name, value in headers.items() if "\n" in value or "\r" in value)
-        raise ValueError(f"the header {name} would have a line break: check the token, the consumer and the key")
+        raise ValueError(f"the header {name} contains a line break: check the token, the consumer and the key")
     if body is not None or method not in _WITHOUT_BODY:
         own += f"Content-Length: {len(body or b'')}\r\n"
     login = "" if "Authorization" in headers else address.login
@@ -129,7 +129,7 @@ class Responses:
         if not self.status:
             self._head_bytes += len(data)
             if self._head_bytes > HEAD_BYTES_MAX:
-                self.end("the headers of the response have no end")
+                self.end("the response headers are too long")
 
     def _is_cut_json(self) -> bool:
         if "json" in self.headers.get("content-type", ""):
@@ -157,7 +157,7 @@ class Responses:
     def on_message_begin(self) -> None:
         """Reject a second response to one request, which would be mistaken for the response to the next request."""
         if self.is_over:
-            raise ValueError("no request has asked for it")
+            raise ValueError("data arrived without a request")
 
     def on_headers_complete(self) -> None:
         """Record the status and headers, unless they belong to an interim response such as 103 Early Hints."""

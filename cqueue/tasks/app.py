@@ -149,11 +149,11 @@ class App(Producer):
         if function is None:
             return partial(self.task, **options)
         if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
-            raise TypeError(f"expected a function without `yield`, but got {function!r}; a name is given as name=")
+            raise TypeError(f"expected a function without `yield`, but got {function!r}; to name a task, use name=")
         name = options.get("name") or function.__name__
         if (other := self.tasks.get(name)) is not None:
             places = " and ".join(f"{each.__module__}.{each.__qualname__}" for each in (other.function, function))
-            raise ValueError(f"two tasks have the name {name}: {places}; give one of them another with name=")
+            raise ValueError(f"two tasks have the name {name}: {places}; rename one of them with name=")
         of_jobs = cast("JobOptions", {"queue": self._queue} | {k: v for k, v in options.items() if k in JOB_OPTIONS})
         rule = {option: value for option, value in options.items() if option in SCHEDULE_OPTIONS}
         running = Running(*_checked(options), options.get("interrupt"), timetable_of(rule, self.name, name, of_jobs))
@@ -169,7 +169,7 @@ class App(Producer):
     def lifespan(self, lifespan: L) -> L:
         """Register a function that opens and closes resources in each worker process; see `Worker.lifespan`."""
         if self._lifespan is not None:
-            raise ValueError("there is a lifespan already")
+            raise ValueError("a lifespan is already registered")
         self._lifespan = lifespan
         return lifespan
 
@@ -203,7 +203,7 @@ def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exceptio
     wait_s = seconds_of(wait_s)
     final = final if isinstance(final, tuple) else (final,)
     if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in final):
-        raise ValueError("final: expected a class of exceptions, or a tuple of such classes")
+        raise ValueError("final: expected an exception class, or a tuple of them")
     if options.keys() & {"batch", "wait_s"} and not (type(batch) is int and 1 <= batch <= BATCH_MAX):
         raise ValueError(f"batch: expected a whole number from 1 to {BATCH_MAX:,}")
     if not 0 <= wait_s <= WAIT_S_MAX:

@@ -36,7 +36,7 @@ class AppWorker(Worker):
         self, app: Producer, name: str, tasks: list[BaseTask[..., Any]], **settings: Unpack[WorkerSettings]
     ) -> None:
         if not tasks:
-            raise ValueError("the app has no tasks: import the modules that define them before the worker is made")
+            raise ValueError("the app has no tasks: import the modules that define them before creating the worker")
         self._app, self._name, self._tasks = app, name, tasks
         self.sets_schedules = True
         super().__init__()

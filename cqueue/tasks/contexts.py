@@ -65,7 +65,7 @@ class TypedSteps(StepMethods):
 def _encode_result(kind: Any, result: Any) -> bytes:
     if kind is Parameter.empty and not needs_no_type(result):
         raise ValueError(
-            f"its function has no return annotation, and its {type(result).__name__} is no plain JSON, so name the type"
+            f"its function has no return annotation, and its {type(result).__name__} is not plain JSON: name the type"
             " with `step_as`"
         )
     return encode_checked(
@@ -191,7 +191,7 @@ def _job_of(call: Call[Any] | NewJob) -> NewJob:
     """
     job: Any = call if isinstance(call, Mapping) else getattr(call, "job", None)
     if not isinstance(job, Mapping):
-        raise Dead(f"expected calls, which `task.call(…)` makes, but got a {type(call).__name__}")
+        raise Dead(f"expected calls from `task.call(…)`, but got a {type(call).__name__}")
     return cast("NewJob", job)
 
 

@@ -69,7 +69,7 @@ class Producer(Clients):
         values = {name: value for hook in self._hooks for name, value in (hook() or {}).items() if value is not None}
         for name, value in values.items():
             if not isinstance(value, str):
-                raise TypeError(f"on_enqueue: expected a text for {name}, but got a {type(value).__name__}")
+                raise TypeError(f"on_enqueue: expected a string for {name}, but got a {type(value).__name__}")
         return {**job, "attributes": {**values, **job.get("attributes", {})}} if values else job
 
     def collect(self) -> Block:
@@ -191,7 +191,7 @@ class Block:
 
     def __enter__(self) -> None:
         if self._waiting is not None:
-            raise RuntimeError("this block is open already: call `collect` for each `with`")
+            raise RuntimeError("this block is already open: call `collect` for each `with`")
         self._owner, self._outer, self._waiting = (os.getpid(), inside.get()), self._current.get(), []
         self._current.set(self)
 

@@ -49,7 +49,7 @@ def set_schedules(client: Client, app: str, schedules: Mapping[str, Timetable]) 
         try:
             client.set_schedule(name, **timetable)
         except Refused as error:
-            hint = "; a worker with --no-schedules does not need to" if error.code == "insufficient_scope" else ""
+            hint = "; use --no-schedules to skip schedules" if error.code == "insufficient_scope" else ""
             raise Refused(f"the schedule {name} cannot be set: {error.detail}{hint}", code=error.code) from None
     with suppress(CqueueError):  # the token of a consumer may not list them
         for schedule in client.iter_schedules():

@@ -50,7 +50,7 @@ class Signature:
         for parameter in list(parameters):
             what = f"{name}(): the parameter {parameter.name}"
             if parameter.kind in {parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY}:
-                raise TypeError(f"{what} cannot be given by name, but a job stores the arguments of a task by name")
+                raise TypeError(f"{what} must accept a keyword argument, because jobs store arguments by name")
             if parameter.kind is parameter.VAR_KEYWORD:
                 self._rest = parameter.name
             kind = _resolve(parameter.annotation, function, what)
@@ -66,7 +66,7 @@ class Signature:
         self._signature = self._signature.replace(parameters=parameters)
         self._required = frozenset(each.name for each in parameters if each.default is _EMPTY) - {self._rest}
         if is_batch and (len(parameters) != 1 or self._rest):
-            raise TypeError(f"{name}(): the function of a batch takes one parameter, the list of its calls")
+            raise TypeError(f"{name}(): a batch function takes one parameter, the list of its calls")
         what, kind = f"{name}(): the result", result_type(function, name)
         self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what)
 
@@ -194,7 +194,7 @@ def _decoder(kind: Any, what: str) -> Decode:
     try:
         return decoder_of(Any if kind is _EMPTY else kind)
     except (TypeError, NameError) as error:
-        raise TypeError(f"{what} has a type that cannot be made from JSON: {error}") from None
+        raise TypeError(f"{what} has a type that cannot be decoded from JSON: {error}") from None
 
 
 def _decode_argument(kind: Any, decode: Decode, data: bytes) -> Any:
@@ -208,7 +208,7 @@ def _why_unusable(kind: Any, what: str) -> str | None:
         if kind is not _EMPTY:
             check_decodable(kind)
     except TypeError as error:
-        return f"{what} has a type that cannot be made from JSON: {error}. Pass an id or a dataclass instead"
+        return f"{what} has a type that cannot be decoded from JSON: {error}. Pass an id or a dataclass instead"
     return None
 
 

@@ -72,7 +72,9 @@ class Unsent:
     key: str | None = None
     on_sent: Callable[[], None] | None = None
     added: list[Enqueued] | None = None
-    why_no_id: str = "it waits for the end of its block or transaction, or was dropped by a rollback or an exception"
+    why_no_id: str = (
+        "it is waiting for the end of its block or transaction, or was dropped by a rollback or an exception"
+    )
     kept: Kept | None = None
     request_key: str | None = None
     is_lost: bool = False
@@ -153,7 +155,7 @@ def _requests(  # noqa: C901 - a branch for each outcome of a request
                 break
             kept.add(group)
         else:
-            _lose(group, f"sending it has failed: {outcome}")
+            _lose(group, f"sending it failed: {outcome}")
             errors.append(outcome)
             if not isinstance(outcome, Refused):
                 given_up |= queues
@@ -165,7 +167,7 @@ def _last_of(errors: list[CqueueError], left_out: int) -> CqueueError:
     """The last error, with notes about the earlier errors, and about the number of calls that were not tried."""
     *earlier, last = errors
     for error in earlier:
-        last.add_note(f"An earlier call has failed, too: {error}")
+        last.add_note(f"An earlier call also failed: {error}")
     if left_out:
         last.add_note(f"{left_out:,} later calls for the same queues were not sent either")
     return last
@@ -192,7 +194,7 @@ def _request_of(jobs: list[NewJob], key: str | None, *, is_combined: bool) -> Re
     if not is_combined:
         return request
     if len(jobs) > JOBS_MAX or len(request.body or b"") > BYTES_MAX:
-        raise Refused("too much for one request", code="body_too_large")
+        raise Refused("the calls are too large for one request", code="body_too_large")
     return request._replace(final_code=_FULL)  # the other queues need not wait for a full one
 
 

@@ -61,10 +61,10 @@ class BatchContext(Context):
 
     def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
         """Raise `Dead`: next jobs are added with the result of a single job, so a batch cannot have any."""
-        raise Dead("next jobs are added with the result of one job, so the function of a batch cannot have them")
+        raise Dead("next jobs are added with the result of one job, so a batch function cannot use them")
 
     def _own_steps(self) -> Any:
-        raise Dead("steps and waits belong to one job, so the function of a batch cannot have them")
+        raise Dead("steps and waits belong to one job, so a batch function cannot use them")
 
 
 class _Batch:

@@ -229,7 +229,7 @@ def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
         )
         if has_moved or not is_same:
             raise Dead(
-                f"the child at position {at} of the step {name} now has another type or payload than job {child_id}:"
+                f"the child at position {at} of the step {name} now differs in type or payload from job {child_id}:"
                 " let an earlier step make the list, or redrive the job from this step"
             )
 
@@ -324,7 +324,7 @@ async def _children(
     is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
     if added > len(jobs) or (added < len(jobs) and (position is not None or (added and not is_begun))):
         raise Dead(
-            f"the step {name} has {added:,} children, but the handler now gives {len(jobs):,}: let an earlier step"
+            f"the step {name} has {added:,} children, but the handler now passes {len(jobs):,}: let an earlier step"
             " make the list"
         )
     if not jobs:

@@ -277,7 +277,7 @@ class Context(StepAndWaitMethods):
             ValueError: `cost` is negative, or no number.
         """
         if not hasattr(cost, "__float__") or not 0 <= cost < math.inf:
-            raise ValueError(f"used: expected a number from 0 on, but got {cost!r}")
+            raise ValueError(f"used: expected a number of at least 0, but got {cost!r}")
         with _creating:
             self.used_cost = min((self.used_cost or 0) + math.ceil(cost), COST_MAX)
 

@@ -148,7 +148,7 @@ class Courier:
                     raise Undelivered(decision, error) from error
                 self.log_failure(kind, error, 1)
             await asyncio.sleep(PAUSE_S)
-        raise Undelivered("give_up", Refused("the lease is over", code="lease_lost"))
+        raise Undelivered("give_up", Refused("the lease has ended", code="lease_lost"))
 
 
 class Lane:

@@ -120,7 +120,7 @@ class KeeperProcess:
 
     def _spawn(self) -> int:
         if getattr(sys, "frozen", False) or not sys.executable:
-            raise OSError("there is no interpreter to start")
+            raise OSError("the Python executable was not found")
         path = [*sys.path, str(Path(cqueue.__file__).parents[1])]
         # Arguments go through a file: other users can read a command line, and these may include a token. A pipe has no
         # room for the module path of a program that a build tool has put together.

@@ -31,11 +31,13 @@ OPTIONS: Final = (
     Option("--tag", "tags", list, "NAME:VALUE", "Only jobs with this tag; repeatable."),
     Option("--concurrency", "concurrency", int, None, "Jobs at a time in each process; by default, 8."),
     Option("--processes", "processes", int, None, "Number of processes; by default, 1."),
+    Option("--prefetch", "prefetch", int, None, "Extra jobs to lease in advance; by default, based on throughput."),
     Option(
-        "--prefetch", "prefetch", int, None, "Jobs to hold beside the running ones; by default, as many as end soon."
-    ),
-    Option(
-        "--lease-seconds", "lease_seconds", int, None, "Time until others get a killed worker's jobs; by default, 30."
+        "--lease-seconds",
+        "lease_seconds",
+        int,
+        None,
+        "Time until a killed worker's jobs are redelivered; by default, 30.",
     ),
     Option("--timeout", "timeout_s", float, "SECONDS", "Time limit of a job without its own; by default, none."),
     Option("--interrupt", "interrupt", bool, None, "At a time limit, raise Cancelled inside a plain function."),
@@ -45,8 +47,10 @@ OPTIONS: Final = (
     Option(
         "--cleanup", "cleanup_s", float, "SECONDS", "Time for a job to end after it was asked to stop; by default, 2."
     ),
-    Option("--max-jobs", "max_jobs", int, None, "Replace a process after so many jobs."),
-    Option("--max-memory-mib", "max_memory_mib", int, None, "Replace a process that has so much memory after a job."),
+    Option("--max-jobs", "max_jobs", int, None, "Replace a process after this many jobs."),
+    Option(
+        "--max-memory-mib", "max_memory_mib", int, None, "Replace a process that uses this much memory after a job."
+    ),
     Option("--consumer", "consumer", str, "NAME", "Name of the worker in its jobs; by default, host and process."),
     Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
 )

@@ -223,7 +223,7 @@ def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
         return AttemptOutcome("release", {"delay_seconds": UPGRADE_S})
     if "delay_seconds" in others:
         delay_s = max(others["delay_seconds"], UPGRADE_S)
-        return failed("given back, which costs an attempt until all nodes are upgraded", retry_in_seconds=delay_s)
+        return failed("released, which costs an attempt until all nodes are upgraded", retry_in_seconds=delay_s)
     error = others.pop("error", "")
     if len(error) > ERROR_CHARS_MAX_BEFORE:
         return failed(tail(error, ERROR_CHARS_MAX_BEFORE), **others)

@@ -173,7 +173,7 @@ class Reporter:
         if isinstance(outcome, Undelivered):
             self._undelivered(attempt, attempt.ending or RELEASED, outcome)
         elif outcome.code == "steps_full":  # the job's new wait would be one step too many
-            self._fail(attempt, f"the job has no room for another step: {STEP_LIMITS}")
+            self._fail(attempt, f"the job cannot store another step: {STEP_LIMITS}")
         else:
             self._leases.settled(attempt, outcome)
 
@@ -281,7 +281,7 @@ class Reporter:
         if outcome.code == "step_exists":
             raise Suspended(name, 0, [])
         if outcome.code == "steps_full":
-            raise Dead(f"the job has no room for the step {name}: {STEP_LIMITS}")
+            raise Dead(f"the job cannot store the step {name}: {STEP_LIMITS}")
         self._leases.answered(attempt, outcome)
         if outcome.code is not None:
             raise Cancelled("lease_lost")

@@ -227,7 +227,7 @@ def _results_of(returned: Returned, *, return_errors: bool) -> list[Any]:
 
 def _several(names: Sequence[str]) -> list[str]:
     if isinstance(names, str):
-        raise TypeError(f"names: expected a list of names, not the text {names!r}")
+        raise TypeError(f"names: expected a list of names, not the string {names!r}")
     return list(names)
 
 

@@ -54,10 +54,10 @@ class Retries:
 
     def __post_init__(self) -> None:
         if type(self.max_attempts) is not int or self.max_attempts < 1:
-            raise ValueError("max_attempts: expected a whole number from 1")
+            raise ValueError("max_attempts: expected an integer of at least 1")
         kinds = self.on if isinstance(self.on, tuple) else (self.on,)
         if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
-            raise ValueError(f"on: expected a class of exceptions, or a tuple of these, but got {self.on}")
+            raise ValueError(f"on: expected an exception class, or a tuple of them, but got {self.on}")
         try:
             self._backoff_s(1)
         except (AttributeError, KeyError, TypeError) as error:
@@ -364,8 +364,8 @@ class Steps:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]
                 raise Dead(
-                    f"the step {name} has failed earlier with {record.kind} ({record.message}), and the handler went"
-                    f" on. That error cannot be rebuilt: {flaw}. Correct the program and redrive the job, or redrive"
-                    " the job from this step to run the step again"
+                    f"the step {name} has failed earlier with {record.kind} ({record.message}), and the handler"
+                    f" continued. That error cannot be rebuilt: {flaw}. Correct the program and redrive the job, or"
+                    " redrive the job from this step to run the step again"
                 ) from error
         return {raised.name for raised in passed} & self.stored.errors.keys()

@@ -82,14 +82,14 @@ class StoredSteps:
             refuse_undone(self._job)
         self._names.update(names)
         if len(self._names) > STEPS_MAX:
-            raise Dead(f"the step {names[0]} is one too many: a job has up to {STEPS_MAX:,}")
+            raise Dead(f"the step {names[0]} exceeds a job's step limit of {STEPS_MAX:,}")
         # Version 0.5 stored no errors. So a step that looks new may have failed then, and must not run again.
         for _ in range(round(ASKED_S / POLL_S)):
             if not (unasked := [name for name in list(self.unasked) if name in self._of_old_workers]):
                 return
             await caller.sleep(POLL_S)
         raise Dead(
-            f"the program no longer fits the steps of this job: {names[0]} would be a new one, but the handler has not"
+            f"the code no longer matches this job's stored steps: {names[0]} is a new step, but the handler has not"
             f" asked for {listed(unasked)}, which an earlier attempt has stored"
         )
 

@@ -122,7 +122,7 @@ class Worker:
         consumer: str | None = None,
     ) -> None:
         if queue is not None and queues is not None:
-            raise ValueError("queue and queues: expected one of them")
+            raise ValueError("queue and queues: pass only one of them")
         self._entries: dict[str | None, Entry] = {}
         self._middleware: list[Around] = []
         self._lifespan: Lifespan | None = None
@@ -203,7 +203,7 @@ class Worker:
     def register(self, name: str | None, entry: Entry) -> None:
         """For frameworks: add the handler of the job type `name`, or with None, of all types without a handler."""
         if name in self._entries:
-            raise ValueError(f"{name or 'all other types'}: there is a handler already")
+            raise ValueError(f"{name or 'all other types'}: a handler is already registered")
         if name is not None and None not in self._entries and len(self._entries) == TYPES_MAX:
             raise ValueError(f"there are more than {TYPES_MAX:,} types with handlers")
         self._entries[name] = entry
@@ -227,7 +227,7 @@ class Worker:
             ValueError: the worker has a lifespan already.
         """
         if self._lifespan is not None:
-            raise ValueError("there is a lifespan already")
+            raise ValueError("a lifespan is already registered")
         self._lifespan = lifespan
         return lifespan
 
@@ -286,7 +286,7 @@ class Worker:
         `run` checks this, too. A framework calls it earlier, before it prepares anything for the run.
         """
         if not self._entries:
-            raise ValueError("there is no handler: give a function to `Worker.job`")
+            raise ValueError("the worker has no handler: register one with `Worker.job`")
         require_real_threads()
         if self.has_children:
             system.require_unix("A worker with several processes, max_jobs or max_memory_mib")

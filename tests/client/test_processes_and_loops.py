@@ -193,7 +193,7 @@ def test_a_stream_that_was_not_opened_raises(cqueue_queue: LocalQueue) -> None:
         next(cqueue_queue.stream())
 
     async def main() -> None:
-        with pytest.raises(RuntimeError, match="`async with` statement"):
+        with pytest.raises(RuntimeError, match="`async with` first"):
             await anext(AsyncClient(cqueue_queue.address).stream())
 
     asyncio.run(main())

@@ -112,5 +112,5 @@ def test_a_step_that_python_cannot_represent_raises_when_it_is_read(cqueue_queue
 
 def test_an_id_that_is_a_text_is_refused_with_the_reason(cqueue_queue: LocalQueue) -> None:
     """Django gives the ids of its tasks as texts."""
-    with pytest.raises(TypeError, match="expected a number or a job, not the text '17'"):
+    with pytest.raises(TypeError, match="expected a number or a job, not the string '17'"):
         cqueue_queue.answer("17", "paid", value=True)

@@ -147,7 +147,7 @@ def test_a_client_closes_after_a_call_was_cancelled_while_it_connected(monkeypat
 def test_a_header_cannot_become_two() -> None:
     """A token that was read from a file may end with a line break."""
     request = Send("http://localhost", "GET", "/", {"Authorization": "Bearer secret\n"}, None, 1)
-    with pytest.raises(ValueError, match="Authorization would have a line break"):
+    with pytest.raises(ValueError, match="Authorization contains a line break"):
         wire.encode_request(request, wire.address_of(request.node))
 
 

@@ -221,10 +221,13 @@ def test_the_first_attempt_sees_what_later_ones_do(run: Run) -> None:
 @pytest.mark.parametrize(
     ("handler", "error"),
     [
-        ('await context.sleep("night", 3000);', "TypeError: duration: expected such as { days: 3 }"),
-        ('await context.sleep("night", { day: 3 });', "TypeError: duration: expected such as { days: 3 }"),
-        ('await context.sleep("night", { days: null });', "TypeError: duration: expected such as { days: 3 }"),
-        ('await context.waitFor("paid", 60);', "TypeError: options: expected such as { timeoutSeconds: 60 }"),
+        ('await context.sleep("night", 3000);', "TypeError: duration: expected an object such as { days: 3 }"),
+        ('await context.sleep("night", { day: 3 });', "TypeError: duration: expected an object such as { days: 3 }"),
+        (
+            'await context.sleep("night", { days: null });',
+            "TypeError: duration: expected an object such as { days: 3 }",
+        ),
+        ('await context.waitFor("paid", 60);', "TypeError: options: expected an object such as { timeoutSeconds: 60 }"),
         ('await context.waitFor("paid", { timeoutSeconds: "" });', "TypeError: options: expected"),
         ('await context.waitFor("\\n");', "RangeError: name: expected 1 to 128 printable characters"),
         ('await context.waitFor("\\u00a0");', "RangeError: name: expected 1 to 128 printable characters"),

@@ -142,7 +142,7 @@ def test_stop_waits_for_handlers_and_the_worker_runs_again(q: LocalQueue, run: R
         await worker.stop();
         await client.enqueue(null, { type: "last" });
         await worker.run();
-    """) == ["the worker runs already", 0, "ended", "stopped"]
+    """) == ["the worker is already running", 0, "ended", "stopped"]
     assert [job.status for job in q.iter_jobs()] == ["CONCLUDED"] * 2
 
 

@@ -14,10 +14,10 @@
     - iter_jobs: [{queue: $queue}]
       gives:
         - {status: DEAD, errors: [{error: {like: two steps with the name row}}]}
-        - {status: DEAD, errors: [{error: {like: the step inner is within another step}}]}
+        - {status: DEAD, errors: [{error: {like: the step inner is nested in another step}}]}
         - {status: DEAD, errors: [{error: {like: the result of the step page cannot be stored}}]}
         - {status: DEAD, errors: [{error: {like: the step page was refused}}]}
-        - {status: DEAD, errors: [{error: {like: the step row 1000 is one too many}}]}
+        - {status: DEAD, errors: [{error: {like: the step row 1000 exceeds}}]}
 
 - name: Answers, times and retries decide where a job with steps goes on
   steps:
@@ -147,7 +147,7 @@
     - {fail: [$added, {error: later, retryable: false}]}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the program no longer fits the steps of this job: pay would be a new one, but the handler has not asked for charge, which an earlier attempt has stored"}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the code no longer matches this job's stored steps: pay is a new step, but the handler has not asked for charge, which an earlier attempt has stored"}]}}
     - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}
@@ -158,7 +158,7 @@
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
     - {proxy: {refusals: [{when: ^/jobs/release, status: 200, json: {results: [{id: 1, code: steps_full}]}}]}}
     - {work: {queues: $queue}, types: {order: [{sleep: [night, 3600]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: "the job has no room for another step: its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: "the job cannot store another step: its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"}]}}
 
 - name: A step that ends after the time limit of its attempt is not stored
   steps:
@@ -266,7 +266,7 @@
       gives:
         - {status: DEAD, errors: [{error: {like: cannot have an order_key}}]}
         - {status: DEAD, errors: [{error: {like: "/enqueue/0/max_atempts: unknown field"}}]}
-        - {status: DEAD, errors: [{error: {like: called within a step}}]}
+        - {status: DEAD, errors: [{error: {like: called inside a step}}]}
     - {get: [$parent], gives: {status: DEAD, errors: [{error: {like: '^1 of 2 children of the step parts have failed: job \d+ is DEAD: no price$'}}]}}
     - {get: [$first], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 1, progress: {note: {like: ^its new jobs were refused}}}}
     - {purge: [$blocker]}
@@ -290,8 +290,8 @@
         "*": [{echo: true}]
     - iter_jobs: [{queue: $queue}]
       gives:
-        - {status: DEAD, attempt: 1, errors: [{error: {like: "has 2 children, but the handler now gives 1"}}]}
-        - {status: DEAD, attempt: 1, errors: [{error: {like: has another type or payload}}]}
+        - {status: DEAD, attempt: 1, errors: [{error: {like: "has 2 children, but the handler now passes 1"}}]}
+        - {status: DEAD, attempt: 1, errors: [{error: {like: differs in type or payload}}]}
 
 - name: A handler that has gone on sees the same failed child again, although that child has succeeded since
   steps:

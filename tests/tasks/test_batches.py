@@ -90,7 +90,7 @@ def test_a_worker_takes_no_more_batches_than_it_can_run(app: App, q: LocalQueue)
         (lambda _items: 1 / 0, "ZeroDivisionError"),
         (lambda items: items[1:], "a batch of 3 returned 2 results"),
         (lambda items: iter(items), "returned a list_iterator"),  # noqa: PLW0108 - a task needs a signature
-        (lambda _items: context().sleep("nap", 1), "the function of a batch cannot have them"),
+        (lambda _items: context().sleep("nap", 1), "a batch function cannot use them"),
         (lambda _items: context().job, r"use context\(\).jobs"),
     ],
 )

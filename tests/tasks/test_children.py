@@ -102,9 +102,9 @@ def test_a_task_that_has_gone_on_sees_the_same_failures_again(
 @pytest.mark.parametrize(
     ("mistake", "why"),
     [
-        ("empty before", "has 0 children, but the handler now gives 1"),
+        ("empty before", "has 0 children, but the handler now passes 1"),
         ("mistyped", "/enqueue/0/max_atempts: unknown field"),
-        ("in a step", "enqueue_next is called within a step"),
+        ("in a step", "enqueue_next cannot be called inside a step"),
         ("twice", "two steps with the name prices"),
         ("unique", "a child cannot have a unique_key"),
         ("many", "expected up to 10,000 new jobs"),

@@ -115,7 +115,7 @@ def test_an_unusable_annotation_is_reported_early(app: App, q: LocalQueue, caplo
     logging.getLogger("cqueue.tasks.app_worker").disabled = True
     q.run_due(app)
     assert (handle.status(), caplog.text.count("task_unusable type=broken")) == ("CONCLUDED", 1)
-    with pytest.raises(TypeError, match=r"broken\(\): the parameter sessions .* Session cannot be made from JSON"):
+    with pytest.raises(TypeError, match=r"broken\(\): the parameter sessions .* Session cannot be decoded from JSON"):
         broken.enqueue([])
 
 

@@ -236,8 +236,8 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
 
     for function, options, why in (
         (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
-        (many, {}, "parameter values cannot be given by name"),
-        (either, {}, "cannot be told apart"),
+        (many, {}, "parameter values must accept a keyword"),
+        (either, {}, "are ambiguous"),
         (two, {"batch": 2}, "takes one parameter"),
         (single, {"batch": 2}, "has to be a list"),
         (single, {"cron": "* * * * *"}, "needs a default for value, or a value in arguments="),

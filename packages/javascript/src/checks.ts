@@ -18,7 +18,7 @@ export interface Rule {
 export const BOOLEAN: Rule = { expected: "true or false", fits: (value) => typeof value === "boolean" };
 export const FUNCTION: Rule = { expected: "a function", fits: (value) => typeof value === "function" };
 export const TEXT: Rule = { expected: "a text", fits: (value) => typeof value === "string" };
-export const NAME: Rule = { expected: "a text that is not empty", fits: (value) => TEXT.fits(value) && value !== "" };
+export const NAME: Rule = { expected: "a non-empty string", fits: (value) => TEXT.fits(value) && value !== "" };
 export const OBJECT: Rule = { expected: "an object", fits: isObject };
 export const ARRAY: Rule = { expected: "an array", fits: Array.isArray };
 export const ANYTHING: Rule = { expected: "any value", fits: () => true };
@@ -26,7 +26,7 @@ export const ANYTHING: Rule = { expected: "any value", fits: () => true };
 /** A number in a range. A text such as "8" is none, because `+` would join it instead of adding it. */
 export function between(least: number, most: number): Rule {
   return {
-    expected: most === Infinity ? `a number from ${least} on` : `a number from ${least} to ${most}`,
+    expected: most === Infinity ? `a number of at least ${least}` : `a number from ${least} to ${most}`,
     fits: (value) => typeof value === "number" && value >= least && value <= most,
     isRange: true,
   };
@@ -60,7 +60,7 @@ export function checked<Given extends object>(what: string, given: Given, rules:
   const kept: Record<string, unknown> = {};
   for (const [name, value] of Object.entries(given)) {
     if (!Object.hasOwn(rules, name)) {
-      throw new TypeError(`${name}: unknown among the ${what}, which are ${Object.keys(rules).join(", ")}`);
+      throw new TypeError(`${name}: not one of the ${what}, which are ${Object.keys(rules).join(", ")}`);
     }
     if (value === undefined || value === null) continue;
     check(name, value, rules[name]!);

@@ -149,7 +149,7 @@ export function checkSame(name: string, jobs: readonly string[], children: reado
     if (!job) continue;
     if (job.type === type && (job.payload_updated || (!hasMoved && agree(job.exact.payload, payload)))) continue;
     throw new Dead(
-      `the child at position ${at} of the step ${name} now has another type or payload than job ${id}: let an earlier` +
+      `the child at position ${at} of the step ${name} now differs in type or payload from job ${id}: let an earlier` +
         " step make the list, or redrive the job from this step",
     );
   }

@@ -148,7 +148,7 @@ export class Connections {
         if (address && !isOver && !signal?.aborted && !hostname.includes(address)) this.#suspect(address);
         end();
         const why = error.message || String(error);
-        if (isSent) reject(new OutcomeUnknown(`${node} did not answer to the end: ${why}`, "no_answer"));
+        if (isSent) reject(new OutcomeUnknown(`${node} sent no complete response: ${why}`, "no_answer"));
         else reject(new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 }));
       };
       request.on("socket", (socket) => {
@@ -167,7 +167,7 @@ export class Connections {
         });
       });
       // The same holds for the answer.
-      request.setTimeout(silenceMs, () => setImmediate(() => isOver || cut(`no answer within ${silenceMs / 1000} s`)));
+      request.setTimeout(silenceMs, () => setImmediate(() => isOver || cut(`no response within ${silenceMs / 1000} s`)));
       request.on("error", lose);
       request.on("response", (response) => {
         const parts: Buffer[] = [];
@@ -175,9 +175,9 @@ export class Connections {
         response.on("error", lose);
         response.on("end", () => {
           const text = textOf(Buffer.concat(parts), response.headers);
-          if (text === undefined) return lose(new Error("the compressed answer is damaged"));
+          if (text === undefined) return lose(new Error("the compressed response is corrupt"));
           const reply = { status: response.statusCode!, headers: response.headers, text };
-          if (isCutOff(reply)) return lose(new Error("the connection ended within the answer"));
+          if (isCutOff(reply)) return lose(new Error("the connection closed during the response"));
           end();
           resolve(reply);
           if (!request.writableFinished) request.destroy(); // a proxy that has refused a request may never read it

@@ -129,7 +129,7 @@ export class Context<Jobs = Undeclared> {
 
   /** Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate. */
   used(cost: number): void {
-    if (!(cost >= 0 && Number.isFinite(cost))) throw new RangeError(`used: expected a number from 0 on, but got ${cost}`);
+    if (!(cost >= 0 && Number.isFinite(cost))) throw new RangeError(`used: expected a number of at least 0, but got ${cost}`);
     this.usedCost = Math.min((this.usedCost ?? 0) + Math.ceil(cost), COST_MAX);
   }
 
@@ -166,7 +166,7 @@ export class Context<Jobs = Undeclared> {
     return this.watched(async () => {
       const parts = Object.entries(duration).map(([unit, count]) => numberOf(count) * UNITS[unit as keyof Duration]);
       const seconds = parts.reduce((sum, part) => sum + part, parts.length > 0 ? 0 : NaN);
-      if (Number.isNaN(seconds)) throw new TypeError("duration: expected such as { days: 3 }");
+      if (Number.isNaN(seconds)) throw new TypeError("duration: expected an object such as { days: 3 }");
       await this.#ownSteps.waitFor([name], seconds, { isSleep: true });
     });
   }
@@ -204,7 +204,7 @@ export class Context<Jobs = Undeclared> {
     const { timeoutSeconds } = options;
     const isKnown = typeof options === "object" && Object.keys(options).every((name) => WAIT_OPTIONS.has(name));
     if (!isKnown || (timeoutSeconds !== undefined && Number.isNaN(numberOf(timeoutSeconds)))) {
-      throw new TypeError("options: expected such as { timeoutSeconds: 60 }");
+      throw new TypeError("options: expected an object such as { timeoutSeconds: 60 }");
     }
     return this.#ownSteps.waitFor(names, timeoutSeconds);
   }
@@ -265,7 +265,7 @@ export class Context<Jobs = Undeclared> {
       if (isAwaitedByHandler()) throw error;
       if (this.firmReason || this.#hasDroppedProgress) return;
       this.#hasDroppedProgress = true;
-      this.log(`a report of progress was left out: ${messageOf(error)}`);
+      this.log(`a progress report was skipped: ${messageOf(error)}`);
     }
   }
 
@@ -280,7 +280,7 @@ export class Context<Jobs = Undeclared> {
     const isWrong = Boolean(step) && !this.#steps?.called.has(step!);
     if (isWrong && isAwaitedByHandler()) throw new RangeError(`step: expected a step that is running, but got ${step}`);
     if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
-    if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a text");
+    if (chunk === undefined || Buffer.isBuffer(chunk)) throw new TypeError("chunk: expected a JSON value, such as a string");
     if (this.#isClosed) return;
     // A copy is kept, because the handler may change an object afterwards.
     const json = encodeWellFormed(chunk);

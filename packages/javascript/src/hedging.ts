@@ -34,7 +34,7 @@ const EARLY_MS = 10;
 const AVOID_MS = 10_000;
 const COPIES_MAX = 10;
 const REQUESTS_PER_COPY = 10;
-const PASSED_OVER = "it is silent or not ready, while another node is ready";
+const PASSED_OVER = "it is unresponsive or not ready, while another node is ready";
 
 // All clients of a process share these, because many programs create a client for each request.
 /** The requests that have not been spent on copies yet. */
@@ -112,7 +112,7 @@ export class Hedging {
         else reject(outcome);
       };
       const lose = (why: string) =>
-        finish(new OutcomeUnknown(`${node.origin} did not answer to the end: ${why}`, "no_answer"));
+        finish(new OutcomeUnknown(`${node.origin} sent no complete response: ${why}`, "no_answer"));
       const ask = (asked: Address, isOwn: boolean) => {
         // A single address may be a load balancer, which gives a new connection to another node.
         const handle: Handle = { insteadOf: isOwn || this.hasOthers ? undefined : handles[0] };

@@ -49,7 +49,7 @@ export class Held {
   }
 
   move(attempt: Attempt, phase: Phase): void {
-    if (!TRANSITIONS[attempt.phase].includes(phase)) throw new Error(`no way from ${attempt.phase} to ${phase}`);
+    if (!TRANSITIONS[attempt.phase].includes(phase)) throw new Error(`invalid transition from ${attempt.phase} to ${phase}`);
     if (attempt.hasPlace) this.running--;
     attempt.phase = phase;
     if (attempt.hasPlace) this.running++;

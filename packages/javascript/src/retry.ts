@@ -32,7 +32,7 @@ export interface CallOptions {
 }
 
 export const CALL_RULES: Record<keyof CallOptions, Rule> = {
-  key: { expected: "a text of printable ASCII characters", fits: (value) => NAME.fits(value) && TOKEN.fits(value) },
+  key: { expected: "a string of printable ASCII characters", fits: (value) => NAME.fits(value) && TOKEN.fits(value) },
   signal: { expected: "an AbortSignal", fits: (value) => "throwIfAborted" in Object(value) },
 };
 
@@ -367,7 +367,7 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
   } catch (cause) {
     signal?.throwIfAborted();
     const details = { cause, retryAfterSeconds: 1 };
-    throw new Unavailable(`the function for the token has failed: ${messageOf(cause)}`, "no_token", details);
+    throw new Unavailable(`the token function failed: ${messageOf(cause)}`, "no_token", details);
   } finally {
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
@@ -378,7 +378,7 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
 function errorOf({ status, headers, text }: Reply): CqueueError {
   const problem = parsed(text) as Partial<ProblemBody> | null | undefined;
   const isForeign = typeof problem?.code !== "string" || typeof problem.detail !== "string";
-  const detail = isForeign ? `answered with status ${status}, unlike a cqueue node` : problem.detail!;
+  const detail = isForeign ? `responded with status ${status}, unlike a cqueue node` : problem.detail!;
   const code = isForeign ? `http_${status}` : problem.code!;
   const requestId = (problem?.request_id ?? headers["x-request-id"]) as string | undefined;
   const details = { ...(problem?.pointer && { pointer: problem.pointer }), ...(requestId && { requestId }) };

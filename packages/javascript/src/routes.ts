@@ -9,7 +9,7 @@ const ROUTE: Rule = {
 };
 const SCALARS = new Set(["string", "number", "bigint", "boolean"]);
 const IN_QUERY: Rule = {
-  expected: "a text, a number, true, false or a Date",
+  expected: "a string, a number, true, false or a Date",
   fits: (value) => (SCALARS.has(typeof value) || types.isDate(value)) && !isInvalidNumber(value),
 };
 /** A URL has no way to write the names "." and "..". */

@@ -62,12 +62,12 @@ export const TIME_LIMIT = between(0.001, 24 * DAY_SECONDS);
 
 /** The text of a token. A line break, as at the end of a file, cannot be part of a header. */
 export const TOKEN: Rule = {
-  expected: "a text of printable ASCII characters, without a line break",
+  expected: "a string of printable ASCII characters, without a line break",
   fits: (value) => typeof value === "string" && /^[ -~]*$/.test(value),
   isSecret: true,
 };
 export const CONSUMER: Rule = {
-  expected: "a text that is not empty and has no control characters",
+  expected: "a non-empty string without control characters",
   fits: (value) => typeof value === "string" && /^\P{Cc}+$/u.test(value),
 };
 /** `readFileSync` takes a URL, too. A secret, because the mistake to expect is a key in place of its path. */
@@ -100,11 +100,11 @@ const CONNECTION_RULES: Record<string, Rule> = {
 const CLIENT_RULES = { ...CONNECTION_RULES, timeoutSeconds: between(0, RETRY_SECONDS_MAX), knowsStepErrors: BOOLEAN };
 const WORKER_RULES: Record<string, Rule> = {
   queues: {
-    expected: "a name, an array of names, or an object with a whole weight for each name",
+    expected: "a name, an array of names, or an object with an integer weight for each name",
     fits: (value) => NAME.fits(value) || isListOf(NAME, isObject(value) ? weighted(value) : value),
   },
   tags: {
-    expected: "an object whose values are texts",
+    expected: "an object whose values are strings",
     fits: (value) => isObject(value) && Object.values(value).every(TEXT.fits),
   },
   concurrency: wholeBetween(1, 1_000),

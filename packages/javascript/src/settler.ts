@@ -104,7 +104,7 @@ export class Settler {
       if (jobs && NO_ROOM.has(code)) return this.#report(attempt, "release", this.#noRoom(attempt, error), "give_up");
     }
     if (code === "steps_full" && verb !== "fail") {
-      const failure = this.#failure(attempt, `the job has no room for another step: ${STEP_LIMITS}`, DEAD);
+      const failure = this.#failure(attempt, `the job cannot store another step: ${STEP_LIMITS}`, DEAD);
       return this.#report(attempt, "fail", failure, "give_up");
     }
     if (code && verb !== "release") this.#plan.log("job_not_settled", { id: attempt.job.id, code, detail });
@@ -138,7 +138,7 @@ export class Settler {
     } catch (error) {
       throw error instanceof Undeliverable ? new Dead(error.textOf(`the step ${name} was`)) : cancelled(attempt);
     }
-    if (answer.code === "steps_full") throw new Dead(`the job has no room for the step ${name}: ${STEP_LIMITS}`);
+    if (answer.code === "steps_full") throw new Dead(`the job cannot store the step ${name}: ${STEP_LIMITS}`);
     const isAnswered = answer.code === "step_exists";
     this.#leases.heed(attempt, isAnswered ? { ...answer, code: undefined } : answer);
     if (answer.code && !isAnswered) throw cancelled(attempt);

@@ -47,7 +47,7 @@ const BUILT_IN = [Error, AggregateError, EvalError, RangeError, ReferenceError, 
 export function recordOf(error: unknown, depth = 0): ErrorRecord {
   if (!isError(error)) {
     const json = jsonOf(error, VALUES_CHARS_MAX);
-    return json ? { class: "", thrown: JSON.parse(json, withoutSecrets) } : { class: "a value that is no JSON" };
+    return json ? { class: "", thrown: JSON.parse(json, withoutSecrets) } : { class: "a value that is not JSON" };
   }
   const missing: string[][] = [];
   // `gather` has limited the size of its own error.

@@ -371,7 +371,7 @@ export class Steps {
     const isBegun = lengths.length > 0 ? this.#stored.has(lengthName(jobs.length)) : stored % REPORT_JOBS_MAX === 0;
     if (stored > jobs.length || (stored < jobs.length && (wasSeen || (stored > 0 && !isBegun)))) {
       this.die(
-        `the step ${name} has ${stored} children, but the handler now gives ${jobs.length}: let an earlier step make` +
+        `the step ${name} has ${stored} children, but the handler now passes ${jobs.length}: let an earlier step make` +
           " the list",
       );
     }
@@ -481,7 +481,7 @@ export class Steps {
   /** Make the job DEAD within a step. What a step does besides its result is lost when the handler is called again. */
   checkOutside(what: string): void {
     if (inside.getStore()?.steps === this)
-      this.die(`${what} is called within a step, which does not run again: call it after the step`);
+      this.die(`${what} cannot be called inside a step, because a replay skips it: call it afterwards`);
   }
 
   /** Make the job DEAD, whatever the handler catches. */
@@ -502,21 +502,21 @@ export class Steps {
     }
     if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
     if (this.#left) throw this.#left;
-    if (inside.getStore()?.steps === this) this.die(`the step ${names[0]} is within another step`);
+    if (inside.getStore()?.steps === this) this.die(`the step ${names[0]} is nested in another step`);
   }
 
   /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
   async #checkNew(names: readonly string[]): Promise<void> {
     if (this.#job.cleanup_id) this.die(whyUndone(this.#job));
     for (const name of names) this.#names.add(name);
-    if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} is one too many: a job has up to ${STEPS_MAX}`);
+    if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} exceeds a job's step limit of ${STEPS_MAX}`);
     // Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
     const unasked = () =>
       [...this.#unasked].filter((name) => this.#stored.get(name)?.attempt && !this.#stored.get(name)!.with_errors);
     for (let ms = 0; unasked().length > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);
     if (unasked().length === 0) return;
     this.die(
-      `the program no longer fits the steps of this job: ${names[0]} would be a new one, but the handler has not` +
+      `the code no longer matches this job's stored steps: ${names[0]} is a new step, but the handler has not` +
         ` asked for ${listed(unasked())}, which an earlier attempt has stored`,
     );
   }
@@ -559,7 +559,7 @@ export class Steps {
     for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
       const record = this.#lastError(name)!;
       this.die(
-        `the step ${name} has failed earlier with ${record.class} (${record.message}), and the handler went on. That` +
+        `the step ${name} has failed earlier with ${record.class} (${record.message}), and the handler continued. That` +
           " error cannot be rebuilt: its class is not among the `errors` of the worker. List it there, and redrive" +
           " the job. To run the step again, redrive the job from this step",
       );

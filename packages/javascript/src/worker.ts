@@ -106,7 +106,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     const { timeoutSeconds = this.#timeoutSeconds } = checked("options of a handler", options, rules);
     const { handlers } = this.#plan;
     for (const type of types) {
-      if (handlers.has(type)) throw new Error(`${type ?? "all other types"}: there is a handler already`);
+      if (handlers.has(type)) throw new Error(`${type ?? "all other types"}: a handler is already registered`);
     }
     if (handlers.size + types.length > TYPES_MAX && !isForAll && !handlers.has(undefined)) {
       throw new RangeError(`there are more than ${TYPES_MAX} types with handlers`);
@@ -129,8 +129,8 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
    */
   async run(options: { untilEmpty?: boolean | undefined } = {}): Promise<void> {
     const { untilEmpty = false } = checked("options of run", options, { untilEmpty: BOOLEAN });
-    if (this.#plan.handlers.size === 0) throw new Error("there is no handler: give a function to `job`");
-    if (this.#run && !this.#run.isStopping) throw new Error("the worker runs already: `stop` it before another `run`");
+    if (this.#plan.handlers.size === 0) throw new Error("the worker has no handler: register one with `job`");
+    if (this.#run && !this.#run.isStopping) throw new Error("the worker is already running: `stop` it before another `run`");
     const run = new Run(this.#plan);
     if (!this.#run && this.#isStoppedEarly) run.stop();
     this.#run = run;
