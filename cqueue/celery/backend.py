@@ -17,6 +17,7 @@ from uuid import uuid4
 
 from celery import exceptions, signals, states
 from celery.app import utils as app_utils
+from celery.app.task import Context
 from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.result import GroupResult, allow_join_result
@@ -101,10 +102,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def _get_task_meta_for(self, task_id: str) -> Meta:
         meta = self.stored_meta(task_id)
-        is_open = meta["status"] not in states.READY_STATES
-        if is_open and self._cancellations and (reason := self._cancellations.reason_of(task_id)):
-            meta.update(status=states.REVOKED, result=exceptions.TaskRevokedError(reason), traceback=None)
-        return meta
+        return self._cancellations.corrected(task_id, meta) if self._cancellations else meta
 
     @cached_property
     def _cancellations(self) -> Cancellations | None:
@@ -231,15 +229,28 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 raise  # The body may have been added. The task's job returns, or can be redriven.
             log.warning("chord_failed", group_id=request.group, why=repr(error))
             is_of_part = isinstance(error, exceptions.ChordError)
-            self.chord_error_from_stack(
-                body, error if is_of_part else exceptions.ChordError(f"Callback error: {error!r}")
-            )
+            failure = error if is_of_part else exceptions.ChordError(f"Callback error: {error!r}")
+            unsent = [*_tasks_in(body)]
+            self.chord_error_from_stack(body, failure)
+            for task in unsent:  # Celery does not count these tasks for an outer chord, which would never end.
+                is_open = self.stored_meta(task.id)["status"] not in states.READY_STATES
+                self.mark_as_failure(task.id, failure, request=task, store_result=is_open, call_errbacks=False)
 
     def _result_of(self, task_id: str, state: str, result: Any) -> Any:
         if state in states.PROPAGATE_STATES:
             cause = self.exception_to_python(result)
             raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
         return result
+
+
+def _tasks_in(signature: Any) -> Iterator[Any]:
+    """Yield a request for each task of a signature and of the rest of its chain, except for the headers of chords."""
+    options, kind = signature["options"], signature.get("subtask_type")
+    inner = [signature["kwargs"]["body"]] if kind == "chord" else signature["kwargs"].get("tasks", ()) if kind else ()
+    if not kind and options.get("task_id"):
+        yield Context(options, id=options["task_id"], group=options.get("group_id"), chain=None)
+    for each in filter(None, [*inner, *(options.get("chain") or ())]):
+        yield from _tasks_in(each)
 
 
 @signals.worker_ready.connect(weak=False)  # type: ignore[untyped-decorator]

@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
-from functools import partial
+from functools import lru_cache, partial
 from itertools import count
 from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import parse_qsl, unquote, urlencode
@@ -21,13 +21,13 @@ from msgspec import Meta, Raw, Struct
 
 from cqueue import logs
 from cqueue.celery import messages
-from cqueue.celery.frames import RETRY, REVOKED
+from cqueue.celery.frames import REPLACEABLE, RETRY, REVOKED
 from cqueue.celery.messages import TASK_ID
 from cqueue.client import jobs, queries
 from cqueue.client.job_fields import JobOptions, NewJob, Status
 from cqueue.client.job_reader import read_page
-from cqueue.client.models import Job
-from cqueue.client.request import Request, query
+from cqueue.client.models import ConsumerList, Job
+from cqueue.client.request import Request, query, reader
 from cqueue.client.retry import TIMEOUT_S_MAX
 from cqueue.client.streams import EventFilter, EventReader
 from cqueue.client.sync_client import Client
@@ -56,6 +56,7 @@ TOO_LARGE: Final = "body_too_large"
 _KEPT_BY_RETRY: Final = ("queue", "type", "priority", "max_attempts")
 _UNFINISHED: Final[list[Status]] = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"]
 _URL: Final = re.compile(r"(cqueues?)://(?:(?:[^:]*:)?(.*)@)?([^/?]*)/*([^/?]*)/*(?:\?(.*))?")
+_OLD_WORKER: Final = re.compile(r"[^@]*:\d+")
 _unique_keys: ContextVar[Iterator[str] | None] = ContextVar("unique_keys", default=None)
 
 
@@ -85,14 +86,14 @@ def settings_of(connection: Any) -> tuple[tuple[str, ...], Settings]:
     """
     url = _URL.fullmatch(connection.hostname or "")
     if url is None or connection.alt:
-        raise ValueError("expected the URL cqueue://HOST:PORT,HOST:PORT/NAME?OPTION=VALUE, or cqueues:// for TLS")
+        raise ValueError("invalid URL: expected cqueue://HOST:PORT,HOST:PORT/NAME?OPTION=VALUE, or cqueues:// for TLS")
     scheme, token, nodes, path, parameters = url.groups()
     in_url = dict(parse_qsl(parameters or ""))
     if unknown := sorted(in_url.keys() - Settings.__struct_fields__):
-        raise ValueError(f"the URL has the option {unknown[0]}; expected {', '.join(Settings.__struct_fields__)}")
+        raise ValueError(f"unknown URL option {unknown[0]!r}; expected one of {', '.join(Settings.__struct_fields__)}")
     token = in_url.pop("token", None) or unquote(token or "")
     if connection.ssl and scheme == "cqueue":
-        raise ValueError("broker_use_ssl: for TLS, begin broker_url with cqueues://, and set the option ca_file")
+        raise ValueError("broker_use_ssl is not supported; for TLS, use a cqueues:// URL and the ca_file option")
     options = dict(connection.transport_options)
     connection.password = options.pop("token", None) or token or connection.password
     connection.hostname = f"{scheme}://{nodes}" + (path and f"/{path}") + (f"?{urlencode(in_url)}" if in_url else "")
@@ -144,9 +145,12 @@ class Broker(Client):
                 job = self.call(queries.get(running.properties[LEASE]["id"]))
                 message[REVOKED] = any(step.name == REVOKED and step.value == self.prefix for step in job.steps)
                 is_alike = all(getattr(job, name) == options.get(name) for name in _KEPT_BY_RETRY)
-                if is_alike and self._retry_in_place(running, job, message):
-                    running.cqueue_send_retry = partial(self.send_task, queue, message)
-                    return
+                if job.queue not in _queues_of_old_workers(self, int(time.monotonic())):
+                    if is_alike and self._retry_in_place(running, job, message):
+                        running.cqueue_send_retry = partial(self.send_task, queue, message)
+                        return
+                    token = running.properties[LEASE]["lease_token"]
+                    self.call(jobs.progress(job.id, steps={REPLACEABLE: True}, lease_token=token))
         payload = Raw(messages.payload_of(message))
         keys = _unique_keys.get()
         once: JobOptions = {"unique_key": next(keys), "unique_seconds": ONCE_S} if keys else {}
@@ -246,6 +250,18 @@ class Broker(Client):
                     if reader.place is not None:
                         return reader.place
             time.sleep(reader.pause_s())
+
+
+@lru_cache(maxsize=1)
+def _queues_of_old_workers(broker: Broker, _second: int) -> set[str]:
+    """The queues that workers of version 0.7 have used within a day. Such a worker needs a new job for each retry."""
+    found: set[str] = set()
+    for cluster in broker._cluster_names():
+        request = Request("GET", query("/consumers", {"cluster": cluster}), reader(ConsumerList))
+        for consumer in broker.call(request).consumers:
+            if _OLD_WORKER.fullmatch(consumer.name or ""):
+                found.update(consumer.queues, consumer.waits_in)
+    return found
 
 
 @signals.task_postrun.connect(weak=False)  # type: ignore[untyped-decorator]

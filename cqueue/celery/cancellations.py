@@ -7,12 +7,14 @@ program searches only while the totals of a queue differ from that checkpoint.
 from __future__ import annotations
 
 import json
+import re
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from celery import states
 from celery.app.task import Context
+from celery.exceptions import TaskRevokedError
 from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
 
 from cqueue import logs
@@ -20,13 +22,13 @@ from cqueue.celery import messages
 from cqueue.celery.broker import Broker
 from cqueue.celery.messages import TASK_ID
 from cqueue.celery.store import search
-from cqueue.client import queues
+from cqueue.client import queries, queues
 from cqueue.client.models import Job
 from cqueue.errors import Refused
 from cqueue.worker.lease_keeper import JOBS_MAX
 
 if TYPE_CHECKING:
-    from cqueue.celery.backend import Backend
+    from cqueue.celery.backend import Backend, Meta
 
 log = logs.of(__package__)
 
@@ -38,6 +40,7 @@ PAUSE_FACTOR: Final = 10
 OVERLAP_S: Final = 30.0
 """How far a search goes back before the checkpoint, because jobs also end while the search before it runs."""
 _ENDED: Final = ["CANCELLED", "EXPIRED"]
+_WHY: Final = re.compile(r"job (\d+) is (?:CANCELLED|EXPIRED)")
 
 
 class Cancellations:
@@ -48,11 +51,20 @@ class Cancellations:
         self._found: dict[str, tuple[list[int], dict[str, Job]]] = {}
         """For each queue, its totals, and the jobs after its checkpoint by their tag `TASK_ID`."""
 
-    def reason_of(self, task_id: str) -> str | None:
-        """`cancelled` or `expired` if that has happened to a task, and no worker may have recorded it yet."""
-        self._check()
-        tag = messages.tag_of(task_id)
-        return next((found[tag].status.lower() for _, found in [*self._found.values()] if tag in found), None)
+    def corrected(self, task_id: str, meta: Meta) -> Meta:
+        """A stored state, corrected for a cancellation that no worker has recorded, or that a redrive has undone."""
+        if meta["status"] not in states.READY_STATES:
+            self._check()
+            for _, found in [*self._found.values()]:
+                if (job := found.get(messages.tag_of(task_id))) and not self._is_redriven(job.id):
+                    return meta | {"status": states.REVOKED, "result": TaskRevokedError(_why(job)), "traceback": None}
+        cause = _WHY.fullmatch(str(meta["result"])) if meta["status"] == states.REVOKED else None
+        return {"status": states.PENDING, "result": None} if cause and self._is_redriven(int(cause[1])) else meta
+
+    def _is_redriven(self, job_id: int) -> bool:
+        with suppress(OperationalError):  # The job may be gone.
+            return self._broker.call(queries.get(job_id)).status not in _ENDED
+        return False
 
     def keep_recording(self) -> None:
         """Store the states of such tasks, and fail their chords. A thread of each worker runs this."""
@@ -106,7 +118,11 @@ class Cancellations:
             embedded = messages.body_of(message, self._backend.app.conf.accept_content)[2]
             request = Context({**message["headers"], **embedded})
             if job.status in _ENDED and self._backend.stored_meta(request.id)["status"] != states.SUCCESS:
-                self._backend.mark_as_revoked(request.id, job.status.lower(), request=request)
+                self._backend.mark_as_revoked(request.id, _why(job), request=request)
+
+
+def _why(job: Job) -> str:
+    return f"job {job.id} is {job.status}"
 
 
 def _ended_s(job: Job) -> float:

@@ -43,8 +43,8 @@ AFTER: Final = "after_broadcasts"
 """The field of a task's payload with the ids of the revokes that its caller has sent just before."""
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.reply\..+\.pidbox)?")
 _NOT_ROUTED: Final = (
-    "cqueue routes tasks only through direct and topic exchanges, but {!r} is a {} exchange, and the nodes keep no"
-    " bindings. Name the queues in task_routes"
+    "cqueue routes tasks only through direct and topic exchanges, but {!r} is a {} exchange."
+    " Use task_routes to send tasks to named queues"
 )
 
 Callback = Callable[[Any], object]
@@ -130,7 +130,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             table = [kind.prepare_bind(queue, exchange, binding.routing_key, None)]
             queues.update(kind.lookup(table, exchange, routing_key, None))
         if not queues:
-            raise ValueError(f"no queue in task_queues has the exchange {exchange!r} and routing key {routing_key!r}")
+            raise ValueError(f"no queue in task_queues matches exchange {exchange!r} and routing key {routing_key!r}")
         return queues
 
     def _keep_if_revoke(self, message: Message, job_id: int) -> None:
@@ -223,7 +223,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             message = self.Message(fields, channel=self)
             message.delivery_info["redelivered"] = job.is_redelivered
         except messages.MALFORMED:
-            delivery.end(outcomes.dead("this job is no Celery task, but a Celery worker takes the jobs of its queue"))
+            delivery.end(outcomes.dead("a Celery worker received this job, but its payload is not a Celery message"))
             return
         with suppress(CqueueError):
             for job_id in revokes:
@@ -252,7 +252,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_get(self, queue: str, **_: Any) -> Any:
         """Return the next reply in a queue, or None."""
         if not _REPLY_QUEUE.fullmatch(queue):
-            raise NotImplementedError("cqueue gives tasks only to consumers, which keep their leases")
+            raise NotImplementedError("basic_get is not supported for task queues; use basic_consume")
         if (reply := self._transport.transient.take_reply([queue], 0)) is None:
             return None
         message = self.Message(reply.message, channel=self)
@@ -276,7 +276,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         elif isinstance(delivery_tag, Delivery) and not delivery_tag.is_followed:
             error = sys.exception()
             why = "" if error is None else f": {summary_of(error)}"
-            ending = RELEASED if requeue else outcomes.dead(f"the worker does not know or accept this task{why}")
+            ending = RELEASED if requeue else outcomes.dead(f"the worker rejected an unregistered or invalid task{why}")
             delivery_tag.end(ending, is_requeued=requeue)
 
     def close(self) -> None:

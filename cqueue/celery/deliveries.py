@@ -162,7 +162,7 @@ class Deliveries:
             OperationalError: a node refuses to give jobs to this worker.
         """
         if not (data := self.socket.recv(READ_BYTES)):
-            raise ConnectionError("the process that holds the leases of this worker has ended")
+            raise ConnectionError("the subprocess that extends this worker's leases exited unexpectedly")
         self._unread += data
         end = self._unread.rfind(b"\n", -len(data)) + 1
         lines, arrived = bytes(self._unread[:end]).splitlines(), []

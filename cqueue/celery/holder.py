@@ -27,6 +27,7 @@ from msgspec import Raw
 from cqueue import logs
 from cqueue.celery import frames
 from cqueue.celery.frames import (
+    REPLACEABLE,
     REPLACED,
     REQUEUED,
     RETRY,
@@ -78,7 +79,7 @@ WATCH_S: Final = 0.1
 LINE_BYTES_MAX: Final = 2**24
 
 RETRIED: Final = AttemptOutcome("conclude", {"result": {"state": "RETRY"}})
-DIED: Final = outcomes.failed("the worker's process ended while this task ran", retry_in_seconds=0)
+DIED: Final = outcomes.failed("the worker process exited while the task was running", retry_in_seconds=0)
 
 
 class Holder:
@@ -281,7 +282,7 @@ class Holder:
             wait_s = round(min(max(due_s - time.time(), 0), outcomes.RETRY_S_MAX), 3)
             released = AttemptOutcome("release", {"delay_seconds": wait_s})
             self._reporter.end(attempt, outcomes.failed(error, retry_in_seconds=wait_s) if error else released)
-        elif error:
+        elif error and any(step.name == REPLACEABLE for step in job.steps):
             await self._store(attempt, REPLACED, outcomes.failed(error, retry_in_seconds=0))
         else:
             self._reporter.end(attempt, RETRIED)
@@ -340,10 +341,10 @@ def _why_lost(job: Job) -> str | None:
     begun = _begun_step(job)
     if sum(step.name.startswith(f"{begun}.") for step in job.steps) >= LOST_MAX:
         last = (job.errors[-1].error or "") if job.errors else ""
-        how = last.strip().rpartition("\n")[2] or "its worker was lost"
-        return f"{LOST_MAX} attempts were cut short, the last because: {how}"
+        how = last.strip().rpartition("\n")[2] or "the worker was lost"
+        return f"{LOST_MAX} attempts were interrupted; the last error was: {how}"
     if any(step.name == begun for step in job.steps):
-        return "the worker was lost while this task ran, and the task does not have acks_late"
+        return "the worker was lost while the task was running; the task is not retried because acks_late is off"
     return None
 
 
@@ -369,7 +370,7 @@ def main(link: int, memory: int, started: int, worker_pid: int) -> None:
         reader, _writer = await asyncio.open_connection(sock=to_worker.dup(), limit=LINE_BYTES_MAX)
         start: Start = frames.from_worker(await reader.readline())
         settings: dict[str, Any] = {**start.connection, "answer_s": answer_s_of(start.lease_seconds)}
-        name = f"{socket.gethostname()}:{worker_pid}"
+        name = f"celery@{socket.gethostname()}:{worker_pid}"  # The `@` tells this worker from those of version 0.7.
         async with WatchedClient(*settings.pop("nodes"), **settings, consumer=name) as client:
             holder = Holder(start, HeldJobs(memory), HeldJobs(started), client, to_worker)
             logging.getLogger("cqueue").addHandler(_ToWorker(holder))

@@ -95,8 +95,8 @@ def apply_corrections(message: Message) -> None:
             is_whole = False
         if not is_whole or type(wanted) is not type(body[position]):
             raise ValueError(
-                f"`{name}` was changed in the payload, but is no complete Python literal of arguments in JSON."
-                f" Remove `{name}` from the payload, and change the arguments in `body`"
+                f"cannot apply the edited `{name}`: the new value is invalid, or the original arguments are truncated,"
+                f" hidden or not JSON. Remove `{name}` from the payload, and edit the arguments in `body` instead"
             )
         body[position] = wanted
         message["body"], headers[header] = dumps(body), str(message[name])

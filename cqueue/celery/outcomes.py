@@ -126,7 +126,7 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
     class Request(base):  # type: ignore[misc]
         _delivery: Delivery
         _error: type[BaseException] = Reject
-        _error_text = "the worker has rejected this task"
+        _error_text = "the worker rejected this task"
 
         def execute_using_pool(self, pool: Any, **options: Any) -> Any:
             self._delivery.is_followed = True
@@ -185,7 +185,7 @@ def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all meth
             if type in _STATES:
                 self._delivery.end(concluded(_STATES[type]))
             elif type == "task-cancelled":
-                self._delivery.end(outcomes.failed("the worker has cancelled this task", retry_in_seconds=0))
+                self._delivery.end(outcomes.failed("the worker cancelled this task", retry_in_seconds=0))
             super().send_event(type, **fields)
 
         def reject(self, requeue: bool = False) -> None:  # noqa: FBT001, FBT002 - Celery's signature

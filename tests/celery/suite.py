@@ -1,8 +1,9 @@
 """`make celery-suite`: runs `t/integration` of Celery's source distribution with Redis and with cqueue.
 
-The suite is downloaded into `.sdks`. The `RUNS` go side by side, each in a network of its own, which has only the
-loopback interface. The command fails if a test passes only with Redis, unless `DIFFERENT` has the test.
-Arguments are passed to pytest. The outcomes with Redis are kept; delete `redis.xml` to get them anew.
+The suite is downloaded into `.sdks`. Its tests mostly wait, so all `PARTS` of all `RUNS` go side by side, each in a
+network of its own, which has only the loopback interface. The command fails if a test passes only with Redis, unless
+`DIFFERENT` has the test. Arguments are passed to pytest. The outcomes with Redis are kept; delete `redis-*.xml` to get
+them anew.
 """
 
 from __future__ import annotations
@@ -29,6 +30,10 @@ RUNS: Final = {
     "both": ("cqueue://localhost:3000", "redis_like:Backend+cqueue://localhost:3000"),
 }
 """The broker and the result backend of each run. Many tests skip themselves unless the backend begins with `redis`."""
+PARTS: Final = {
+    "canvas": ("t/integration/test_canvas.py",),
+    "others": ("t/integration", "--ignore=t/integration/test_canvas.py"),
+}
 LEFT_OUT: Final = ("test_worker.py::test_run_worker", "test_inspect.py::test_Inspect::test_report_with_multiserver")
 """These tests name other hosts, and do not use the broker."""
 DIFFERENT: Final = {
@@ -67,27 +72,28 @@ def download() -> None:
         archive.extractall(FOLDER)  # noqa: S202 - pip has just run the code of this archive
 
 
-def run(name: str, arguments: list[str]) -> None:
-    """Run the suite, and write its outcomes into `NAME.xml`, and its output into `NAME.log`."""
-    (FOLDER / f"{name}.xml").unlink(missing_ok=True)
-    pytest = ["python", "-m", "pytest", "-v", "-p", "celery.contrib.pytest", "--junitxml", str(FOLDER / f"{name}.xml")]
-    pytest += ["t/integration", *(f"--deselect=t/integration/{test}" for test in LEFT_OUT), *arguments]
+def run(name: str, part: str, arguments: list[str]) -> None:
+    """Run a part of the suite, and write its outcomes into `NAME-PART.xml`, and its output into `NAME-PART.log`."""
+    report = FOLDER / f"{name}-{part}.xml"
+    report.unlink(missing_ok=True)
+    pytest = ["python", "-m", "pytest", "-v", "-p", "celery.contrib.pytest", "--junitxml", str(report)]
+    pytest += [*PARTS[part], *(f"--deselect=t/integration/{test}" for test in LEFT_OUT), *arguments]
     script = IN_OWN_NETWORK.format(cqueue=" ".join((CQUEUE[0], "-I", *CQUEUE[1:])))
     variables = {"TEST_BROKER": RUNS[name][0], "TEST_BACKEND": RUNS[name][1]}
     variables["PATH"] = f"{FOLDER / 'bin'}:{os.environ['PATH']}"
     command = ["unshare", "--net", "bash", "-ec", script, "bash", *pytest]
-    with (FOLDER / f"{name}.log").open("w") as log:
+    with report.with_suffix(".log").open("w") as log:
         subprocess.run(command, cwd=SOURCE, env=os.environ | variables, stdout=log, stderr=log, check=False)
 
 
-def outcomes_of(broker: str) -> dict[str, str]:
+def outcomes_of(name: str) -> dict[str, str]:
     """The outcome of each test: `passed`, `failure`, `error` or `skipped`."""
     found = {}
-    for case in ET.parse(FOLDER / f"{broker}.xml").iter("testcase"):  # noqa: S314 - pytest has written it
+    reports = [ET.parse(FOLDER / f"{name}-{part}.xml") for part in PARTS]  # noqa: S314 - pytest has written them
+    for case in (case for report in reports for case in report.iter("testcase")):
         kinds = [part.tag for part in case if part.tag in {"failure", "error", "skipped"}]
-        found[f"{case.attrib['classname']}.{case.attrib['name']}".removeprefix("t.integration.")] = [*kinds, "passed"][
-            0
-        ]
+        test = f"{case.attrib['classname']}.{case.attrib['name']}".removeprefix("t.integration.")
+        found[test] = kinds[0] if kinds else "passed"
     return found
 
 
@@ -97,9 +103,10 @@ def main(arguments: list[str]) -> int:
         download()
     [packages] = FOLDER.glob("lib/*/site-packages")
     (packages / "redis_like.py").write_text("from cqueue.celery.backend import Backend\n")
-    names = [name for name in RUNS if name != "redis" or not (FOLDER / "redis.xml").exists()]
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda name: run(name, [] if name == "redis" else arguments), names))
+    runs = [(name, part, arguments) for name in RUNS if name != "redis" for part in PARTS]
+    runs += [("redis", part, []) for part in PARTS if not (FOLDER / f"redis-{part}.xml").exists()]
+    with ThreadPoolExecutor(len(runs)) as pool:
+        list(pool.map(lambda each: run(*each), runs))
     return compare()
 
 

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from cqueue import Client
-from tests.celery.conftest import OpenShop, Shop, job_of, url_of
+from tests.celery.conftest import VERSIONS, OpenShop, Shop, job_of, url_of
 from tests.harness.processes import START_S, Node
 from tests.support import eventually
 
@@ -51,6 +51,20 @@ def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> 
     eventually(lambda: not client.count_jobs(queue=RESULTS, status="QUEUED"))
 
 
+@pytest.mark.parametrize("version", [VERSIONS[0], VERSIONS[-1]])
+def test_a_failed_chord_fails_the_chords_around_it(version: str, node: Node, open_shop: OpenShop) -> None:
+    """Whatever the inner chord's body is, and wherever that chord is in the outer header."""
+    shop = open_shop(url_of(node), repr({"result_backend": url_of(node)}), version)
+    task = "add.si(1, 1)"
+    bodies = (task, f"{task} | {task}", f"group({task}, {task})", f"chord([{task}, {task}], {task})")
+    places = ("{}", f"chain({{}}, {task})", f"chain({task}, {{}})", f"chord([{{}}, {task}], {task})")
+    shapes = [place.format(f"chord([needs.si('file'), {task}], {body})") for place in places for body in bodies]
+    ends = {shape: shop(f"chord([{shape}, {task}], counts.s())().id") for shape in shapes}
+    shop.worker()
+    for shape, end in ends.items():
+        assert shop(f"outcome({end!r})").startswith("FAILURE ChordError"), shape
+
+
 @pytest.mark.parametrize("last", ["part.s(2)", "add.s(1, 1)"], ids=["acks_late", "acks_early"])
 def test_a_body_is_added_once_although_its_sender_dies(last: str, shop: Shop, client: Client) -> None:
     """The next worker ends the chord."""
@@ -71,7 +85,8 @@ def test_cancelled_and_expired_tasks_are_revoked(shop: Shop, client: Client) -> 
     client.update(expired, expires_in_seconds=0.001)
     client.cancel(job_of(client, "cancelled", ["QUEUED"]))
     for name in ("cancelled", "expired"):
-        assert shop(f"outcome({name!r})") == f"REVOKED TaskRevokedError({name!r})"
+        job = job_of(client, name, [name.upper()])
+        assert shop(f"outcome({name!r})") == f"REVOKED TaskRevokedError('job {job.id} is {job.status}')"
     shapes = (
         "({} | add.s(1) | add.s(1))",
         "chord([{} | add.s(1), add.s(2, 2)], counts.s())",
@@ -83,7 +98,10 @@ def test_cancelled_and_expired_tasks_are_revoked(shop: Shop, client: Client) -> 
     shop.worker()
     for end in ends:
         assert "TaskRevokedError" in shop(f"outcome({end!r})")
+    client.pause_queue("celery")
     client.redrive(job_of(client, "head0", ["CANCELLED"]))
+    assert [shop(f"app.AsyncResult({each!r}).state") for each in ("head0", ends[0])] == ["PENDING"] * 2
+    client.resume_queue("celery")
     eventually(lambda: shop(f"app.AsyncResult({ends[0]!r}).state") == "SUCCESS")
     assert "Dependency cancelled raised TaskRevokedError" in shop(f"outcome({body!r})")
     eventually(lambda: shop("app.backend.stored_meta('expired')['status']") == "REVOKED")

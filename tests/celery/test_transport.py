@@ -168,7 +168,7 @@ def test_the_url_has_the_application_and_its_options(node: Node, client: Client,
     assert (job.queue, job.priority) == ("1-celery", 497)
     assert shop(f"app.connection('{url}/0').transport.broker.prefix") == ""
     assert shop(f"app.connection('{url}/a?token=secret&timeout_s=1').clone().as_uri()") == f"{url}/a?timeout_s=1"
-    assert "the option lease;" in shop(f"app.connection('{url}?lease=1').transport")
+    assert "unknown URL option 'lease'" in shop(f"app.connection('{url}?lease=1').transport")
     assert "lease_seconds" in shop(f"app.connection('{url}?lease_seconds=long').transport")
     shop("setattr(sys.modules['kombu'], 'VERSION', (5, 1))")
     assert "needs kombu 5.2 or newer" in shop("app.connection().transport")
@@ -239,6 +239,18 @@ def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: Open
     first = client.list_jobs(queue="celery").jobs[0]
     assert [each.error for each in first.errors] == ["ConnectionError: the server is down"] * 7
     assert [(each.type, each.attempts, each.dead) for each in client.failures().failures] == [("mails", 68, 0)]
+
+
+def test_a_retry_is_a_new_job_beside_a_worker_of_version_0_7(node: Node, client: Client, open_shop: OpenShop) -> None:
+    """Such a worker reads the number of retries from the payload, and takes a second attempt for a lost worker."""
+    shop = open_shop(url_of(node))
+    with Client(node.url, consumer="host:123") as old:
+        shop("mails.delay(2), mails.delay(9, args=[0])")
+        old.release(old.dequeue(queue="celery"))
+    shop.worker()
+    eventually(lambda: client.count_jobs(queue="celery", status="CONCLUDED") == 5, within_s=START_S)
+    found = [(job.payload["headers"]["retries"], job.attempt) for job in client.list_jobs(queue="celery").jobs]
+    assert sorted(found) == [(0, 1), (0, 1), (1, 1), (1, 1), (2, 1)]
 
 
 def test_corrected_arguments_are_those_that_run(node: Node, client: Client, open_shop: OpenShop) -> None:
@@ -359,6 +371,8 @@ def test_several_clusters_with_tls_are_one_broker(
     assert [shop(f"outcome({each!r})").split()[0] for each in (kept, one, many[-1])] == ["SUCCESS", *["REVOKED"] * 2]
     assert len(shop(f"app.control.ping(timeout={START_S}, limit=1)")) == 1
     assert shop.ran == ["0"]
+    assert shop("outcome(mails.delay(1).id)") == "SUCCESS 1"
+    assert shop("app.connection().transport.broker.count_jobs(queue='south-celery', type='mails')") == 1
 
 
 def test_direct_and_topic_exchanges_route_tasks(node: Node, client: Client, open_shop: OpenShop) -> None:
