@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
+from operator import itemgetter
 from typing import Any, Final
 from uuid import uuid4
 
@@ -23,6 +24,7 @@ from celery.canvas import maybe_signature
 from celery.result import GroupResult, allow_join_result
 from kombu import Connection
 from kombu.exceptions import EncodeError, OperationalError
+from kombu.utils.functional import maybe_list
 from kombu.utils.url import maybe_sanitize_url
 
 from cqueue import logs
@@ -229,12 +231,23 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 raise  # The body may have been added. The task's job returns, or can be redriven.
             log.warning("chord_failed", group_id=request.group, why=repr(error))
             is_of_part = isinstance(error, exceptions.ChordError)
-            failure = error if is_of_part else exceptions.ChordError(f"Callback error: {error!r}")
-            unsent = [*_tasks_in(body)]
-            self.chord_error_from_stack(body, failure)
-            for task in unsent:  # Celery does not count these tasks for an outer chord, which would never end.
-                is_open = self.stored_meta(task.id)["status"] not in states.READY_STATES
-                self.mark_as_failure(task.id, failure, request=task, store_result=is_open, call_errbacks=False)
+            self._fail_body(body, error if is_of_part else exceptions.ChordError(f"Callback error: {error!r}"))
+
+    def _fail_body(self, body: Any, error: Exception) -> None:
+        """Fail a body, and count its tasks for an outer chord, which Celery would leave unfinished for ever.
+
+        Celery copies the errbacks of the outer chord to the body. The copies are dropped, so that none runs twice.
+        """
+        unsent, call_of = [*_signatures_in(body)], itemgetter("task", "args", "kwargs")
+        outer = [call_of(errback) for each in unsent for errback in _errbacks_of(each["options"].get("chord"))]
+        for each in unsent:
+            each["options"]["link_error"] = [errback for errback in _errbacks_of(each) if call_of(errback) not in outer]
+        self.chord_error_from_stack(body, error)
+        for options in [each["options"] for each in unsent if not each.get("subtask_type")]:
+            if task_id := options.get("task_id"):
+                task = Context(options, id=task_id, group=options.get("group_id"), chain=None)
+                is_open = self.stored_meta(task_id)["status"] not in states.READY_STATES
+                self.mark_as_failure(task_id, error, request=task, store_result=is_open, call_errbacks=False)
 
     def _result_of(self, task_id: str, state: str, result: Any) -> Any:
         if state in states.PROPAGATE_STATES:
@@ -243,14 +256,17 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return result
 
 
-def _tasks_in(signature: Any) -> Iterator[Any]:
-    """Yield a request for each task of a signature and of the rest of its chain, except for the headers of chords."""
-    options, kind = signature["options"], signature.get("subtask_type")
+def _signatures_in(signature: Any) -> Iterator[Any]:
+    """Yield a signature, all its parts and the rest of its chain, except for the headers of chords."""
+    yield signature
+    kind = signature.get("subtask_type")
     inner = [signature["kwargs"]["body"]] if kind == "chord" else signature["kwargs"].get("tasks", ()) if kind else ()
-    if not kind and options.get("task_id"):
-        yield Context(options, id=options["task_id"], group=options.get("group_id"), chain=None)
-    for each in filter(None, [*inner, *(options.get("chain") or ())]):
-        yield from _tasks_in(each)
+    for each in filter(None, [*inner, *(signature["options"].get("chain") or ())]):
+        yield from _signatures_in(each)
+
+
+def _errbacks_of(signature: Any) -> list[Any]:
+    return maybe_list(signature and signature["options"].get("link_error")) or []
 
 
 @signals.worker_ready.connect(weak=False)  # type: ignore[untyped-decorator]

@@ -41,6 +41,7 @@ DIFFERENT: Final = {
     "test_connection_recovery.test_reconnect_cleanup_is_bounded",
     "test_connection_recovery.test_cold_shutdown_teardown_is_bounded",
     "test_canvas.test_chord.test_reapplying_frozen_chord_dispatches_body_again",
+    "test_tasks.test_task_replacement.test_replaced_task_nesting_level_0",
     *(
         f"test_canvas.test_chord.test_mutable_errback_called_by_chord_from_group_fail_multiple_on_body_failure[{kind}]"
         for kind in ("errback_old_style", "errback_new_style")

@@ -53,16 +53,21 @@ def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> 
 
 @pytest.mark.parametrize("version", [VERSIONS[0], VERSIONS[-1]])
 def test_a_failed_chord_fails_the_chords_around_it(version: str, node: Node, open_shop: OpenShop) -> None:
-    """Whatever the inner chord's body is, and wherever that chord is in the outer header."""
+    """Whatever the inner chord's body is, and wherever that chord is in the outer header. The errback runs once."""
     shop = open_shop(url_of(node), repr({"result_backend": url_of(node)}), version)
     task = "add.si(1, 1)"
     bodies = (task, f"{task} | {task}", f"group({task}, {task})", f"chord([{task}, {task}], {task})")
     places = ("{}", f"chain({{}}, {task})", f"chain({task}, {{}})", f"chord([{{}}, {task}], {task})")
     shapes = [place.format(f"chord([needs.si('file'), {task}], {body})") for place in places for body in bodies]
-    ends = {shape: shop(f"chord([{shape}, {task}], counts.s())().id") for shape in shapes}
+    ends = {
+        shape: shop(f"chord([{shape}, {task}], counts.s()).on_error(add.si('errback{at}', ''))().id")
+        for at, shape in enumerate(shapes)
+    }
     shop.worker()
     for shape, end in ends.items():
         assert shop(f"outcome({end!r})").startswith("FAILURE ChordError"), shape
+    assert shop("outcome(add.delay(1, 1).id)") == "SUCCESS 2"
+    assert [shop.ran.count(f"errback{at}") for at in range(len(shapes))] == [1] * len(shapes)
 
 
 @pytest.mark.parametrize("last", ["part.s(2)", "add.s(1, 1)"], ids=["acks_late", "acks_early"])

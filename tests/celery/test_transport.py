@@ -308,7 +308,9 @@ def test_a_worker_outlasts_its_result_backend(pool: str, node: Node, client: Cli
     assert "FileNotFoundError" in job_of(client, shop("add.delay(3, 3).id"), ["DEAD"]).errors[-1].error
     task_id = shop("add.apply_async((2, 2), expires=-1).id")
     eventually(lambda: "task_not_received" in worker.log)
+    job_of(client, task_id, ["SCHEDULED"])
     (shop.folder / "away").rename(shop.folder / "results")
+    client.update_where({"queue": "celery"}, delay_seconds=0)
     assert shop(f"outcome({task_id!r})").startswith("REVOKED")
 
 

@@ -19,6 +19,13 @@ app = Celery("shop", broker=os.environ["BROKER"], backend=Path("results").absolu
 app.conf.update(eval(os.environ["SETTINGS"]))  # noqa: S307 - from the test
 
 
+@signals.worker_init.connect
+def replace_processes_soon(**_):
+    """Let the pool `prefork` look for processes that have exited more often than every 5 seconds."""
+    if pools := sys.modules.get("celery.concurrency.asynpool"):
+        pools.AsynPool.timers = property(lambda pool: {pool.maintain_pool: 0.5})
+
+
 def note(name):
     """Add a line to the file `ran`."""
     with Path("ran").open("a") as file:
@@ -70,8 +77,9 @@ def requeues(self):
 def waits(name, then=None, file="go"):
     """Run until the file `go` exists, without ever yielding to other greenlets. With `then`, add a task at the end."""
     note(name)
+    sleep = sys.modules["gevent.monkey"].get_original("time", "sleep") if "gevent.monkey" in sys.modules else time.sleep
     while not Path(file).exists():
-        os.sched_yield() if "gevent" in sys.modules else time.sleep(0.02)
+        sleep(0.02)
     return add.delay(then, then).id if then else name
 
 
