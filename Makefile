@@ -92,7 +92,7 @@ sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.re
 celery: $(DEV) $(foreach version,$(CELERY_VERSIONS),$(SDKS)/celery-$(version)/.client) ## tests of cqueue as the broker and backend of each version of Celery
 	$(PYTEST) -n 2 --dist worksteal -m celery tests/celery
 
-celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integration tests, with Redis and with cqueue; as root, for half an hour
+celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integration tests, with Redis and with cqueue; as root, for 20 minutes
 	$(BIN)/python -m tests.celery.suite
 
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
