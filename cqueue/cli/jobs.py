@@ -158,9 +158,11 @@ def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw
 
 
 def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
-    """Print how many dependents were cancelled with the selected jobs, and how many of their children were skipped."""
+    """Print how many dependents were cancelled, answers ignored, and children skipped."""
     if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
+    if repeated := sum([each.repeated_answers for each in outcomes]):
+        output.words(f"repeated answers ignored: {repeated:,}; to answer the second wait for NAME, use NAME#2")
     if skipped := sum([each.skipped_children for each in outcomes]):
         output.words(f"failed children skipped because their clean-up has started: {skipped:,}")
         output.words("to run them anyway, find them with `cqueue list --parent-id`, and redrive them with --force")

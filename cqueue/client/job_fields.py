@@ -340,6 +340,8 @@ class Job(Struct, frozen=True):
     """For a clean-up, the id of the job that has failed."""
     skipped_children: int = 0
     """In the response to a redrive: how many failed children do not run again, because their clean-up has begun."""
+    repeated_answers: int = 0
+    """In the response to an answer: 1 if the answer was ignored, because the job already had the same answer."""
 
     @property
     def payload_json(self) -> bytes:

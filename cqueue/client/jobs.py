@@ -357,6 +357,8 @@ def answer(job: WhichJob, name: str, value: Any, *, key: str | None = None) -> R
 
     The job stores the value as the step `name`, so it need not be waiting yet. Repeating an answer changes nothing. A
     different answer under the same name is refused, unless the job waits for that name again.
+
+    `repeated_answers` of the result shows a repetition. To answer the second wait in advance, use the name `NAME#2`.
     """
     body = encode_fields({"name": name, "value": value})
     return Request("POST", path("jobs", id_of(job), "answer"), read_job, body, RetryMode.WITH_KEY, key)
@@ -455,7 +457,8 @@ def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Requ
         part = _read_part(answer)
         total, refused = before.matched + part.matched, Counter(before.refused) + Counter(part.refused)
         dependents = before.cancelled_dependents + part.cancelled_dependents
-        sums = refused, dependents, before.skipped_children + part.skipped_children
+        repeated = before.repeated_answers + part.repeated_answers
+        sums = refused, dependents, before.skipped_children + part.skipped_children, repeated
         return Swept(total, part.done, *sums) if part.done else _Part(total, part.done, *sums, part.after)
 
     def then(swept: Swept, _seconds: float) -> Request[Swept] | None:

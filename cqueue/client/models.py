@@ -37,6 +37,7 @@ class Outcome(Struct, frozen=True):
     cancelled_dependents: how many other jobs were cancelled because they depend on this job.
     enqueued: the ids of the new jobs that the request added through `enqueue`.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
+    repeated_answers: how many answers were ignored, because the job already had the same answer.
     """
 
     id: int
@@ -46,6 +47,7 @@ class Outcome(Struct, frozen=True):
     cancelled_dependents: int = 0
     enqueued: tuple[int, ...] = ()
     skipped_children: int = 0
+    repeated_answers: int = 0
 
 
 class Swept(Struct, frozen=True):
@@ -56,6 +58,7 @@ class Swept(Struct, frozen=True):
     refused: how many matching jobs could not be changed, by error code.
     cancelled_dependents: how many other jobs were cancelled because they depend on a cancelled job.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
+    repeated_answers: how many answers were ignored, because the job already had the same answer.
     """
 
     matched: int
@@ -63,6 +66,7 @@ class Swept(Struct, frozen=True):
     refused: dict[str, int] = {}
     cancelled_dependents: int = 0
     skipped_children: int = 0
+    repeated_answers: int = 0
 
 
 class Page(Struct, frozen=True):

@@ -686,7 +686,7 @@ def test_the_page_asks_for_a_token_and_keeps_it_until_the_last_tab_is_closed(
     # The stream of events is authenticated with a ticket.
     expect(page.locator(".activity")).to_contain_text("mail")
     page.reload()
-    expect(page.get_by_role("heading", level=1)).to_have_text("The queue is well")
+    expect(page.get_by_role("heading", level=1)).to_have_text("The queue is healthy")
     assert page.evaluate("[Object.values(sessionStorage).length, Object.keys(localStorage)]") == [1, []]
     other = open_page(f"{node.url}/ui#/queues")
     expect(other.locator("tbody tr")).to_contain_text("mail")

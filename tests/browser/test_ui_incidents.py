@@ -104,7 +104,7 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     node.call("PUT", "/jobs/enqueue", [{"queue": "payments"}] * 100)
     while jobs := node.call("POST", "/jobs/dequeue", {"queue": "payments", "count": 200}).body["jobs"]:
         node.call("POST", "/jobs/conclude", {"jobs": [{"id": job["id"]} for job in jobs]})
-    expect(page.get_by_role("heading", level=1)).to_have_text("All 2 queues are well")
+    expect(page.get_by_role("heading", level=1)).to_have_text("All 2 queues are healthy")
     expect(page).to_have_title(re.compile("^Overview . cqueue$"))
 
 

@@ -271,6 +271,15 @@ def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -
     assert q.get(1).steps == ()
 
 
+def test_an_ignored_answer_is_reported(q: LocalQueue) -> None:
+    """By id and by filter."""
+    q.enqueue(unique_key="order-1")
+    assert "ignored" not in at(q, "answer", 1, "paid", "true").stderr
+    for which in ([1], ["--unique-key", "order-1"]):
+        assert "repeated answers ignored: 1" in at(q, "answer", *which, "paid", "true").stderr
+    assert q.answer_many([1], "paid", value=True)[0].repeated_answers == 1
+
+
 def test_a_job_is_answered_by_its_unique_key(q: LocalQueue) -> None:
     """An answer that no job takes is an error. An update by a filter says how to reach the job."""
     q.enqueue(unique_key="order-1")
@@ -286,7 +295,14 @@ def test_jobs_are_cancelled_redriven_and_purged_by_filter(q: LocalQueue) -> None
     q.enqueue_many([{"queue": "mail", "type": "A", "tags": {"t": "1"}}, {"queue": "mail"}, {}])
     assert good(at(q, "cancel", "--queue", "mail", "--type", "A", "--tag", "t:1", "--yes")).stdout == "1\n"
     assert good(at(q, "cancel", "--created-before", "2999-01-01T00:00:00Z", "--yes", "--json")).values == [
-        {"matched": 2, "done": True, "refused": {}, "cancelled_dependents": 0, "skipped_children": 0}
+        {
+            "matched": 2,
+            "done": True,
+            "refused": {},
+            "cancelled_dependents": 0,
+            "skipped_children": 0,
+            "repeated_answers": 0,
+        }
     ]
     assert good(at(q, "purge", "--status", "CANCELLED", "--yes")).stdout == "3\n"
     assert good(at(q, "redrive", "--queue", "mail", "--yes")).stdout == "0\n"

@@ -48,7 +48,7 @@ def test_the_status_begins_with_what_fails(q: LocalQueue) -> None:
     assert run("status", node=q.address).stdout == "No queues yet\n"
     q.enqueue_many([{"queue": "payments", "tags": {"release": "2.41.0"}}] * 3)
     jobs = q.dequeue_many(3, queue="payments", lease_seconds=3600)
-    assert run("status", node=q.address).stdout == "The queue is well\n"
+    assert run("status", node=q.address).stdout == "The queue is healthy\n"
     for job in jobs:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
     q.enqueue(queue="mail")
@@ -68,12 +68,12 @@ def test_a_backlog_is_not_well_again_when_its_consumer_has_gone(q: LocalQueue) -
     """It is well while a slow rate limit explains why no job is taken."""
     q.enqueue_many([{}] * 3)
     q.conclude(q.dequeue())
-    assert run("status", node=q.address).stdout == "The queue is well\n"
+    assert run("status", node=q.address).stdout == "The queue is healthy\n"
     q.advance(150)
     lines = run("status", node=q.address).stdout.splitlines()
     assert lines[::2] == ["No consumer: default", "    2 jobs are ready, but no consumer has taken a job for a minute."]
     q.configure_queue("default", rate_per_second=0.001)
-    assert run("status", node=q.address).stdout == "The queue is well\n"
+    assert run("status", node=q.address).stdout == "The queue is healthy\n"
 
 
 def test_a_job_whose_parent_was_purged_needs_attention_until_it_is_redriven(q: LocalQueue) -> None:
@@ -86,7 +86,7 @@ def test_a_job_whose_parent_was_purged_needs_attention_until_it_is_redriven(q: L
     assert line == "    1 job is blocked by a dependency that has failed."
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2"]
     q.redrive(2)
-    assert run("status", node=q.address).stdout == "The queue is well\n"
+    assert run("status", node=q.address).stdout == "The queue is healthy\n"
 
 
 def test_expired_jobs_need_attention_until_they_are_purged(q: LocalQueue) -> None:
@@ -97,7 +97,7 @@ def test_expired_jobs_need_attention_until_they_are_purged(q: LocalQueue) -> Non
     assert line.startswith("    2 jobs expired ")
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["1", "2"]
     q.purge_many([1, 2])
-    assert run("status", node=q.address).stdout == "The queue is well\n"
+    assert run("status", node=q.address).stdout == "The queue is healthy\n"
 
 
 def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQueue) -> None:
@@ -163,7 +163,7 @@ def test_an_old_backlog_behind_a_saturated_limit_is_well_and_its_jobs_name_the_h
     q.enqueue_many([{"limit_key": "ada"}] * 3)
     q.dequeue(lease_seconds=3600)
     q.advance(900)
-    assert good(at(q, "status", "--check")).stdout == "The queue is well\n"
+    assert good(at(q, "status", "--check")).stdout == "The queue is healthy\n"
     why = "its limit key ada has reached its limit of jobs in progress; the limit is held by job 1; 1 ahead of it"
     assert at(q, "explain", 3).rows[0][2] == why
 

@@ -189,7 +189,7 @@ def test_errors_are_explained(outbox: Outbox, q: LocalQueue, start_command: Star
     """On one line."""
     for url, options, message in (
         ("", (), "set CQUEUE_DATABASE to the database URL"),
-        ("mysql://a", (), "has to begin with postgresql://"),
+        ("mysql://a", (), "must start with postgresql://"),
         ("sqlite:////tmp/none/here.db", (), "unable to open database file"),
         (outbox.url, ("--metrics", "a"), "--metrics"),
     ):

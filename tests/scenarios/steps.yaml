@@ -367,3 +367,12 @@
       types: {read: [{step_of: [a, [{text: true}]]}]}
     - iter_jobs: [{queue: $queue}]
       gives: [{result: read}, {status: DEAD, errors: [{error: {like: max_steps_bytes}}]}]
+
+- name: An equal answer before the second wait is reported as ignored, and is used if it has its number
+  steps:
+    - {enqueue: [1, {queue: $queue, type: agent}], as: added}
+    - {answer: [$added, approval, Ada]}
+    - {answer: [$added, approval, Ada], gives: {repeated_answers: 1}}
+    - {answer: [$added, "approval#2", Ada]}
+    - {work: {queues: $queue}, types: {agent: [{each: [{wait_for: [approval]}, {wait_for: [approval]}]}]}}
+    - {get: [$added], gives: {result: [Ada, Ada]}}

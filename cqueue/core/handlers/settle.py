@@ -156,8 +156,11 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     if isinstance(item, ops.Spawning):
         outcome = refusal or _spawn(state, job, item, reach)
     else:
+        repeated = 0
+        if type(operation) is ops.AnswerStep and state.rules.repeated_answers_are_reported:
+            repeated = int(is_repeated(state, job, operation))
         refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
-        outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
+        outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested, repeated=repeated)
     if needs and isinstance(outcome, Done):
         eviction.trim_quotas(state, needs, eviction.MARGIN)
     return outcome

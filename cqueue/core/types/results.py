@@ -51,6 +51,7 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
     cancel_requested: a client asked to cancel the job, so its consumer should stop.
     dependents: how many other jobs are CANCELLED because this job was.
     skipped: after a redrive, how many failed children do not run again because of a clean-up.
+    repeated: 1 if an answer was ignored, because the job already had it.
     enqueued: the ids of the new jobs that the consumer sent with its report, in the order of the request.
     """
 
@@ -59,6 +60,7 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
     dependents: int = 0
     enqueued: tuple[int, ...] = ()
     skipped: int = 0
+    repeated: int = 0
 
 
 Outcome = Done | Refusal

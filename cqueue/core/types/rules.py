@@ -218,6 +218,8 @@ class Rules(Struct, frozen=True):
     """Before, the steps of every job were limited to `constants.STEPS_BYTES_MAX`."""
     ambiguous_answers_are_refused: Annotated[bool, V0_8]
     """Before, an answer that equalled an earlier answer was ignored, even if the job had asked again."""
+    repeated_answers_are_reported: Annotated[bool, V0_8]
+    """Before, the result of an ignored answer looked like that of a stored answer."""
     cleanups_take_place_of_job: Annotated[bool, V0_8]
     """Before, a clean-up had no keys, and had the priority and the attempts of its queue."""
     redrive_counts_dependents: Annotated[bool, V0_8]

@@ -120,7 +120,10 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         code = "queue_not_found"
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
         code = "asleep"
-    return {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)
+    steps_before = list(job["steps"])
+    outcome = {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)
+    is_answered = isinstance(operation, AnswerStep) and "code" not in outcome and state.rules >= V0_8
+    return outcome | {"repeated": 1} if is_answered and list(job["steps"]) == steps_before else outcome
 
 
 def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
@@ -175,7 +178,14 @@ def needs_of(job: Record, item: Any) -> list[tuple[str, int]]:
 
 def done(status: str, *, is_cancelling: bool = False) -> Record:
     """Build the successful result of an operation for one job."""
-    return {"status": status, "cancel_requested": is_cancelling, "dependents": 0, "enqueued": (), "skipped": 0}
+    return {
+        "status": status,
+        "cancel_requested": is_cancelling,
+        "dependents": 0,
+        "enqueued": (),
+        "skipped": 0,
+        "repeated": 0,
+    }
 
 
 def is_late(state: State, job: Record, operation: PerJob, item: Any, reach: Reach | None) -> bool:

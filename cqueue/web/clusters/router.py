@@ -417,6 +417,7 @@ class Router(Forwarder):
             part.refused = dict(Counter(total.refused) + Counter(part.refused))
             part.cancelled_dependents += total.cancelled_dependents
             part.skipped_children += total.skipped_children
+            part.repeated_answers += total.repeated_answers
             total = part
             environ[AUDIT_FIELDS]["jobs"] = total.matched
             if len(found) == 1:

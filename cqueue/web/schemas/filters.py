@@ -196,6 +196,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
     refused: how many jobs match but were not changed, by error code.
     cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
+    repeated_answers: how many answers were ignored, because the job already had the same answer.
     """
 
     matched: fields.Count
@@ -204,6 +205,7 @@ class FilteredAnswer(Struct, omit_defaults=True):
     refused: Annotated[dict[str, int], Meta(examples=[{"unique_key_taken": 1}])] = {}
     cancelled_dependents: fields.Count = 0
     skipped_children: fields.Count = 0
+    repeated_answers: fields.Count = 0
 
 
 class ChangesBody(Struct, forbid_unknown_fields=True):

@@ -211,6 +211,7 @@ def job_json(job: Job, outcome: Done | None = None) -> bytes:
     if outcome is not None:
         answer.cancelled_dependents, answer.enqueued = outcome.dependents, outcome.enqueued
         answer.skipped_children = outcome.skipped
+        answer.repeated_answers = outcome.repeated
     return _encode(answer)
 
 

@@ -42,9 +42,8 @@ def result_answer(job_id: int, outcome: Outcome) -> ResultAnswer:
     """Convert the outcome for one job."""
     if isinstance(outcome, Refusal):
         return ResultAnswer(job_id, None, outcome.code)
-    return ResultAnswer(
-        job_id, outcome.status, None, outcome.cancel_requested, outcome.dependents, outcome.enqueued, outcome.skipped
-    )
+    effects = outcome.dependents, outcome.enqueued, outcome.skipped, outcome.repeated
+    return ResultAnswer(job_id, outcome.status, None, outcome.cancel_requested, *effects)
 
 
 NextAnswer = JobAnswer | list[JobAnswer] | None

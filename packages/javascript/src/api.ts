@@ -759,6 +759,7 @@ export interface FilterBody {
  * refused: how many jobs match but were not changed, by error code.
  * cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
  * skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
+ * repeated_answers: how many answers were ignored, because the job already had the same answer.
  */
 export interface FilteredAnswer {
   /** a count */
@@ -771,6 +772,8 @@ export interface FilteredAnswer {
   cancelled_dependents?: number;
   /** a count */
   skipped_children?: number;
+  /** a count */
+  repeated_answers?: number;
 }
 
 /**
@@ -888,6 +891,8 @@ export interface JobAnswer {
   cleanup_of?: number;
   /** a count */
   skipped_children?: number;
+  /** a count */
+  repeated_answers?: number;
 }
 
 /** The jobs delivered. */
@@ -1540,6 +1545,8 @@ export interface ResultAnswer {
   enqueued?: number[];
   /** a count */
   skipped_children?: number;
+  /** a count */
+  repeated_answers?: number;
 }
 
 /** The outcome for each job, in request order, and the next job to work on (a list if `next` had a `count`). */

@@ -155,7 +155,7 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   /** Start a job again, with all its attempts, that ended without success. */
   readonly redrive = this.#reporter<api.RedriveBody>("redrive", false);
 
-  /** Store a step of a job, which goes on if it waits for it. It need not wait yet. The first value of a name stays. */
+  /** Answer a job, which need not be waiting yet. A repetition is ignored, and has `repeated_answers: 1`. */
   async answer(job: WhichJob, name: string, value: Json, options: CallOptions = {}): Promise<Job> {
     return jobIn(await this.#call("POST /jobs/{id}/answer", { id: idOf(job) }, { name, value }, options));
   }
@@ -163,13 +163,14 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   /** Answer all jobs that match, such as `{ queue, unique_key }`. `matched` is 0 if no job has taken the answer. */
   async answerWhere(filter: api.FilterBody, name: string, value: Json): Promise<api.FilteredAnswer> {
     check("filter", filter, OBJECT);
-    const total = { matched: 0, done: false, refused: {} as Record<string, number> };
+    const total: api.FilteredAnswer & { refused: object } = { matched: 0, done: false, refused: {} };
     for (let after: number | undefined; !total.done;) {
       const part = (await this.#call("POST /jobs/answer", {}, { filter, name, value, after }))
         .value as api.FilteredAnswer;
       for (const [code, jobs] of Object.entries(part.refused ?? {}))
         total.refused[code] = (total.refused[code] ?? 0) + jobs;
       total.matched += part.matched;
+      if (part.repeated_answers) total.repeated_answers = (total.repeated_answers ?? 0) + part.repeated_answers;
       total.done = part.done;
       after = part.after;
     }
