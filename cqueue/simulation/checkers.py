@@ -168,7 +168,7 @@ class Replay:
 
     def _check_read(self, request: Request) -> None:
         query = request.what
-        if isinstance(query, Dequeue):
+        if isinstance(query, Dequeue | Idempotent):
             self._check_empty_dequeue(request, query)
         if not isinstance(query, Query):
             return
@@ -178,7 +178,7 @@ class Replay:
         if show(result) != answer(self.model, query, getattr(result, "next", None)):
             self.violations.append(f"query {request.number} got a response that differs from the model's")
 
-    def _check_empty_dequeue(self, request: Request, dequeue: Dequeue) -> None:
+    def _check_empty_dequeue(self, request: Request, dequeue: Dequeue | Idempotent) -> None:
         """Accept an empty dequeue that is not in the log, if there was no job at its index."""
         place = request.number, request.index
         if place in self.answers or request.body != self._body_of(dequeue, Dequeued([])):
@@ -219,6 +219,10 @@ def _is_repeated(earlier: Result, again: Result) -> bool:
     return type(again) is type(earlier) and (again == earlier or not isinstance(earlier, Enqueued))
 
 
+def _is_dequeue(operation: Operation) -> bool:
+    return isinstance(log_entry.inner_of(operation), Dequeue)
+
+
 def _encoded(_what: Operation | Query, result: Result) -> bytes:
     return encode(result)
 
@@ -236,7 +240,9 @@ def check(entries: dict[int, bytes], history: list[Request], replay: Replay | No
         history = [request for request in history if not entries.may_be_missed(request)]
     answered = [request for request in history if request.outcome == ipc.RESULT]
     replay = replay or Replay(_encoded)
-    replay.follow(entries, [request for request in answered if isinstance(request.what, Query | Dequeue)])
+    replay.follow(
+        entries, [request for request in answered if isinstance(request.what, Query) or _is_dequeue(request.what)]
+    )
     violations = replay.violations
     for request in history:
         if not isinstance(request.what, Query):

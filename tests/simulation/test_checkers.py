@@ -134,11 +134,13 @@ def test_a_dequeue_that_found_no_job_may_be_logged_again() -> None:
 @pytest.mark.parametrize(
     ("queue", "broken"), [("empty", []), ("default", ["operation 5 found no job at index 3, but there is one"])]
 )
+@pytest.mark.parametrize("key", ["", "5"])
 def test_an_empty_dequeue_that_is_not_in_the_log_requires_an_empty_queue(
-    recorded: Recorded, queue: str, broken: list[str]
+    recorded: Recorded, queue: str, broken: list[str], key: str
 ) -> None:
     """A single node answers it from its state."""
     dequeue = Dequeue(1, 300_000, "5", queues=(queue,))
+    dequeue = Idempotent(key, b"", dequeue) if key else dequeue
     recorded.history.append(Request(5, "n1", dequeue, 5, 5.5, ipc.RESULT, 3, encode(Dequeued([]))))
     assert check(recorded.log, recorded.history) == broken
 
