@@ -94,7 +94,7 @@
       gives:
         - {status: SCHEDULED, errors: [{error: {like: "Error: max_?[aA]ttempts: expected"}}]}
         - {status: SCHEDULED, errors: [{error: {like: "Error: (backoff|kind): expected"}}]}
-        - {status: SCHEDULED, errors: [{error: {like: "Error: (backoff: expected|second: unknown)"}}]}
+        - {status: SCHEDULED, errors: [{error: {like: "Error: (backoff: expected|second: not one of)"}}]}
         - {status: SCHEDULED, errors: [{error: {like: "Error: backoff: expected"}}]}
         - {status: CONCLUDED, steps: [{name: call}]}
 

@@ -66,7 +66,7 @@ def test_async_calls_do_the_same(app: App, q: LocalQueue) -> None:
     [
         ({"max_attempt": 3}, "did you mean max_attempts"),
         ({"type": "a"}, "did you mean name"),
-        ({"final": "ValueError"}, "final: expected a class"),
+        ({"final": "ValueError"}, "final: expected an exception class"),
         ({"batch": 0}, "batch: expected"),
         ({"wait_s": 1}, "batch: expected"),
         ({"time_zone": "UTC"}, "either cron or every_seconds"),
