@@ -54,6 +54,8 @@ def test_a_change_of_ageing_reorders_hundreds_of_limit_keys(queue: Driver) -> No
     queue.set_queue(ageing_ms=1)
     assert (held.id, queue.dequeue_ids(1_000)) == (1_199, list(range(1, 1_199, 2)))
     queue.set_queue(key_max_in_progress=2, ageing_ms=0)
+    while queue.machine.state.switching:  # the new limit reaches the keys in steps
+        queue.perform()
     assert queue.dequeue_ids(2) == [1_200, 2]
     assert check(queue.machine) == []
 

@@ -15,7 +15,7 @@
 
 - name: Handlers are checked when they are registered
   steps:
-    - {run_without_handlers: [$nodes], raises: {error: invalid, argument: there is no handler}}
+    - {run_without_handlers: [$nodes], raises: {error: invalid, argument: the worker has no handler}}
     - {register: [[[a], [b, c], []]]}
     - {register: [[[a], [b, a]]], raises: {error: invalid, argument: a}}
     - {register: [[[], []]], raises: {error: invalid, argument: all other types}}
