@@ -302,6 +302,7 @@ class Mover:
             "depends_on": [last.id],
             "on_parent_failure": "block",
             "unique_key": f"{_AFTER}-{last.id}",
+            "unique_scope": "unfinished",
             "unique_replace": True,  # with `depends_on`, this refuses the whole request if the key is taken
             "tags": {_AFTER: str(last.id), _GROUP: group},
         }

@@ -75,7 +75,7 @@ class Store:
 
     def _job(self, key: str, kept_s: float) -> NewJob:
         job: NewJob = {"queue": self.queue, "type": "result", "unique_key": tag_of(key), "unique_replace": True}
-        return {**job, "delay_seconds": RETRY_S_MAX, "expires_in_seconds": kept_s}
+        return {**job, "unique_scope": "unfinished", "delay_seconds": RETRY_S_MAX, "expires_in_seconds": kept_s}
 
 
 def search(broker: Broker, **wanted: Any) -> Iterator[Job]:
