@@ -202,7 +202,7 @@ class Child:
             return None
         found = self._read()
         if status != 0:
-            raise Failed(found.decode(errors="replace") or f"its process ended with status {status}")
+            raise Failed(found.decode(errors="replace") or f"the child process ended with wait status {status}")
         return found
 
     def end(self) -> None:

@@ -282,7 +282,10 @@ class Mover:
     def _begin(self, lost: int) -> None:
         """Start a new chain of markers. `lost` is the database's marker id, which the queue lacks, or 0 at first."""
         if (level := self._client.cluster().level) < LEVEL_MIN:
-            raise Unavailable(f"a relay needs feature level {LEVEL_MIN}, and the nodes have {level}: upgrade them all")
+            raise Unavailable(
+                f"the cluster is too old for the outbox relay, which needs feature level {LEVEL_MIN}, and the nodes "
+                f"have {level}: upgrade them all"
+            )
         first = self._client.enqueue(
             queue=self._queue,
             type=_TYPE,
@@ -338,7 +341,7 @@ def _job_in(text: str | bytes) -> msgspec.Raw:
     except msgspec.DecodeError as error:
         raise ValueError(f"not a JSON object: {error}") from error
     if b'"position"' in bytes(fields.get("depends_on", b"")):
-        raise ValueError("depends_on: rows are sent one by one, so name jobs by their ids")
+        raise ValueError("depends_on: `position` is not supported in an outbox row; name jobs by their ids")
     return msgspec.Raw(text)
 
 

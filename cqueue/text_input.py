@@ -27,8 +27,8 @@ _ENCODINGS: Final = {
 _ZEROS_OF_UTF32: Final = 3
 """Zero bytes among the four bytes of an ASCII character."""
 _FENCE: Final = b"```"
-_FENCED: Final = f"it is in a Markdown code fence: remove the lines with {_FENCE.decode()}"
-_OLD_MAC: Final = "its lines end with CR alone, as on old Macs: save it with LF"
+_FENCED: Final = f"the text is in a Markdown code fence: remove the lines with {_FENCE.decode()}"
+_OLD_MAC: Final = "the lines end with CR alone, as on old Macs: save the file with LF line endings"
 _JSON_CAUSES: Final = (
     ((b"//", b"/*", b"#"), "JSON does not allow comments"),
     ((b"NaN", b"Infinity"), "JSON does not allow NaN or Infinity: send null or a string"),
@@ -51,7 +51,7 @@ def to_text(data: bytes) -> str:
     try:
         text = data.decode()
     except UnicodeDecodeError as error:
-        hint = "it may be Windows-1252 or Latin-1; save or send it as UTF-8"
+        hint = "the text may be Windows-1252 or Latin-1; save or send it as UTF-8"
         raise UnreadableText(_why_not_utf8(data) or f"is not UTF-8 (byte {error.start}): {hint}") from error
     if "\0" in text[:4]:
         raise UnreadableText(_why_not_utf8(data))
@@ -100,7 +100,7 @@ def why_not_json(data: bytes, error: msgspec.DecodeError) -> str:
     if other_encoding is not None:
         return other_encoding
     if _LONE_SURROGATE.search(data):
-        return r"is not JSON: a \u escape is one half of a surrogate pair"
+        return r"is not JSON: a \u escape is one half of a surrogate pair, and the other half is missing"
     match = _MALFORMED.fullmatch(str(error))
     if match is None:
         return f"is not JSON: {'it ends too early' if 'truncated' in str(error) else error}"

@@ -50,7 +50,9 @@ class Access:
         self.output_signer = Signer(settings.cluster_secret or node_secret, b"cqueue output tickets 1", fallback)
         self._use(*self._read(may_be_blank=True))
         if settings.tokens and not self._tokens and self._jwts is None:
-            log.warning("no_tokens", path=settings.tokens, why="the file has no token, so every caller is refused")
+            log.warning(
+                "no_tokens", path=settings.tokens, why="the tokens file has no token, so every caller is refused"
+            )
         self._reload_failed = mmap.mmap(-1, 1)  # shared with the processes that the supervisor forks
 
     @property
@@ -137,7 +139,9 @@ class Access:
     def check_unchanged(self, caller: Principal) -> None:
         """Raise `Refused` unless the node `still_accepts` the caller."""
         if not self.still_accepts(caller):
-            raise Refused("the token was removed or changed, or has expired", code="invalid_token")
+            raise Refused(
+                "the token is no longer valid: it was removed or changed, or has expired", code="invalid_token"
+            )
 
     def _use(self, tokens: dict[bytes, Token], jwts: Jwts | None) -> None:
         self._tokens, self._jwts = tokens, jwts

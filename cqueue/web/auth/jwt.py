@@ -84,7 +84,7 @@ class Jwts:
                 described = " ".join(f"{name} {jwk[name]!r}" for name in _IDENTIFYING if name in jwk)
                 unusable.append(described or "a key without kty")
             elif key.key_id in keys:
-                raise _wrong(self._settings, "two keys have the same kid, or both lack a kid")
+                raise _wrong(self._settings, "two keys have the same kid (key id), or none: give each key a unique kid")
             else:
                 keys[key.key_id] = key
         if not keys:
@@ -147,7 +147,7 @@ class Jwts:
             return next(iter(self._keys.values()))
         key = self._keys.get(key_id) if isinstance(key_id, str) else None
         if key is None:
-            raise InvalidToken("its key is not in the JWKS file")
+            raise InvalidToken("its signing key is not in the JWKS file of this node")
         return key
 
     def _principal(self, claims: dict[str, Any], key: PyJWK) -> Principal:
@@ -192,8 +192,8 @@ def _texts(claim: object) -> list[str]:
 _WHY: Final = {
     "ExpiredSignatureError": "it has expired",
     "ImmatureSignatureError": "it is not valid yet",
-    "InvalidAudienceError": "it is for another audience",
-    "InvalidIssuerError": "it is from another issuer",
+    "InvalidAudienceError": "it is for another audience (its claim aud does not match --jwt-audience)",
+    "InvalidIssuerError": "it is from another issuer (its claim iss does not match --jwt-issuer)",
     "InvalidSignatureError": "its signature is wrong",
     "InvalidAlgorithmError": "its signature algorithm does not match its key",
     "MissingRequiredClaimError": "it lacks one of the claims exp, sub, aud and iss",

@@ -54,7 +54,10 @@ def check(access: Access, ticket: str, job_id: int) -> int:
     if signed is None or (claims := _decode(signed)).job_id != job_id:
         raise Refused(f"the ticket is not valid for the output of job {job_id}", code="invalid_token")
     if claims.expires_ms <= time.time() * 1000:
-        raise Refused("the ticket has expired", code="invalid_token")
+        raise Refused("the ticket has expired: request a new ticket for the job's output", code="invalid_token")
     if claims.credential and not access.has_token(claims.credential):
-        raise Refused("the token that requested the ticket was removed, or has expired", code="invalid_token")
+        raise Refused(
+            "the ticket is no longer valid: the API token that requested it was removed, or has expired",
+            code="invalid_token",
+        )
     return claims.created_ms

@@ -113,7 +113,7 @@ class Principal(Struct, frozen=True):
             return operations.Scoped(self.queues, operation)
         if isinstance(operation, operations.LimitOperation):
             raise Refused(
-                "a shared limit applies to all queues, so it requires a token with access to all queues",
+                "your token allows only some queues, but a shared limit requires a token with access to all queues",
                 code="insufficient_scope",
             )
         for queue in _QUEUES_OF[type(operation)](operation):
@@ -165,11 +165,13 @@ def check_patterns(queues: list[str], roles: frozenset[Role]) -> Reach | None:
     if EVERYTHING in queues:
         return None
     if of_all_queues := roles & BACKUP_MAKERS:
-        raise ValueError(f"the role {min(of_all_queues)} requires access to all queues: {EVERYTHING!r}")
+        raise ValueError(
+            f"the role {min(of_all_queues)} requires access to all queues: set the token's queues to [{EVERYTHING!r}]"
+        )
     if len(queues) > QUEUES_MAX or len("".join(queues).encode()) > QUEUES_BYTES_MAX:
         raise ValueError(f"at most {QUEUES_MAX} queues are allowed, with a total length of {QUEUES_BYTES_MAX} bytes")
     if not all(queue and queue.isprintable() for queue in queues):
-        raise ValueError("a queue must be a name or a pattern with *, and contain only printable characters")
+        raise ValueError("each entry in queues must be a name or a pattern with *, in printable characters")
     return tuple(dict.fromkeys(queues))
 
 

@@ -230,11 +230,11 @@ class NodeLink:
                 if line.startswith(b'{"cluster"'):
                     self._learn(_decode_news(line))
         if not self.is_open:
-            raise ConnectionRefusedError("this node is not part of a multi-cluster setup")
+            raise ConnectionRefusedError("the remote node is not part of a multi-cluster setup")
 
     def _learn(self, news: News) -> None:
         if news.cluster != self._cluster:
-            raise ConnectionRefusedError(f"this node is in the cluster {news.cluster}, not in {self._cluster}")
+            raise ConnectionRefusedError(f"the remote node is in the cluster {news.cluster}, not in {self._cluster}")
         if not self.is_open:
             self.why_not = ""
             log.debug("cluster_connected", node=self.url)

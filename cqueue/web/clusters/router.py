@@ -191,7 +191,7 @@ class Router(Forwarder):
             environ["QUERY_STRING"] = _cluster.sub("", query).removeprefix("&")
             if (name := unquote_plus(names[-1])) not in self.clusters.by_name:
                 known = ", ".join(self.clusters.by_name)
-                raise Refused(f"the parameter cluster: there is no cluster {name!r}, only {known}")
+                raise Refused(f"the parameter cluster: there is no cluster {name!r}; the clusters are {known}")
         if path == "/events":
             given = parse_qs(query)
             if (job_id := given.get("job", [""])[-1]).isdecimal():
@@ -233,7 +233,10 @@ class Router(Forwarder):
             raise ForwardRequest(partial(self._find if is_found else self.ask, homes[0]))
         if kind in _OF_JOBS and kind is not operations.Spawn and not (kind is Update and request.changes.queue):
             raise ForwardRequest(partial(self._settle, ids_of(request)))
-        raise Refused(f"the request spans several clusters: {', '.join(homes)}", code="several_clusters")
+        raise Refused(
+            f"the request spans several clusters: {', '.join(homes)}; send a separate request for each",
+            code="several_clusters",
+        )
 
     def _check_queues(self, environ: Environ, queues: tuple[str, ...]) -> None:
         """Raise `ForwardRequest` if a dequeue from these queues has to ask other clusters."""
@@ -326,7 +329,7 @@ class Router(Forwarder):
 
         asks = {name: gevent.spawn(problem_of, name) for name in self.clusters.by_name}
         gevent.joinall(list(asks.values()), timeout=ANSWER_S_MAX)
-        return {name: ask.value if ask.ready() else "it did not respond in time" for name, ask in asks.items()}
+        return {name: ask.value if ask.ready() else "the cluster did not respond in time" for name, ask in asks.items()}
 
     def ask_others(self, asked: Environ, queues: tuple[str, ...]) -> list[Answer]:
         """Send a request about the jobs of `queues` to all other clusters, and return the successful answers.
@@ -494,7 +497,7 @@ def _forward(ask: Callable[[Environ], Answer], environ: Environ) -> Handling[Ans
 
 
 def _failed(cluster: str, name: str, answer: Answer | None) -> Unavailable:
-    return Unavailable(f"the cluster {cluster} may have {name!r}, but {how_failed(answer)}", code="not_ready")
+    return Unavailable(f"cannot look up {name!r}: the cluster {cluster} {how_failed(answer)}", code="not_ready")
 
 
 def how_failed(answer: Answer | None) -> str:

@@ -98,7 +98,7 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
     for _ in range(ROUNDS_MAX):
         answer = forwarder.ask_soon(home, asked)
         if (answer is None or not answer.status.startswith(("200", "404"))) and not own.is_explicit:
-            what = f"the cluster {home} has the settings of {name!r}, but {how_failed(answer)}"
+            what = f"cannot read the settings of the queue {name!r}: its cluster {home} {how_failed(answer)}"
             raise Unavailable(what, code="not_ready")
         if answer is not None and answer.status.startswith("200"):
             found = msgspec.json.decode(answer.body, type=CopyAnswer)
@@ -117,13 +117,13 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
 
 
 def _check(clusters: Clusters, name: str, dead_letter_queue: str, *, lacks_target: bool) -> None:
-    what = f"the jobs of {name!r} would be added in {clusters.own}, which has the jobs that they depend on"
+    what = f"cannot add jobs of the queue {name!r} to the cluster {clusters.own}, where their dependencies are"
     if dead_letter_queue and (elsewhere := clusters.of_queue(dead_letter_queue)) != clusters.own:
-        why = f"its dead-letter queue {dead_letter_queue!r} is in {elsewhere}: place these queues in one cluster"
-        raise Refused(f"{what}, but {why}", code="several_clusters")
+        why = f"the dead-letter queue {dead_letter_queue!r} is in {elsewhere}; place these queues in one cluster"
+        raise Refused(f"{what}: {why}", code="several_clusters")
     if lacks_target:
-        why = f"the secret of its push target cannot be copied: set the target with ?cluster={clusters.own}, too"
-        raise Refused(f"{what}, but {why}", code="several_clusters")
+        why = f"the queue has no push target there; set its push target again with ?cluster={clusters.own}"
+        raise Refused(f"{what}: {why}", code="several_clusters")
 
 
 def _run(forwarder: Forwarder, kind: int, request: GetQueue | SetQueue) -> QueueSettings:

@@ -59,8 +59,8 @@ _RECORD_BYTES_MAX: Final = 16_384
 _PLAIN: Final = "HTTP_REQUEST"
 """OpenSSL's error for a client that sends plain HTTP."""
 _SPEAK_TLS: Final = (
-    b"HTTP/1.1 400 Bad Request\r\nDate: %b\r\nContent-Type: text/plain\r\nContent-Length: 39\r\n"
-    b"Connection: close\r\n\r\nthis port speaks TLS: say https://...\r\n"
+    b"HTTP/1.1 400 Bad Request\r\nDate: %b\r\nContent-Type: text/plain\r\nContent-Length: 52\r\n"
+    b"Connection: close\r\n\r\nthis port requires TLS: use https://, not http://.\r\n"
 )
 
 

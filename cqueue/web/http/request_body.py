@@ -179,7 +179,7 @@ def _pointer(place: str | None) -> str:
 
 def _nested_too_deeply(pointer: str | None) -> Refused:
     return Refused(
-        f"{pointer or 'the body'}: nested too deeply, {NESTING_LEVELS_MAX} levels of arrays and objects are allowed",
+        f"{pointer or 'the body'}: nested too deeply; the limit is {NESTING_LEVELS_MAX} levels of arrays and objects",
         code="invalid_json",
         pointer=pointer,
     )
@@ -193,8 +193,11 @@ def _check_content_type(value: str) -> None:
     kind, _, parameters = value.partition(";")
     kind = kind.strip().lower()
     if kind not in _CONTENT_TYPES:
-        what = f"the body is {kind[:100]!r}; send JSON with Content-Type: application/json"
+        what = f"the body has the unsupported type {kind[:100]!r}; send JSON with Content-Type: application/json"
         raise Refused(what, code="unsupported_media_type")
     charset = parameters.replace(" ", "").replace('"', "").lower()
     if charset and charset != "charset=utf-8":
-        raise Refused("the body must be UTF-8: Content-Type: application/json", code="unsupported_media_type")
+        raise Refused(
+            "the body must be UTF-8: send Content-Type: application/json with charset=utf-8 or no parameter",
+            code="unsupported_media_type",
+        )

@@ -142,9 +142,9 @@ class ReplicaLink:
             Unavailable: there is no connection to the replica; nothing was done.
         """
         if self._socket is None:
-            raise Unavailable("this node's replica is not responding", code="not_ready")
+            raise Unavailable("this node's replica process is not responding", code="not_ready")
         if self._outgoing.unsent_bytes > UNSENT_BYTES_MAX:
-            raise Unavailable("this node's replica is overloaded", code="not_ready")
+            raise Unavailable("this node's replica process is overloaded", code="not_ready")
         if self.draining:
             wait_ms = 0
         self._last_id = request_id = self._last_id % _REQUEST_ID_MAX + 1
@@ -288,7 +288,7 @@ class ReplicaLink:
             self._drop(str(error))
             return
         if not size:
-            self._drop("the replica closed the connection")
+            self._drop("the replica process closed the connection")
             return
         try:
             for reply in self._reader.feed(bytes(self._received[:size])):
@@ -296,7 +296,7 @@ class ReplicaLink:
                 if asked is not None:
                     asked.receiver.switch(reply)
         except FrameError as error:
-            self._drop(f"the replica sent an unreadable response: {error}")
+            self._drop(f"the replica process sent an unreadable response: {error}")
 
     def _take(self, request_id: int) -> _InFlight | None:
         asked = self._prompt.pop(request_id, None)
@@ -319,7 +319,7 @@ class ReplicaLink:
         ]
         for request_id, asked in overdue:
             self.cancel(request_id)
-            asked.receiver.throw(_lost(asked.kind, "this node's replica did not respond in time"))
+            asked.receiver.throw(_lost(asked.kind, "this node's replica process did not respond in time"))
 
 
 def _lost(kind: int, why: str) -> CqueueError:

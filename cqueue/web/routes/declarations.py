@@ -124,7 +124,7 @@ class _Comparer:
         given = request_body.decode(msgspec.json.Decoder(dict[str, Raw]).decode, data)
         if "paused" in given:
             raise request_body.invalid_field(
-                "/paused", "pauses cannot be declared: use `cqueue pause` and `cqueue resume`"
+                "/paused", "a settings file cannot pause or resume a queue: use `cqueue pause` and `cqueue resume`"
             )
         operation = queues.set_queue_of(
             msgspec.json.encode({"push_secret": _ANY_SECRET} | given), self._name, self._hosts

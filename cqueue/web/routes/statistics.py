@@ -45,7 +45,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         node = decode_status(replica.ask(STATUS)[0])
         if given.consistency == "stale" and node.leader is None:
             raise Problem(
-                "no_leader", "this node knows no leader, so it cannot report current failures", retry_after_s=1
+                "no_leader", "this node knows no leader, so it cannot report the current status", retry_after_s=1
             )
         report, index = status.read(environ, given)
         if replica.router is not None:

@@ -110,8 +110,12 @@ def owner_of(declaration: Declaration) -> str | None:
     if APP_TAG in tags:
         return f"the app {tags[APP_TAG]} declares it in code (see the job tag `{APP_TAG}`)"
     if OWNER_LABEL in labels:
-        return f"{labels[OWNER_LABEL]} declares it (see the label `{OWNER_LABEL}`)"
-    return "an SQS client has declared it" if any(name.startswith(queues.SQS_LABEL) for name in labels) else None
+        return f"it is already managed by {labels[OWNER_LABEL]} (see the label `{OWNER_LABEL}`)"
+    return (
+        "the queue is managed through the SQS API"
+        if any(name.startswith(queues.SQS_LABEL) for name in labels)
+        else None
+    )
 
 
 def settings_of(operation: SetQueue) -> QueueSettings:

@@ -148,7 +148,7 @@ def read(environ: dict[str, Any], data: bytes, *, is_next: bool = False) -> Want
         return wanted._replace(operation=operation, encoded=encode(operation), wait_ms=wanted.wait_ms if count else 0)
     if not count:
         pointer = "/next/count" if is_next else "/count"
-        raise request_body.invalid_field(pointer, "expected 1 or more; 0 requires the header Dequeue-Key")
+        raise request_body.invalid_field(pointer, "expected 1 or more; 0 is only allowed with the header Dequeue-Key")
     return wanted
 
 

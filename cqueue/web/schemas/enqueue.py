@@ -223,7 +223,7 @@ def _new_jobs(
         if new.type_original is not UNSET:
             if type_name is not UNSET:
                 pointer = f"{place(position)}/Type"
-                raise request_body.invalid_field(pointer, "this is an alias of `type`; send only one of them")
+                raise request_body.invalid_field(pointer, "`Type` is an alias of `type`; send only one of them")
             type_name = new.type_original
         if type_name is UNSET:
             type_name = TYPE_DEFAULT

@@ -186,7 +186,7 @@ def thousandths(value: float, pointer: str) -> int:
     """Multiply by 1,000 and round, as for seconds to milliseconds. Refuse a nonzero value that would become 0."""
     count = round(value * 1_000)
     if value and not count:
-        raise request_body.invalid_field(pointer, "expected 0, or at least 0.001")
+        raise request_body.invalid_field(pointer, "the number is too small: expected 0, or at least 0.001")
     return count
 
 
@@ -235,9 +235,9 @@ def why_no_queue(name: str) -> str | None:
     if not 1 <= len(name) <= constants.QUEUE_CHARS_MAX:
         return f"expected 1 to {constants.QUEUE_CHARS_MAX} characters"
     if not name.isprintable():
-        return "expected printable characters"
+        return "expected printable characters only"
     if "/" in name or name in {".", ".."}:
-        return "the name is used in URLs, so it must not contain `/`, or be `.` or `..`"
+        return "the name must not contain `/`, or be `.` or `..`, because it is used in URLs"
     return "names that begin with `$` are reserved" if name[0] == "$" else None
 
 
@@ -252,7 +252,7 @@ def check_queue(name: str, pointer: str) -> str:
 def check_printable(text: str, pointer: str) -> str:
     """Return `text` if all its characters are printable, else refuse it. The length is not checked here."""
     if not text.isprintable():
-        raise request_body.invalid_field(pointer, "expected printable characters")
+        raise request_body.invalid_field(pointer, "expected printable characters only")
     return text
 
 

@@ -72,7 +72,7 @@ class JobParameters(QueryParameters):
     def wait_ms(self) -> int:
         """How long to wait for the condition in `until`, in milliseconds."""
         if self.wait is UNSET and self.until is not UNSET:
-            raise Refused("the parameter until requires wait")
+            raise Refused("the parameter until requires the parameter wait")
         return fields.ms(self.wait)
 
 
@@ -194,7 +194,9 @@ class OutputParameters(OutputEventsParameters, forbid_unknown_fields=True):
 def refuse_all(environ: WSGIEnvironment) -> None:
     """Refuse any query parameter, for routes that take none."""
     for name, _ in parse_qsl(environ["QUERY_STRING"], keep_blank_values=True):
-        raise Refused(f"unknown parameter {name[:100]!r}; the fields of a request go into its body")
+        raise Refused(
+            f"unknown parameter {name[:100]!r}: this route takes no query parameters; send fields in the body"
+        )
 
 
 def read(environ: WSGIEnvironment, shape: type[P]) -> P:

@@ -72,7 +72,7 @@ def target_of(url: str | UnsetType, secret: str | UnsetType, hosts: PushHosts) -
         return "", ""
     _check_url(url, hosts)
     if secret is UNSET:
-        raise request_body.invalid_field("/push_secret", "a new target needs a new secret")
+        raise request_body.invalid_field("/push_secret", "the field is required when `push_url` is set")
     return url, secret
 
 
@@ -165,7 +165,7 @@ def _labels(labels: dict[str, str | None], pointer: str) -> dict[str, str | None
             )
         if name.startswith(SQS_LABEL):
             raise request_body.invalid_field(
-                place, f"labels that start with {SQS_LABEL} can only be set as SQS attributes"
+                place, f"labels that start with {SQS_LABEL} are reserved for the queue attributes of the SQS API"
             )
     if sum(len(name) + len(text) for name, text in labels.items() if text is not None) > constants.LABELS_CHARS_MAX:
         raise request_body.invalid_field(pointer, f"the labels exceed {constants.LABELS_CHARS_MAX} characters in total")

@@ -46,8 +46,8 @@ def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:
     kept_bytes = quota.bytes - quota.deletable_bytes
     if kept_bytes > _with_margin(quota.max_bytes):
         yield (
-            f"the queues already hold {kept_bytes} bytes that cannot be deleted, more than the quota with its margin: "
-            "until they shrink, a job that fails or stores a step or a large result becomes DEAD"
+            f"the quota is already exceeded, even with its margin: the queues hold {kept_bytes} bytes that cannot be "
+            "deleted. Until usage drops, a job that fails, stores a step or returns a large result becomes DEAD"
         )
     # A quota that lies within another one adds nothing to it.
     patterns = [each.pattern for each in found.quotas]
@@ -55,9 +55,9 @@ def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:
     promised_bytes = sum([_with_margin(each.max_bytes) for each in outer])
     if promised_bytes > found.max_bytes:
         yield (
-            f"the quotas with their margins add up to {promised_bytes} bytes, but the cluster holds "
-            f"{found.max_bytes}: one team could evict another team's finished jobs, or use up its capacity for new "
-            "jobs"
+            f"the quotas with their margins add up to {promised_bytes} bytes, but the cluster holds only "
+            f"{found.max_bytes}, so one team could use up another team's capacity. Lower the quotas, or raise "
+            "--max-bytes"
         )
 
 

@@ -216,8 +216,8 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
             )
         if has_wait or not body.begun:
             why = (
-                "`pause_seconds` cannot be combined with a delay, waits or `begun`, because a throttled job waits "
-                "for its limit"
+                "cannot be combined with a delay (`delay_seconds`), a wait (`wait_for`, `waits`) or `begun`; "
+                "omit those fields"
             )
             raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", why)
         return Held(
@@ -225,7 +225,7 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
         )
     if not body.begun:
         if has_wait:
-            why = "`begun: false` cannot be combined with a delay or waits, because the job is ready again immediately"
+            why = "`begun: false` requeues the job at once, so omit `delay_seconds`, `wait_for` and `waits`"
             raise request_body.invalid_field(f"{place(position, array)}/begun", why)
         return Held(job_id, _token(body), is_unbegun=True)
     delay_ms = fields.ms(body.delay_seconds)
@@ -286,7 +286,9 @@ def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], .
 
     def checked(name: str, value: Raw, at: str, field: str) -> tuple[str, bytes]:
         if name in names:
-            raise request_body.invalid_field(f"{at}/name", "an earlier step has this name")
+            raise request_body.invalid_field(
+                f"{at}/name", "an earlier step has this name; the steps in one request need unique names"
+            )
         names.add(name)
         return _step(name, value, at, field)
 
@@ -489,7 +491,7 @@ class OperatorVerb:
                     )
             if self._operation is Redrive and "force" in options:
                 raise request_body.invalid_field(
-                    "/force", "requires `ids`: with a filter, it could rerun any job whose work a clean-up has undone"
+                    "/force", "cannot be combined with `filter`; to force a redrive, list the jobs in `ids`"
                 )
             after = 0 if body.after is UNSET else body.after
             operation = partial(Purge, **options, by_filter=True) if self._operation is Purge else operation

@@ -55,9 +55,7 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
             )
         return None
     if item.lease_token is None:
-        raise invalid_field(
-            "/enqueue", "this field requires `lease_token`, so that only the job's consumer adds the jobs"
-        )
+        raise invalid_field("/enqueue", "this field requires `lease_token`; send the token that came with the job")
     if getattr(body, "next", UNSET) is not UNSET:
         raise invalid_field("/next", "cannot be combined with `enqueue`; dequeue in a separate request")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
@@ -72,15 +70,14 @@ def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawni
         if not spawning.step or item != Report(item.id, item.lease_token):
             raise invalid_field(
                 "/enqueue",
-                "in a progress report, this field requires `children` and cannot be combined with other progress "
-                "fields",
+                "a progress report that enqueues jobs must set `children`, and must not contain other progress fields",
             )
         return spawning
     if item.is_unbegun:
-        raise invalid_field("/begun", "cannot be false when `enqueue` is set, because work on the job has started")
+        raise invalid_field("/begun", "cannot be false when `enqueue` is set; omit `begun`")
     if spawning.step and item != Held(item.id, item.lease_token):
         raise invalid_field(
-            "/children", "cannot be combined with a delay or other waits, because the job waits for its children"
+            "/children", "cannot be combined with a delay or another wait: the job already waits for its children"
         )
     waiting = Held(item.id, item.lease_token, constants.DELAY_MS_MAX, spawning.step)
     return replace(spawning, held=waiting if spawning.step else item)

@@ -106,7 +106,11 @@ class Admission:
         failures, address = self._failures[kind], environ.get("REMOTE_ADDR", "")
         wait_s = failures.wait_s(address)
         if wait_s:
-            return Problem("too_many_failures", "too many invalid tokens came from your address", retry_after_s=wait_s)
+            return Problem(
+                "too_many_failures",
+                "too many invalid tokens came from your IP address: check your token, and retry later",
+                retry_after_s=wait_s,
+            )
         failures.count(address)
         return Problem("invalid_token", f"the token is invalid: {why}")
 
@@ -145,7 +149,9 @@ class RateLimiter:
             ("RateLimit", f'"caller";r={bucket.room(now_ms)};t={wait_s}'),
         )
         if not may_pass:
-            detail = f"the limit is {self._rate} requests per second; a request for many jobs counts once"
+            detail = (
+                f"too many requests: the limit is {self._rate} requests per second. Slow down, or send jobs in batches"
+            )
             raise Problem("too_many_requests", detail, retry_after_s=wait_s)
 
 

@@ -117,7 +117,7 @@ def decode(form: bytes) -> tuple[str, dict[str, Any]]:
     fields = _parse(form)
     action = fields.part("Action").value
     if not action:
-        raise SqsError("MissingAction", "The request has no Action.")
+        raise SqsError("MissingAction", "The request has no Action parameter.")
     parameters = _parameters(action, fields)
     if action.endswith("Batch"):
         parameters.setdefault("Entries", [])  # an empty list has no field of its own
@@ -145,7 +145,10 @@ def _parse(form: bytes) -> _Field:
     if form.count(b"&") >= FIELDS_MAX:
         raise SqsError("MalformedQueryString", f"The request has more than {FIELDS_MAX} fields.")
     if _BAD_ESCAPE.search(form):
-        raise SqsError("MalformedQueryString", "A percent sign is not followed by two hexadecimal digits.")
+        raise SqsError(
+            "MalformedQueryString",
+            "Invalid URL encoding in the request: a percent sign is not followed by two hexadecimal digits.",
+        )
     root = _Field("")
     for pair in form.replace(b"+", b" ").split(b"&"):
         try:

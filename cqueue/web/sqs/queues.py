@@ -108,7 +108,7 @@ def create_queue(call: Call, given: _CreateQueue) -> _QueueUrl:
     if not _NAME(name) or name.endswith(FIFO) != is_fifo:
         what = (
             "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length. The name must "
-            f"end with {FIFO} if and only if the attribute {FIFO_QUEUE} is set."
+            f"end with {FIFO} if the attribute {FIFO_QUEUE} is true, and must not otherwise."
         )
         raise errors.invalid("QueueName", name, what)
     changes = queue_attributes.changes_of(name, given.attributes)
@@ -233,7 +233,7 @@ def _purge(call: Call, name: str, statuses: tuple[Status, ...], until_s: float) 
     audited = call.environ.setdefault(AUDIT_FIELDS, {"jobs": 0})
     while after is not None:
         if time.monotonic() >= until_s:
-            raise Unavailable("the queue has more messages than can be deleted in one request")
+            raise Unavailable("the queue has more messages than can be deleted in one request: repeat the request")
         query = ListJobs(after, newest, constants.PAGE_JOBS_MAX, name, statuses)
         page = call.query(job_queries.decode_page, query)
         if page.jobs:
@@ -295,8 +295,8 @@ def _check_tags(tags: dict[str, str]) -> None:
         raise errors.invalid("Tags", len(tags), f"A queue can have at most {TAGS_MAX} tags.")
     for key, text in tags.items():
         if not 1 <= len(key) <= TAG_KEY_CHARS_MAX or len(text) > TAG_CHARS_MAX or key.startswith(SQS_LABEL):
-            what = f"Tags must have keys of up to {TAG_KEY_CHARS_MAX} characters, not starting with {SQS_LABEL}, "
-            raise errors.invalid("Tags", key, f"{what}and values of up to {TAG_CHARS_MAX} characters.")
+            what = f"A tag key must have 1 to {TAG_KEY_CHARS_MAX} characters, and must not start with '{SQS_LABEL}'. "
+            raise errors.invalid("Tags", key, f"{what}A tag value can have at most {TAG_CHARS_MAX} characters.")
 
 
 def _check_dead_letter_queue(call: Call, changes: AttributeChanges) -> None:

@@ -275,7 +275,7 @@ class WebSocket:
             # Nothing is read now, or a ping would wait behind what the client has not taken.
             self._heard_s = now_s
         if is_unsent and now_s - self._taken_s >= self._silence_s:
-            self.close(STALLED, "the client has not read any messages for too long")
+            self.close(STALLED, "the client stopped reading messages, and timed out")
         elif now_s - self._heard_s >= self._silence_s:
             if self._has_ping:
                 self._end()

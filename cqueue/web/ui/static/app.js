@@ -184,7 +184,7 @@ async function run() {
       await known;
       break;
     } catch (error) {
-      fill(main, empty("The page cannot start yet", `It tries again every two seconds: ${error.message}.`));
+      fill(main, empty("The page cannot start yet", `Loading failed: ${error.message}. The page retries every two seconds.`));
       await new Promise((settle) => setTimeout(settle, AGAIN_MS));
     }
   }

@@ -17,13 +17,13 @@ const VERBS = {
     statuses: ["DEAD", "CANCELLED", "EXPIRED"],
     chosen: ["DEAD"],
     done: "queued again",
-    text: "Their attempt counts are reset.",
+    text: "The jobs are queued again, and their attempt counts are reset.",
   },
   cancel: {
     statuses: ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"],
     chosen: ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"],
     done: "cancelled",
-    text: "Waiting jobs will not be delivered; consumers of jobs in progress are asked to stop. A redrive starts them again.",
+    text: "Waiting jobs will not be delivered; consumers of jobs in progress are asked to stop. You can redrive cancelled jobs later.",
   },
   purge: {
     statuses: ["DEAD", ...STATUSES.filter((status) => status !== "DEAD")],
@@ -37,7 +37,7 @@ const VERBS = {
     statuses: ["QUEUED", "SCHEDULED", "BLOCKED"],
     chosen: ["QUEUED", "SCHEDULED", "BLOCKED"],
     done: "moved back",
-    text: "Their attempt counts are reset.",
+    text: "The jobs return to their original queue, and their attempt counts are reset.",
     body: (filter) => ({ changes: { queue: filter.dead_letter_source } }),
   },
 };
@@ -117,8 +117,8 @@ export function ask(verb, filter, onDone) {
       try {
         const outcome = await run(verb, bodyOf(filter, isOfDied(verb, filter) ? undefined : checked()), tell, () => isClosed);
         const left = isAll && outcome.isDone ? jobs - outcome.matched - outcome.needed : 0;
-        const needed = outcome.needed > 0 ? `; ${many(outcome.needed, "child is", "children are")} left for a parent that still needs them` : "";
-        const rest = outcome.isDone ? (left > 0 ? `; ${many(left, "other")} changed meanwhile, or cannot be ${done}` : "") : "; stopped before the remaining jobs";
+        const needed = outcome.needed > 0 ? `; ${many(outcome.needed, "child job was", "child jobs were")} skipped (still needed by a parent job)` : "";
+        const rest = outcome.isDone ? (left > 0 ? `; ${many(left, "other job")} changed meanwhile, or cannot be ${done}` : "") : "; stopped before the remaining jobs";
         toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${needed}${rest}`);
       } finally {
         isRunning = false;

@@ -10,8 +10,8 @@ import { badge, button, complain, facts, field, head, openDialog, table, toast }
 
 const MODES = {
   memory: "In memory: a restart loses all jobs",
-  "replicated-memory": "In the memory of all nodes: survives the loss of a minority",
-  durable: "On disk: survives the loss of a minority, and a restart of all nodes",
+  "replicated-memory": "In the memory of all nodes: survives the loss of a minority of the nodes",
+  durable: "On disk: survives the loss of a minority of the nodes, and a restart of all nodes",
 };
 const COLUMNS = [
   { title: "Node" },
@@ -59,13 +59,13 @@ function view(seen, refresh) {
     }),
     // If it is worse, the banner has the advice.
     kind === "warn" && h("p", { class: "callout" }, advice),
-    kind === "bad" && !seen.leader && h("p", { class: "callout" }, "If a majority of the nodes is lost for good, ", h("code", { class: "code" }, "cqueue cluster bootstrap"), " makes one node the new cluster. Jobs that only the others had are lost: read “A majority is lost” in the documentation first."),
+    kind === "bad" && !seen.leader && h("p", { class: "callout" }, "If a majority of the nodes is lost for good, ", h("code", { class: "code" }, "cqueue cluster bootstrap"), " starts a new cluster from one surviving node. Jobs that this node has not stored are lost: read “A majority is lost” in the documentation first."),
     seen.change && h("p", { class: "callout" }, `Change in progress: ${seen.change.verb} ${seen.change.node ?? ""} (${seen.change.phase}).`),
     h(
       "section",
       { class: "card" },
       table("Nodes", canTransfer ? COLUMNS : COLUMNS.slice(0, -1), ids.map((id) => row(id, seen, told.get(id), { committed, canTransfer, refresh }))),
-      told.size < ids.length && !isElsewhere() && h("p", { class: "hint foot-note" }, "A node without statistics is down, or this browser cannot reach it. The setting --node-urls lists the addresses for browsers."),
+      told.size < ids.length && !isElsewhere() && h("p", { class: "hint foot-note" }, "Some nodes show no statistics because they are down or this browser cannot reach them. If they are running, check their addresses in --node-urls."),
     ),
     h(
       "section",

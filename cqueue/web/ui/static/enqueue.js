@@ -25,7 +25,7 @@ export function optionsOf(job) {
 }
 
 /** The outcome of an enqueue, as a message. */
-export const added = ({ id, duplicate }) => (duplicate ? `Nothing was added: job ${id} has that unique key` : `Job ${id} is enqueued`);
+export const added = ({ id, duplicate }) => (duplicate ? `Nothing was added: job ${id} already has that unique key` : `Job ${id} is enqueued`);
 
 function open(given, text) {
   const others = Object.fromEntries(Object.entries(given).filter(([name]) => !IN_FORM.has(name)));
@@ -90,7 +90,7 @@ function objectOf(text) {
   } catch {
     // Reported below.
   }
-  if (value === null || typeof value !== "object" || Array.isArray(value)) throw new Error("the other fields are not a JSON object");
+  if (value === null || typeof value !== "object" || Array.isArray(value)) throw new Error("“Other fields” is not a JSON object");
   return value;
 }
 
@@ -103,7 +103,7 @@ export function tagsOf(text) {
   return Object.fromEntries(
     pairs.map((pair) => {
       const at = pair.indexOf(":");
-      if (at < 1) throw new Error(`the tag ${pair} is not name:value`);
+      if (at < 1) throw new Error(`the tag ${pair} is not in the form name:value`);
       return [pair.slice(0, at).trim(), pair.slice(at + 1).trim()];
     }),
   );

@@ -107,5 +107,5 @@ async function showSample({ jobs }, sample) {
       // It is not kept any more.
     }
   }
-  fill(sample, h("p", { class: "hint" }, "None of the newest jobs is still kept."));
+  fill(sample, h("p", { class: "hint" }, "No example to show: the latest jobs with this error are no longer stored."));
 }

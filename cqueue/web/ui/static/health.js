@@ -117,7 +117,7 @@ export function judged(seen) {
     return { kind: "bad", title: READ_ONLY, about, advice };
   }
   if (!seen.accepts_jobs) {
-    return { kind: "bad", title: "Disks full", about, advice: "No jobs can be enqueued: too few nodes have free disk space. Free some, or purge finished jobs. Everything else works." };
+    return { kind: "bad", title: "Disks full", about, advice: "No jobs can be enqueued: too few nodes have free disk space. Free disk space, or purge finished jobs. Everything else works." };
   }
   if (missing.length) {
     const isLast = up === needed;

@@ -22,14 +22,14 @@ export function actions(job, why, text, path, refresh) {
   return [
     may("POST /jobs/{id}/answer") && job.waiting_for && !awaited && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
     may("POST /jobs/{id}/redrive") && awaited?.failed > 0 && !canRestart && button("Redrive failed children", act("Redrive", "redrive", undefined, `The failed children of job ${job.id} are started again`)),
-    may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} has no delay any more`)),
+    may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} is no longer delayed`)),
     may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, path, refresh)),
     may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 || job.cleanup_id ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
     may("POST /jobs/{id}/end-lease") && job.status === "IN_PROGRESS" && button("End lease…", () => endLease(job, path, refresh)),
     may("POST /jobs/{id}/cancel") && (isWaiting || job.status === "IN_PROGRESS") && !job.cancel_requested && button("Cancel…", () => cancel(job, path, refresh), { kind: "danger-quiet" }),
     enqueueButton("Enqueue another", optionsOf(job), payload),
     may("PUT /jobs/enqueue") &&
-      copyButton("Copy as curl", () => curl("PUT", "/jobs/enqueue", { body: joined(optionsOf(job), "payload", member(text, "payload", 0)) }), { kind: "", title: "a command that enqueues such a job" }),
+      copyButton("Copy as curl", () => curl("PUT", "/jobs/enqueue", { body: joined(optionsOf(job), "payload", member(text, "payload", 0)) }), { kind: "", title: "a curl command that enqueues a copy of this job" }),
     may("POST /jobs/{id}/purge") && button("Purge…", () => purge(job, path), { kind: "danger-quiet" }),
   ];
 }
@@ -47,12 +47,12 @@ function answer(job, path, refresh) {
   const value = h("textarea", { rows: 3, required: true, spellcheck: "false", class: "code", placeholder: "true" });
   openDialog({
     title: `Answer ${job.waiting_for}`,
-    text: `Job ${job.id} stores this value and continues with it.`,
+    text: `Job ${job.id} is waiting for an answer (a signal). The job continues with the value that you send.`,
     fields: [field("Value", value, 'any JSON value, such as true, 3 or "a string"')],
     submit: "Answer",
     onSubmit: async () => {
       await change("POST", `${path}/answer`, joined({ name: nextOutcome(job) }, "value", value.value));
-      toast(`Job ${job.id} has its answer`);
+      toast(`The answer was sent to job ${job.id}`);
       refresh();
     },
   });
@@ -63,18 +63,18 @@ export const stepsOf = (job) => [...(job.steps ?? []), ...(job.step_errors ?? []
 
 /** A field to choose the step at which a job begins again, the newest first. */
 const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it stopped"), stepsOf(job).map(({ name }) => h("option", { value: name }, name)).toReversed());
-const FORGETS = "this step and all later ones are forgotten, and run again; later answers stay";
+const FORGETS = "the chosen step and all later steps run again; answers sent for later steps are kept";
 
 function redrive(job, path, refresh) {
   const from = firstStep(job);
   const force = h("input", { type: "checkbox" });
   openDialog({
     title: `Redrive job ${job.id}?`,
-    fields: [field("Continue from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Even if its clean-up has started, and may have undone its steps")],
+    fields: [field("Continue from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Redrive even if the job's clean-up has started, and may have undone completed steps")],
     submit: "Redrive",
     onSubmit: async () => {
       const { skipped_children: skipped } = await change("POST", `${path}/redrive`, { ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
-      toast(`Job ${job.id} is started again${skipped ? `, without ${many(skipped, "failed job")} whose clean-up has begun` : ""}`);
+      toast(`Job ${job.id} is started again${skipped ? `; skipped ${many(skipped, "failed child job")} whose clean-up has started` : ""}`);
       refresh();
     },
   });
@@ -123,7 +123,7 @@ function edit(job, path, refresh) {
 function endLease(job, path, refresh) {
   openDialog({
     title: `End the lease of job ${job.id}?`,
-    text: `Do this if ${job.consumer ?? "its consumer"} is gone. The attempt counts as failed, and ${job.attempt < job.max_attempts ? "the next one follows after the backoff" : "the job becomes dead because it has no attempts left"}. A consumer that still runs can no longer report on the job.`,
+    text: `Do this if ${job.consumer ?? "its consumer"} is gone. The attempt counts as failed, and ${job.attempt < job.max_attempts ? "the job is retried after the backoff" : "the job becomes dead because it has no attempts left"}. If the consumer is still running, its reports on the job will be refused.`,
     submit: "End the lease",
     dismiss: "Keep",
     onSubmit: async () => {
@@ -139,12 +139,12 @@ function cancel(job, path, refresh) {
   confirm({
     title: `Cancel job ${job.id}?`,
     text: isHeld
-      ? "Its consumer is asked to stop. The job is cancelled when the attempt ends, whatever the outcome. If the consumer is gone, end the lease, too."
-      : "It is cancelled at once, with the jobs that depend on it. A redrive starts them again.",
+      ? "The job's consumer is asked to stop. The job is cancelled when the attempt ends, whatever the outcome. If the consumer is gone, end the lease, too."
+      : "The job is cancelled at once, with the jobs that depend on it. You can redrive them later.",
     submit: "Cancel the job",
     onSubmit: async () => {
       const { cancelled_dependents: others } = await change("POST", `${path}/cancel`);
-      toast(isHeld ? `The consumer of job ${job.id} is asked to stop` : `Job ${job.id} is cancelled${others ? `, and ${many(others, "other")} with it` : ""}`);
+      toast(isHeld ? `The consumer of job ${job.id} is asked to stop` : `Job ${job.id} is cancelled${others ? `, and ${many(others, "dependent job")} with it` : ""}`);
       refresh();
     },
   });
@@ -154,7 +154,7 @@ function purge(job, path) {
   const isHeld = job.status === "IN_PROGRESS";
   confirm({
     title: `Purge job ${job.id}?`,
-    text: `The job is deleted with its history${isHeld ? ", although a consumer holds it: its reports will be refused" : ""}. This cannot be undone.`,
+    text: `The job is deleted with its history${isHeld ? ", although a consumer holds it. That consumer's reports will be refused" : ""}. This cannot be undone.`,
     submit: "Purge the job",
     onSubmit: async () => {
       await change("POST", `${path}/purge`, isHeld ? { force: true } : undefined);

@@ -22,35 +22,35 @@ const VALUE_LENGTH_MAX = 90;
 /** Fields that are shown in their own way, or not at all. Other texts are shown under their names. */
 const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|on_failure|dead_letter_source|last_error|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
 const REASONS = {
-  next: () => "It is next in line for a consumer that takes its type and tags.",
-  behind: ({ ahead }, { type }) => `It waits for a consumer that takes the ${typed(type)}, with ${many(ahead, "job")} before it.`,
-  blocked: ({ waits_for: ids }) => ["It waits for ", links(ids), "."],
-  order: ({ waits_for: ids }, job) => ["Jobs with its order key ", keyLink(job, "order_key"), " run one at a time, and it is the turn of ", links(ids.slice(-1)), "."],
+  next: () => "This job is next in line for a consumer that takes its type and tags.",
+  behind: ({ ahead }, { type }) => `This job waits for a consumer that takes the ${typed(type)}, with ${many(ahead, "job")} before it.`,
+  blocked: ({ waits_for: ids }) => ["This job waits for ", links(ids), "."],
+  order: ({ waits_for: ids }, job) => ["Jobs with the order key ", keyLink(job, "order_key"), " run one at a time, and this job waits for ", links(ids.slice(-1)), "."],
   parent_failed: () => "A dependency failed or was purged: redrive the dependency, or redrive this job to run without it.",
-  queue_paused: () => "Its queue is paused.",
-  expires_first: () => "It will expire before it can run.",
-  in_progress_limit: () => "Its queue has as many jobs in progress as it allows.",
-  rate_limit: ({ until }) => `Its queue limits the rate; the next job is delivered ${ago(until)}.`,
-  key_in_progress_limit: () => "Its limit key has reached its limit of jobs in progress.",
-  key_rate_limit: ({ until }) => `The queue limits the rate of its limit key; the next job is delivered ${ago(until)}.`,
-  shared_in_progress_limit: () => "Its shared limit has too few free units.",
-  shared_rate_limit: ({ until }) => `Its shared limit has enough units again ${ago(until)}.`,
-  cost_limit: ({ until }) => `Its queue has reached its cost limit; the next job is delivered ${ago(until)}.`,
-  key_cost_limit: ({ until }) => `Its limit key has reached its cost limit; the next job is delivered ${ago(until)}.`,
-  shared_cost_limit: ({ until }) => `Its shared limit has reached its cost limit; the next job is delivered ${ago(until)}.`,
+  queue_paused: () => "The job's queue is paused.",
+  expires_first: () => "This job will expire before it can run.",
+  in_progress_limit: () => "The queue has reached its limit of jobs in progress.",
+  rate_limit: ({ until }) => `The queue has reached its rate limit; the next job is delivered ${ago(until)}.`,
+  key_in_progress_limit: () => "The queue's limit of jobs in progress per key is reached for this job's limit key.",
+  key_rate_limit: ({ until }) => `The queue's per-key rate limit is reached for this job's limit key; the next job is delivered ${ago(until)}.`,
+  shared_in_progress_limit: () => "The job's shared limit has too little free capacity; other jobs must finish first.",
+  shared_rate_limit: ({ until }) => `The job's shared rate limit is reached; capacity is available again ${ago(until)}.`,
+  cost_limit: ({ until }) => `The queue has reached its cost limit; the next job is delivered ${ago(until)}.`,
+  key_cost_limit: ({ until }) => `The queue's per-key cost limit is reached for this job's limit key; the next job is delivered ${ago(until)}.`,
+  shared_cost_limit: ({ until }) => `The job's shared cost limit is reached; the next job is delivered ${ago(until)}.`,
   throttled: ({ until }) => `The queue is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
-  key_throttled: ({ until }) => `This limit key is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
+  key_throttled: ({ until }) => `Jobs with this limit key are paused because one of them was throttled; the next job is delivered ${ago(until)}.`,
   shared_throttled: ({ until }) => `The shared limit is paused because a job was throttled; the next job is delivered ${ago(until)}.`,
-  throttled_again: ({ until }) => `It was throttled several times in a row, and can run again ${ago(until)}, or when its queue is resumed.`,
-  spawn_refused: ({ refusal }) => `The jobs that it tried to enqueue were refused: ${refusal}.`,
-  other_turn: () => "The next free capacity of its limit is reserved for a consumer of other jobs.",
-  delayed: ({ until }) => `It is delayed and can run ${ago(until)}.`,
-  asleep: ({ until }, { waiting_for: name }) => ["It waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
-  children: ({ until }, { waiting_for: name }) => ["It waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
-  cleanup_waits: () => "It is a clean-up, and starts when the children of the failed job have ended.",
-  step_errors: () => "It has stored step errors, so it is delivered only to workers of version 0.6 or later.",
-  backing_off: ({ until }) => `An attempt failed; the next one is possible ${ago(until)}.`,
-  held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds it. The lease ends ${ago(until)}.`],
+  throttled_again: ({ until }) => `This job was throttled several times in a row, and can run again ${ago(until)}, or when its queue is resumed.`,
+  spawn_refused: ({ refusal }) => `The jobs that this job tried to enqueue were refused: ${refusal}.`,
+  other_turn: () => "This job shares a limit with other jobs, and their consumer is next in line for free capacity.",
+  delayed: ({ until }) => `This job is delayed and can run ${ago(until)}.`,
+  asleep: ({ until }, { waiting_for: name }) => ["This job waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
+  children: ({ until }, { waiting_for: name }) => ["This job waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
+  cleanup_waits: () => "This job is the clean-up of a failed job, and starts when that job's children have ended.",
+  step_errors: () => "This job has stored step errors, so it is delivered only to workers of version 0.6 or later.",
+  backing_off: ({ until }) => `An attempt failed; the job can be retried ${ago(until)}.`,
+  held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds this job. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
 };
 
@@ -80,7 +80,7 @@ export function show(main, { parts, signal }) {
       if (!signal.aborted) fill(main, view(found, { history, why, log, groups, written }, dependencies, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
-      if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "It finished some time ago, or it was purged."));
+      if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "The job was purged, or it finished and was removed later."));
       else if (error.code === "not_found") fill(main, head(`Job ${id}`, { above: crumb() }), empty("There is no such job", "No job has this id yet, or your token cannot access its queue."));
       else complain(error);
     }
@@ -127,14 +127,14 @@ function explained(why, job) {
   const reasons = second === "no_consumer" ? unattended(why, job) : names.map((name) => REASONS[name](why, job));
   if (names.some((name) => name.startsWith("key_"))) reasons.push(["The limit key is ", keyLink(job, "limit_key"), "."]);
   if (names.some((name) => name.startsWith("shared_"))) reasons.push(["The shared limit is ", keyLink(job, "shared_limit"), "."]);
-  if (why.held_by) reasons.push(["The limit is held by ", links(why.held_by), "."]);
-  for (const name of why.paused_queues ?? []) reasons.push(["The queue ", queueLink(name), " of its children is paused."]);
-  if (why.unset_limit) reasons.push(`It names the shared limit ${why.unset_limit}, which does not exist: nothing limits it.`);
+  if (why.held_by) reasons.push(["The limit's capacity is in use by ", links(why.held_by), "."]);
+  for (const name of why.paused_queues ?? []) reasons.push(["This job has children in the queue ", queueLink(name), ", which is paused."]);
+  if (why.unset_limit) reasons.push(`The job's shared limit ${why.unset_limit} does not exist, so that limit has no effect.`);
   return reasons.length > 0 && h("p", { class: "callout" }, reasons.flatMap((text) => [" ", text]).flat(Infinity).slice(1));
 }
 
 /** Why a job waits that lacks a consumer: that comes first. */
-const unattended = ({ ahead }, { queue, type }) => [`No consumer has taken a job from the queue ${queue} for a minute. It waits for one that takes the ${typed(type)}.`, ahead > 0 && `${many(ahead, "job")} will be delivered before it.`].filter(Boolean);
+const unattended = ({ ahead }, { queue, type }) => [`No consumer has taken a job from the queue ${queue} for a minute. This job waits for a consumer that takes the ${typed(type)}.`, ahead > 0 && `${many(ahead, "job")} will be delivered before it.`].filter(Boolean);
 
 /** The steps on a line of time. */
 function steps(stored, changes) {

@@ -40,7 +40,7 @@ const COLUMNS = [
 
 export function show(main, { query, signal, kept }) {
   if (!may("GET /jobs")) {
-    fill(main, head("Jobs", { actions: [finder("jobs", "Job id", ID), enqueueButton()] }), empty("Open a job by its id", "Your token does not allow lists of jobs."));
+    fill(main, head("Jobs", { actions: [finder("jobs", "Job id", ID), enqueueButton()] }), empty("Open a job by its id", "Your token does not allow listing jobs."));
     return;
   }
   const filter = filterOf(query);
@@ -251,7 +251,7 @@ const bar = (state, filter, asked, reload) =>
         ? button(`${count(state.unseen)}${state.isMore ? "+" : ""} new`, reload, { kind: "small primary", title: "Show them" })
         : h("span", { class: "hint" }, state.next ? `${count(state.rows.length)} shown` : many(state.rows.length, "job")),
     ),
-    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, ...(name === "parent_id" && { gather: "" }), [name]: "" }), "aria-label": "Show other jobs, too" }, "×"))),
+    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, ...(name === "parent_id" && { gather: "" }), [name]: "" }), "aria-label": "Remove this filter" }, "×"))),
     h(
       "div",
       { class: "actions" },
@@ -271,7 +271,7 @@ function selectedButtons({ rows, selected }, onDone) {
 
 function results({ rows, next, selected }, filter, select) {
   if (rows.length) return table("Jobs", COLUMNS, rows.map((job) => row(job, filter, selected.has(job.id), select)));
-  if (next) return empty("Nothing found so far", "There are many jobs: continue to search further back.");
+  if (next) return empty("Nothing found so far", "Only the newest jobs were searched. Search further back to include older jobs.");
   return Object.keys(filter).length ? empty("No job matches", "Change or clear the filter.") : empty("No jobs yet", "Jobs appear here once a client enqueues them.");
 }
 

@@ -57,7 +57,7 @@ const row = (limit, refresh) => ({
   cells: [
     h("span", { class: "name" }, limit.name),
     `${count(limit.in_use)} of ${limit.max_in_progress ? count(limit.max_in_progress) : "any number"}`,
-    limit.unset ? h("span", { class: "bad-text" }, "Not set, but named by jobs") : limit.rate_per_second ? String(limit.rate_per_second) : "any number",
+    limit.unset ? h("span", { class: "bad-text" }, "Not set, but jobs refer to it") : limit.rate_per_second ? String(limit.rate_per_second) : "any number",
     limit.cost_per_second ? count(limit.cost_per_second) : "any amount",
     may("PUT /limits/{name}") && button(limit.unset ? "Set…" : "Change…", () => edit(limit, refresh), { kind: "small", "aria-label": `${limit.unset ? "Set" : "Change"} ${limit.name}` }),
   ],
@@ -76,7 +76,7 @@ function edit(limit, refresh) {
   openDialog({
     title: `Change ${limit.name}`,
     text: "0: no limit. The change applies at once.",
-    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "maximum that accumulates")), h("label", { class: "check" }, adjust, "Consumers may pause the limit, and correct the cost of their jobs")],
+    fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "cost allowed at once after an idle period")), h("label", { class: "check" }, adjust, "Consumers may pause deliveries when they are throttled, and report the actual cost of their jobs")],
     submit: "Save",
     onSubmit: async () => {
       // Omitted settings are off. A node of an older version knows only some of them.

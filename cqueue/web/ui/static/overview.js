@@ -99,7 +99,7 @@ function answered(seen, { kind, advice }, refresh) {
   // What the nodes said last may be old.
   if (kind === "bad") return [head(advice.split(/[:.] /)[0], { actions }), troubles(seen, refresh)];
   if (!seen) return [head("Overview", { actions })];
-  if (!seen.summary) return [head("Overview", { actions }), h("p", { class: "callout" }, "The connected node runs a version before 0.8. Open its own page to see its status.")];
+  if (!seen.summary) return [head("Overview", { actions }), h("p", { class: "callout" }, "This page cannot show the status of the connected node, which is older than version 0.8. Open the page at that node's own address.")];
   return [head(seen.summary, { actions }), troubles(seen, refresh)];
 }
 
@@ -131,7 +131,7 @@ function tilesOf({ jobs, oldest_ready_at: readyAt }) {
       : tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no dead jobs", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
     tile("Oldest waiting", oldest === null ? "–" : span(oldest < 10 ? oldest : Math.floor(oldest)), !knowsLeader() ? "not known without a leader" : oldest === null ? "no job is ready" : "since it became ready", to(["queues"], { order: "oldest" })),
     tile("Ready consumers", consumers === null ? "–" : count(consumers), consumers === null ? "not known" : consumers ? "wait for a job" : "none waits for a job now", to(["consumers"])),
-    tile("Concluded", short(jobs.CONCLUDED), "and still kept", to(["jobs"], { status: "CONCLUDED" })),
+    tile("Concluded", short(jobs.CONCLUDED), "jobs that are still stored", to(["jobs"], { status: "CONCLUDED" })),
   ];
 }
 

@@ -21,7 +21,7 @@ const NUMBERS = [
       ["key_rate_per_second", "Per second, by key", decimal(1_000_000), "for each limit key; 0: no limit"],
       ["key_rate_burst", "Burst, by key", whole(0, 1_000_000), "for each limit key"],
       ["cost_per_second", "Cost per second", decimal(COUNT_MAX), "at most; 0: no limit"],
-      ["cost_burst", "Cost burst", whole(0, COUNT_MAX), "maximum that accumulates; 0: one second's worth"],
+      ["cost_burst", "Cost burst", whole(0, COUNT_MAX), "cost allowed at once after an idle period; 0: one second's worth"],
       ["key_cost_per_second", "Cost per second, by key", decimal(COUNT_MAX), "for each limit key; 0: no limit"],
       ["key_cost_burst", "Cost burst, by key", whole(0, COUNT_MAX), "for each limit key"],
       ["max_depth", "Waiting at most", whole(0, COUNT_MAX), "jobs; 0: no limit"],
@@ -80,15 +80,15 @@ export function configure(queue, path, refresh) {
       field("First wait", backoff[0], "seconds"),
       field("Longest wait", backoff[1], "seconds"),
       field("Jitter", backoff[2], "maximum random reduction of a wait, in %"),
-      field("Dead-letter queue", dead, "gets jobs without attempts left"),
+      field("Dead-letter queue", dead, "receives the jobs that have no attempts left"),
     ]),
     section("Order", [
-      field("Priorities", priorities, "type: 0 (first) to 1000, one on each line; 500 for others"),
-      field("Weights", weights, "fairness key: jobs per turn, one on each line; 1 for others"),
-      field("Ageing", number(set, "ageing_seconds", decimal(86_400)), "seconds after which a priority improves by one; 0: never"),
+      field("Priorities", priorities, "one “type: priority” per line, from 0 (first) to 1000; the default is 500"),
+      field("Weights", weights, "one “fairness key: jobs per turn” per line; the default is 1"),
+      field("Ageing", number(set, "ageing_seconds", decimal(86_400)), "seconds of waiting after which a job's priority improves by one; 0: never"),
     ]),
     section("Push", [
-      field("URL", url, "where jobs are sent; empty: nowhere"),
+      field("URL", url, "where jobs are pushed; leave empty to turn pushing off"),
       field("Secret", secret, "signs the jobs; a new URL needs a new secret"),
       field("Timeout", number(set, "push_timeout_seconds", whole(1, 3_600)), "seconds for each job"),
       field("Concurrency", number(set, "push_concurrency", whole(1, 1_000)), "jobs at a time"),
@@ -141,7 +141,7 @@ function numbersOf(text, what) {
   return Object.fromEntries(
     lines.map((line) => {
       const [, name, number] = /^(.+):\s*(\d+)$/.exec(line) ?? [];
-      if (!name) throw new Error(`the ${what} “${line}” is not “name: number”`);
+      if (!name) throw new Error(`the ${what} “${line}” is not in the form “name: number”`);
       return [name.trim(), Number(number)];
     }),
   );

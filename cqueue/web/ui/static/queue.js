@@ -38,7 +38,7 @@ export function show(main, { parts, query, signal }) {
       if (signal.aborted) return;
       if (error.code === "queue_not_found") {
         if ((await chooseThatHas(path)) || signal.aborted) return;
-        fill(main, head(name, { above: crumb() }), empty("Queue not found", "It has no jobs, and its settings were never changed.", enqueueButton("Enqueue a job", { queue: name })));
+        fill(main, head(name, { above: crumb() }), empty("Queue not found", "A queue exists only once it has a job or its own settings.", enqueueButton("Enqueue a job", { queue: name })));
       } else complain(error);
     }
   }
@@ -148,7 +148,7 @@ function settings(queue, path, refresh) {
 function remove(queue, path) {
   confirm({
     title: `Delete ${queue.name}?`,
-    text: "Its settings, totals and finished jobs are deleted. It must have no unfinished jobs. This cannot be undone.",
+    text: "The queue's settings, totals and finished jobs are deleted. A queue with unfinished jobs cannot be deleted. This cannot be undone.",
     submit: "Delete",
     onSubmit: async () => {
       await change("DELETE", path);

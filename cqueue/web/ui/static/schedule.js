@@ -15,9 +15,9 @@ import { changeSchedule, scheduleButton } from "./set-schedule.js";
 const MISSED = {
   skip: () => "no job",
   once: () => "one job for the first missed run",
-  all: (most) => `a job for each, ${count(most)} in a row at most`,
+  all: (most) => `one job for each missed run, up to ${count(most)} in a row`,
 };
-const OVERLAP = { start: "enqueue another job anyway", skip: "skip the run", replace: "cancel and replace it" };
+const OVERLAP = { start: "enqueue another job anyway", skip: "skip the run", replace: "cancel and replace that job" };
 const SKIPPED = { missed: "it was missed", overlap: "the last job was not finished", duplicate: "another job has its unique key" };
 
 export function show(main, { parts, signal }) {
@@ -73,7 +73,7 @@ const times = (schedule) =>
     "section",
     { class: "card" },
     h("div", { class: "card-head" }, h("h2", {}, "Next runs"), h("span", { class: "hint" }, "in the time zone of this browser")),
-    schedule.paused ? empty("None", "No runs are scheduled while it is paused.") : table("Next runs", [{ title: "Time" }, { title: "From now", number: true }], schedule.next.map((at) => ({ key: at, cells: [h("time", { datetime: at }, clock(at)), ago(at)] }))),
+    schedule.paused ? empty("None", "No runs are planned while the schedule is paused.") : table("Next runs", [{ title: "Time" }, { title: "From now", number: true }], schedule.next.map((at) => ({ key: at, cells: [h("time", { datetime: at }, clock(at)), ago(at)] }))),
   );
 
 const settings = (schedule, text, last, refresh) =>
@@ -96,7 +96,7 @@ const settings = (schedule, text, last, refresh) =>
 function remove(schedule, path) {
   confirm({
     title: `Delete ${schedule.name}?`,
-    text: "It enqueues no more jobs; those it has enqueued stay. This cannot be undone.",
+    text: "The schedule stops enqueuing jobs. Jobs that it has already enqueued are kept. This cannot be undone.",
     submit: "Delete",
     onSubmit: async () => {
       await change("DELETE", path);

@@ -9,7 +9,7 @@ import { button, field, openDialog, toast } from "./widgets.js";
 
 const JOB = '{\n  "queue": "default",\n  "payload": {}\n}';
 const MISSED = { skip: "No job", once: "One job", all: "A job for each" };
-const OVERLAP = { start: "Enqueue anyway", skip: "Skip the run", replace: "Cancel and replace it" };
+const OVERLAP = { start: "Enqueue anyway", skip: "Skip the run", replace: "Cancel and replace that job" };
 
 /** A button that opens the form for a new schedule; nothing if the caller may not create one. */
 export const scheduleButton = (text = "New schedule", name = "") =>
@@ -20,7 +20,7 @@ function make(given) {
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   open({ title: "New schedule", above: field("Name", name), schedule: { time_zone: zone, missed: "once", overlap: "start" }, job: JOB }, async (said) => {
     const path = `/schedules/${encodeURIComponent(name.value)}`;
-    if (await isThere(path)) throw new Error(`there is a schedule ${name.value} already`);
+    if (await isThere(path)) throw new Error(`a schedule named ${name.value} already exists`);
     await change("PUT", path, said);
     toast(`${name.value} is created`);
     go(["schedules", name.value]);
@@ -66,7 +66,7 @@ function open({ title, above, schedule, job }, onSubmit) {
         field("Time zone", zone, "of the cron expression"),
         field("Or every", every, "seconds, instead of cron"),
       ),
-      field("Job", template, "the fields of an enqueue, as JSON"),
+      field("Job", template, "the job to enqueue, as the JSON of an enqueue request"),
       h(
         "details",
         {},

@@ -106,7 +106,7 @@ async function copy(text) {
     const isCopied = document.execCommand("copy");
     area.remove();
     focused.focus();
-    if (!isCopied) throw new Error("this browser does not allow it");
+    if (!isCopied) throw new Error("this browser does not allow access to the clipboard");
   }
 }
 
